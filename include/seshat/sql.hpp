@@ -30,7 +30,7 @@ namespace seshat {
 
 class SqlServer {
  public:
-  // All of this must outlive the server.
+  // The server's dependencies. The referenced objects must outlive it.
   struct Environment {
     const Config& config;
     sql::Group& group;
@@ -39,18 +39,19 @@ class SqlServer {
   };
 
   virtual ~SqlServer() = default;
-  // SESHAT.SQL. `words` follow the name of the command. `done` gets the reply in RESP3, on any
-  // thread.
+  // Executes SESHAT.SQL with the arguments `words`. `done` gets the reply in RESP3, on any thread.
   virtual void administer(std::vector<std::string> words,
                           std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
-  // Hands the primary over, if this node has it. Call it until it returns true: within 25 seconds.
+  // Hands the primary role to another node, if this node has it. Call it repeatedly until it
+  // returns true, which takes at most 25 seconds.
   [[nodiscard]] virtual bool prepare_stop() = 0;
-  // For new connections.
+  // Sets the TLS context for new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;
 };
 
-// Opens the ports. A template, so that it can be compiled in another translation unit.
+// Creates the SQL server and opens its ports. It is a template so that it can be compiled in
+// another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<SqlServer>> open_sql_server(SqlServer::Environment environment,
                                                                  const Logger& logger);

@@ -15,15 +15,15 @@
 
 namespace seshat::sql {
 
-// The record that a node keeps on disk, next to the files of its server.
+// The metadata of this node's copy of the database. It is stored next to PostgreSQL's files.
 struct Copy {
   using Message = proto::SqlCopy;
-  // These numbers must never change.
+  // These numbers are stored on disk, and must never change.
   enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
 
   Kind kind = Kind::kNone;
   Token database = 0;
-  Token timeline = 0;            // that a primary has begun, or was about to begin
+  Token timeline = 0;            // for a primary: the timeline it has begun, or was about to
   std::uint64_t next_piece = 0;  // the WAL files have all earlier pieces, and are synced
   std::uint32_t version = kFormatVersion;
 
@@ -31,11 +31,11 @@ struct Copy {
 };
 
 enum class CopyRole : std::uint8_t {
-  kUnknown,  // this node has restarted, and has not applied the log up to the copy yet
-  kNone,     // it needs a clone
-  kDeposed,  // another server has taken over: it needs pg_rewind, or a clone
+  kUnknown,  // after a restart, the applied log is still behind the copy
+  kNone,     // there is no usable copy, so the node needs a clone
+  kDeposed,  // a former primary that was replaced; it needs pg_rewind or a clone
   kReplica,
-  kPrimary,  // it may continue its timeline
+  kPrimary,  // the copy may continue its timeline as the primary
 };
 
 [[nodiscard]] inline CopyRole role_of(const Copy& copy, const WalLog& log) {

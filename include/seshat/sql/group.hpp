@@ -24,18 +24,18 @@ namespace seshat::sql {
 using raft::NodeId;
 using raft::Term;
 
-// What this node knows at one moment.
+// A snapshot of the SQL group's state, as this node knows it.
 struct View {
   NodeId self;
   NodeId leader;  // 0: unknown
   Term term;
   // This node is the leader, and has applied all entries of earlier leaders.
   bool leads = false;
-  std::vector<NodeId> members;  // of the cluster
+  std::vector<NodeId> members;  // all members of the cluster
   std::vector<NodeId> voters;
   bool disk_low = false;
   bool is_stopping = false;
-  std::optional<NodeId> transfer_to;  // a planned handover is requested; 0: to any node
+  std::optional<NodeId> transfer_to;  // target of a requested leadership transfer; 0: any node
   WalLog log;
   bool may_create = false;  // a leader without a copy may create the first database
   std::optional<std::uint64_t>
@@ -52,13 +52,15 @@ struct View {
 
 class Group {
  public:
-  // Called on threads of the node, one call at a time. They must not block, nor call listen().
+  // Receives the group's events on threads of the node, one call at a time. Its functions must not
+  // block or call listen().
   class Listener {
    public:
-    virtual void view_changed() = 0;  // but not for each piece on the leader
+    // Called when view() has changed. On the leader, it is not called for each new WAL piece.
+    virtual void view_changed() = 0;
     virtual void received(NodeId from, const EncodedMessage& message) = 0;
-    // Before the event loop has checked the sender, and perhaps before received() has got earlier
-    // messages. False: received() must get this one, too.
+    // Offers a message before the event loop has checked its sender, and possibly before earlier
+    // messages reach received(). Returns false if the message must be passed to received(), too.
     [[nodiscard]] virtual bool received_early(NodeId from, const EncodedMessage& message) = 0;
     virtual void disconnected(NodeId node) = 0;
 
@@ -67,38 +69,43 @@ class Group {
   };
   using Done = std::function<void(bool)>;
 
-  // Null: none. When this returns, the previous listener is not called any more.
+  // Sets the listener; null removes it. After this returns, the previous listener is not called.
   virtual void listen(Listener* listener) = 0;
   [[nodiscard]] virtual View view() const = 0;
 
-  // Proposes an encoded Entry if this node leads in `term`. done(true): it is committed, and it
-  // counts. done(false): it does not count, or that is unknown. Callbacks may run in this call, so hold no lock.
+  // Proposes an encoded Entry if this node leads in `term`. `done` gets true if the entry was
+  // committed and took effect, and false if it did not or the outcome is unknown. Callbacks may run
+  // inside this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
-  // Calls `done` when a majority of the voters has a copy, and has on disk all entries that are
-  // committed now. It is dropped when `term` ends, and may be dropped in favour of a later one.
+  // Calls `done` when a majority of the voters has a copy of the database, and has on disk all
+  // entries that are committed now. The callback is dropped when `term` ends, and may be dropped in
+  // favour of a later callback.
   virtual void await_copies(Term term, std::function<void()> done) = 0;
-  // The other nodes that count for await_copies().
+  // Sets the other nodes that await_copies() counts as having a copy.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
-  // Some pieces from `first` on; none if that one is not kept. Blocks on the disk.
+  // Returns a batch of WAL pieces starting at number `first`, or none if the log does not have that
+  // piece. Blocks on the disk.
   [[nodiscard]] virtual Result<std::vector<Piece>> read(std::uint64_t first) = 0;
 
-  // Whether this node leads in `term`, and no other node can lead before this call returns.
+  // Returns whether this node leads in `term`, and no other node can lead before this call returns.
   [[nodiscard]] virtual bool has_lease(Term term) = 0;
-  // Without a lease, asks a majority. done(true): no other node has led until this call.
+  // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
+  // if no other node had taken over before this call.
   virtual void confirm(Term term, Done done) = 0;
-  // Sets View::transfer_to for a few seconds, so that the keeper stops its server first.
+  // Requests a leadership transfer by setting View::transfer_to for a few seconds, so that the
+  // Keeper can stop PostgreSQL first. nullopt cancels the request.
   virtual void request_transfer(std::optional<NodeId> to) = 0;
-  // `seshat transfer-leader` waits until its node is one of these.
+  // Sets the nodes that could take over. `seshat transfer-leader` waits until its target is one.
   virtual void set_candidates(std::vector<NodeId> candidates) = 0;
   virtual void transfer_leadership(NodeId to) = 0;
 
-  // A new node becomes a voter only when it has a copy of the database. A node leaves only when a
-  // majority of the others has one.
+  // Reports whether this node has a copy of the database. A new node becomes a voter only when it
+  // has one. A node leaves only when a majority of the others has one.
   virtual void set_has_copy(bool has_copy) = 0;
-  // On the leader: makes Raft write to the disk. If that has stalled, Raft notices it and hands
-  // over.
+  // Makes the Raft leader write to its disk, so that it notices a stalled disk and transfers
+  // leadership.
   virtual void probe_disk() = 0;
-  // Messages of one kind keep their order, but they may be lost.
+  // Sends a message to another node. Messages of one kind keep their order, but may be lost.
   virtual void send(NodeId to, EncodedMessage message) = 0;
 
  protected:

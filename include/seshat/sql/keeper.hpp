@@ -61,24 +61,25 @@ class Keeper {
         copy_(postgres.load()),
         next_piece_(copy_.next_piece) {}
 
-  // Call it when the view has changed, and every few milliseconds while is_busy().
+  // Takes the next action that brings PostgreSQL into its role. Call it when the view has changed,
+  // and every few milliseconds while is_busy().
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool is_busy() const {
     return (activity_ != Activity::kStopped && activity_ != Activity::kReplica && !is_serving_) ||
            (view_.leads && !is_serving_ && problem_.empty()) || is_writing_ || transfer_;
   }
 
-  // Of the other nodes.
+  // Returns the latest status reports of all nodes.
   [[nodiscard]] Reports& reports() { return reports_; }
-  // For the other nodes.
+  // Returns this node's status report, to be sent to the other nodes.
   [[nodiscard]] Report report() const;
   [[nodiscard]] const View& view() const { return view_; }
   [[nodiscard]] std::uint64_t failures() const { return all_failures_; }
-  // Replaces the copy of a replica as soon as a primary serves.
+  // Requests that this replica be replaced with a fresh clone as soon as a primary serves.
   void ask_for_clone() { wants_clone_ = true; }
-  // See Report::archives_from.
+  // Sets the first WAL piece that this node's archive lacks.
   void set_archives_from(std::uint64_t piece) { archives_from_ = piece; }
-  // Stops a server that does not answer.
+  // Stops a server that does not answer. A later step() starts it again.
   void restart(const Error& why) { fail(why); }
   [[nodiscard]] bool commits_wait() const {
     return is_serving_ && view_.log.is_established && !has_majority();
@@ -90,24 +91,25 @@ class Keeper {
 
   static constexpr std::uint64_t kSaveIntervalMs = 500;
   static constexpr std::uint64_t kHandOverIntervalMs = 250;
-  static constexpr std::uint64_t kDeclineMs = 5'000;  // after a failure, others should lead
+  // How long this node declines to lead after a failure.
+  static constexpr std::uint64_t kDeclineMs = 5'000;
   static constexpr std::uint64_t kStuckMs = 30'000;
   static constexpr std::uint64_t kFailuresUntilClone = 5;
   static constexpr std::uint64_t kRestartsInPlace = 3;
 
-  // A planned handover.
+  // The state of a planned leadership transfer.
   struct Transfer {
     enum class Phase : std::uint8_t { kCheckpoint, kShutdown, kElection };
     NodeId to;
     Term term;
     Phase phase = Phase::kCheckpoint;
-    std::uint64_t until_ms = 0;  // of this phase
+    std::uint64_t until_ms = 0;  // deadline of the current phase
   };
 
   [[nodiscard]] bool has_copy() const {
     return role_ == CopyRole::kReplica || role_ == CopyRole::kPrimary;
   }
-  // With this node's copy.
+  // Returns whether a majority of the voters has a copy of the database, counting this node.
   [[nodiscard]] bool has_majority() const {
     return reports_.has_majority(view_, std::ranges::count(view_.voters, view_.self), now_ms_);
   }
@@ -136,7 +138,7 @@ class Keeper {
   [[nodiscard]] bool save(const Copy& copy);
   void save_progress();
 
-  // Both return whether there is such a node.
+  // Transfers leadership to `to`, at most once per kHandOverIntervalMs. Returns false if `to` is 0.
   bool transfer_leadership(NodeId to) {
     if (to != NodeId{} && now_ms_ >= transfer_at_ms_) {
       transfer_at_ms_ = now_ms_ + kHandOverIntervalMs;
@@ -144,6 +146,7 @@ class Keeper {
     }
     return to != NodeId{};
   }
+  // Transfers leadership to the best successor. Returns false if there is none.
   bool transfer_leadership() {
     return transfer_leadership(reports_.successor(view_, false, now_ms_));
   }
@@ -179,27 +182,27 @@ class Keeper {
   const Options options_;
   Reports reports_;
 
-  // As of this step
+  // State that each step() refreshes.
   std::uint64_t now_ms_ = 0;
   View view_;
-  Result<Database> own_ = Database{};  // see Postgres::check
+  Result<Database> own_ = Database{};  // local version and platform, from Postgres::check
   Activity activity_ = Activity::kStopped;
   CopyRole role_ = CopyRole::kUnknown;
   bool is_writing_ = false;
 
-  Copy copy_;                 // as on disk
-  std::uint64_t next_piece_;  // to write
+  Copy copy_;                 // the copy's metadata, as stored on disk
+  std::uint64_t next_piece_;  // next piece to write to the WAL files
   std::uint64_t save_at_ms_ = 0;
   std::uint64_t archives_from_ = Report::kNeedsNothing;
 
-  // While a copy is made
+  // State for making a new copy.
   Method method_ = Method::kClone;
   Copy coming_;
   Term creates_in_;
   bool wants_clone_ = false;
   bool is_damaged_ = false;
 
-  // A replica
+  // State while the server is a replica.
   Lsn replayed_ = 0;
   bool has_caught_up_ = false;
   Term source_in_;
@@ -207,21 +210,21 @@ class Keeper {
   std::uint64_t watch_at_ms_ = 0;
   std::uint64_t progress_at_ms_ = 0;
 
-  // A primary
-  Term primary_in_;  // 0: the server does not run as one
+  // State while the server is the primary.
+  Term primary_in_;  // term in which the server runs as the primary; 0: it does not
   std::shared_ptr<WalFeed> feed_;
   std::uint64_t feed_at_ms_ = 0;
   Lsn serves_from_ = 0;
   bool is_serving_ = false;
   bool is_read_only_ = false;
   std::uint64_t tend_at_ms_ = 0;
-  std::uint64_t trims_before_ = 0;  // proposed, but perhaps not applied yet
+  std::uint64_t trims_before_ = 0;  // highest proposed trim point; perhaps not applied yet
   std::optional<Transfer> transfer_;
   std::uint64_t transfer_at_ms_ = 0;
-  std::uint64_t waits_since_ms_ = 0;  // as the leader, for a server that serves
+  std::uint64_t waits_since_ms_ = 0;  // when this leader began to wait for its server to serve
 
   std::string problem_;
-  std::uint64_t failures_ = 0;  // in a row
+  std::uint64_t failures_ = 0;  // consecutive failures
   std::uint64_t all_failures_ = 0;
   std::uint64_t retry_at_ms_ = 0;
   std::uint64_t declines_until_ms_ = 0;
@@ -233,7 +236,8 @@ class Keeper {
 
 inline void Keeper::step(std::uint64_t now_ms) {
   now_ms_ = now_ms;
-  const Postgres::Status status = postgres_.poll();  // first, so that the view has its last WAL
+  // Poll first, so that the view includes the server's last WAL.
+  const Postgres::Status status = postgres_.poll();
   view_ = group_.view();
   view_.disk_low = view_.disk_low || postgres_.is_disk_low();
   is_writing_ = false;
@@ -346,7 +350,7 @@ inline void Keeper::lead() {
   if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
     declines_until_ms_ = now_ms_ + kDeclineMs;
-    transfer_leadership();  // the server continues, in case there is no other one
+    transfer_leadership();  // the server keeps running, in case no node takes over
   } else if (now_ms_ < declines_until_ms_ && primary_in_ == Term{} &&
              (others_can_serve || failures_ >= kRestartsInPlace) && transfer_leadership()) {
     return;
@@ -356,7 +360,9 @@ inline void Keeper::lead() {
   if (activity_ == Activity::kReplica && next_piece_ == view_.log.next) promote();
 }
 
-// Most often, the reports of this term are only on their way. A handover would end a clone.
+// Handles a promotion that lacks a majority of replicas. First waits briefly, because this term's
+// reports are usually just in flight. Then transfers leadership to the old primary, unless that
+// would abort a clone. Otherwise lets the other nodes clone this replica.
 inline void Keeper::await_replicas() {
   if (source_in_ != view_.term && now_ms_ - waits_since_ms_ < 2 * Reports::kIntervalMs) return;
   const auto is_cloning = [](const Report& other) { return other.state == State::kCloning; };
@@ -368,7 +374,8 @@ inline void Keeper::await_replicas() {
   waits_since_ms_ = now_ms_;
 }
 
-// The request waits until the other node could take over at once.
+// Starts a leadership transfer if one was requested or the disk is low, but only when the target
+// node could take over at once.
 inline void Keeper::plan_transfer() {
   constexpr std::uint64_t kCheckpointMs = 12'000;
   const bool needs_room = view_.disk_low && reports_.majority_has_room(view_);
@@ -381,7 +388,7 @@ inline void Keeper::plan_transfer() {
   transfer_ = Transfer{to, view_.term, Transfer::Phase::kCheckpoint, now_ms_ + kCheckpointMs};
 }
 
-// Returns whether the server must stay out of service.
+// Advances the leadership transfer. Returns whether the server must stay out of service.
 inline bool Keeper::continue_transfer() {
   constexpr std::uint64_t kShutdownMs = 8'000;
   constexpr std::uint64_t kElectionMs = 2'000;
@@ -423,7 +430,9 @@ inline void Keeper::promote() {
   primary_in_ = view_.term;
 }
 
-// The files of a primary have all its WAL, unless the disk has returned from the past.
+// Starts the server as the primary, streams its WAL to the log, and then admits clients.
+// write_wal() matters only if the disk was reverted to an older state: a primary's files normally
+// have all its WAL.
 inline void Keeper::run_primary() {
   const WalLog& log = view_.log;
   if (may_start() && write_wal()) {
@@ -521,7 +530,8 @@ inline void Keeper::follow() {
   role_ == CopyRole::kReplica ? run_replica() : stop();
 }
 
-// After a crash, the missing WAL is written first: the tables may be ahead of the WAL files.
+// Writes new WAL to the files, and runs the server as a replica. The server starts only after all
+// missing WAL is written, because after a crash the tables may be ahead of the WAL files.
 inline void Keeper::run_replica() {
   if (now_ms_ < retry_at_ms_) return;
   if (write_wal() && may_start()) {
@@ -564,7 +574,8 @@ inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
   replayed_ = 0;
 }
 
-// While a large database was copied, pieces may have been deleted that the copy contains anyway.
+// Installs a finished copy that has the WAL up to `copied_to`. The log may have been trimmed during
+// a long copy, which is harmless if the copy contains the trimmed WAL.
 inline void Keeper::adopt_copy(Lsn copied_to) {
   const WalLog& log = view_.log;
   if (method_ != Method::kCreate && coming_.next_piece < log.first) {
@@ -580,7 +591,7 @@ inline void Keeper::adopt_copy(Lsn copied_to) {
   succeed();
 }
 
-// Returns whether the files have all pieces of the log now.
+// Writes the next batch of pieces to the WAL files. Returns whether they now have the whole log.
 inline bool Keeper::write_wal() {
   if (next_piece_ >= view_.log.next) return true;
   const Result<std::vector<Piece>> pieces = group_.read(next_piece_);
@@ -594,7 +605,8 @@ inline bool Keeper::write_wal() {
   return next_piece_ == view_.log.next;
 }
 
-// After a failed sync, what was written may be lost, although the next sync succeeds.
+// Syncs the WAL files and stores `copy`. On failure, returns false and rewinds next_piece_: a
+// failed sync may lose written data, even if the next sync succeeds.
 inline bool Keeper::save(const Copy& copy) {
   const Result<void> saved = postgres_.save(copy);
   if (saved) copy_ = copy;

@@ -41,17 +41,18 @@ class Keys {
   struct Executed {
     enum class Status : std::uint8_t { kDone, kTryAgain, kTooLarge };
     Status status = Status::kTryAgain;
-    std::map<std::uint64_t, std::string> errors = {};  // by the id of the row
+    std::map<std::uint64_t, std::string> errors = {};  // error text by row id
   };
-  // Whether a local Redis client needs no password and no certificate, and may do everything.
+  // The access of Redis clients. kOpen means that a local client needs no password and no
+  // certificate, and may do everything.
   enum class Access : std::uint8_t { kUnknown, kOpen, kRestricted };
 
-  // Runs a command about keys. `done` gets the reply in RESP2.
+  // Runs a Redis command that accesses keys. `done` gets the reply in RESP2.
   virtual void run(KeyCommand command, bool may_write, std::function<void(std::string)> done) = 0;
-  // The queue of a command for the outbox, or why it is refused. A queue is named after the shard
-  // that had its keys when the cluster was founded.
+  // Validates a command for the outbox, and returns its queue or an error. The id of the queue is
+  // that of the shard that owned the command's keys when the cluster was created.
   [[nodiscard]] virtual Result<raft::GroupId> check(const KeyCommand& command) const = 0;
-  // Whether it is a script, and some node can't run scripts now.
+  // Returns whether `command` is a script and some node can't run scripts now.
   [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;
   // Executes those rows that the shard has not executed yet.
   virtual void execute(Batch batch, std::function<void(Executed)> done) = 0;

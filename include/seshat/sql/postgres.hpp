@@ -34,29 +34,29 @@ class Postgres {
   enum class Method : std::uint8_t { kCreate, kClone, kRewind };
   struct CopyPlan {
     Method method = Method::kCreate;
-    Timeline timeline = {};       // on which the leader's server must be
-    bool from_replica = false;    // that server is not promoted yet
-    bool may_delete_old = false;  // if the disk has no room for two copies
+    Timeline timeline = {};       // the timeline that the leader's server must be on
+    bool from_replica = false;    // the leader's server is not promoted yet
+    bool may_delete_old = false;  // the old copy may be deleted if two do not fit on the disk
   };
   enum class Cause : std::uint8_t {
     kOther,
     kBackend,  // one process has crashed, and the server can recover
-    kData,     // its files are damaged
+    kData,     // the server's files are damaged
   };
   struct Status {
     Activity activity = Activity::kStopped;
-    // Each of these is reported once, with kStopped.
+    // `failure` and `copied_to` are each reported once, with kStopped.
     std::optional<Error> failure = {};
-    // A copy was made and is synced. Its files have the WAL up to here, at least. Everything in a
-    // clone or a rewound copy is in the log.
+    // Set when a copy is complete and synced: the position up to which its files have the WAL, at
+    // least. Every change in a cloned or rewound copy is also in the Raft log.
     std::optional<Lsn> copied_to = {};
   };
   struct Replay {
     Lsn position = 0;
-    bool is_waiting = false;   // for more WAL
-    bool is_complete = false;  // no complete record follows in the log
+    bool is_waiting = false;   // the server is waiting for more WAL
+    bool is_complete = false;  // every complete WAL record in the log has been replayed
   };
-  // Where the WAL of a primary is.
+  // The timeline and the WAL positions of a primary.
   struct Origin {
     std::uint32_t timeline = 0;
     std::uint32_t parent = 0;
@@ -68,41 +68,42 @@ class Postgres {
 
   virtual ~Postgres() = default;
 
-  // The version and platform with which this node would run `database`, or why it can't.
+  // Returns the version and platform with which this node would run `database`, or why it can't.
   [[nodiscard]] virtual Result<Database> check(const Database& database) = 0;
   [[nodiscard]] virtual Status poll() = 0;
-  // Why the server has failed since its last start.
+  // Returns why the server has failed since its last start.
   [[nodiscard]] virtual Cause cause() = 0;
-  // As the user that runs PostgreSQL sees it.
+  // Returns whether free disk space is low for the system user that runs PostgreSQL.
   [[nodiscard]] virtual bool is_disk_low() = 0;
 
   // ---- files
   [[nodiscard]] virtual Copy load() = 0;
   // Syncs what write() has written, and then stores `copy`.
   [[nodiscard]] virtual Result<void> save(const Copy& copy) = 0;
-  // Puts a piece into the WAL files. It may be there already.
+  // Writes a piece to the WAL files. Writing the same piece again is harmless.
   [[nodiscard]] virtual Result<void> write(const Piece& piece) = 0;
-  // Whether the stopped server is still a replica, although promote() may have been called.
+  // Returns whether the stopped server is still a replica, although promote() may have been called.
   [[nodiscard]] virtual bool is_still_replica() = 0;
 
-  // ---- while it is stopped
+  // ---- while the server is stopped
   // Makes a new copy next to the old one.
   virtual void make_copy(const CopyPlan& plan) = 0;
-  // Replaces the old copy and its record. After a crash, both are old or both are new.
+  // Replaces the old copy with the new one, and stores `copy` as its metadata. After a crash, the
+  // files and the metadata are both old or both new.
   [[nodiscard]] virtual Result<void> install_copy(const Copy& copy) = 0;
-  // Makes a replica of a primary, if it has shut down cleanly and `log` has all its WAL.
+  // Turns a primary into a replica, if it has shut down cleanly and `log` has all its WAL.
   virtual void demote(const WalLog& log) = 0;
   virtual void start(Copy::Kind as) = 0;
 
-  // ---- a replica
+  // ---- while the server is a replica
   [[nodiscard]] virtual Result<Replay> replay(const WalLog& log) = 0;
-  // Queries can delay the replay.
+  // Terminates all client sessions, because their queries can delay the replay.
   virtual void end_queries() = 0;
   virtual void promote() = 0;
 
-  // ---- a primary
+  // ---- while the server is the primary
   [[nodiscard]] virtual Result<Origin> origin() = 0;
-  // Sends its WAL to `feed`, until that is broken.
+  // Streams the primary's WAL to `feed` until the feed breaks.
   virtual void stream(std::shared_ptr<WalFeed> feed) = 0;
   virtual void set_read_only(bool is_read_only) = 0;
   // Begins a checkpoint, which shortens the shutdown. Call it until it returns true.
@@ -110,7 +111,7 @@ class Postgres {
   // Ends all sessions, sends the remaining WAL to the feed, and stops.
   virtual void shut_down() = 0;
 
-  // Ends the server at once, or the making of a copy.
+  // Stops the server immediately, or cancels make_copy().
   virtual void stop() = 0;
 };
 

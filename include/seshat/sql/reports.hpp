@@ -23,9 +23,9 @@
 
 namespace seshat::sql {
 
-// Nodes send each other these numbers: never change them.
+// The state of a node's PostgreSQL server. Nodes send each other these numbers: never change them.
 enum class State : std::uint8_t {
-  kWaiting = 0,  // for a leader, or for a primary to copy from
+  kWaiting = 0,  // waiting for a leader, or for a primary to copy from
   kUnusable = 1,
   kCreating = 2,
   kCloning = 3,
@@ -42,29 +42,33 @@ enum class State : std::uint8_t {
   return place < kNames.size() ? kNames[place] : "unknown";
 }
 
+// What a node periodically tells the other nodes about its PostgreSQL server.
 struct Report {
   static constexpr std::uint64_t kNeedsNothing = ~std::uint64_t{0};
 
   State state = State::kWaiting;
   std::string problem = {};
-  Token database = 0;            // of which it has a copy that could lead; 0: none
-  std::uint64_t needs_from = 0;  // the first piece that its files may lack
+  // The database of which the node has a copy that could become the primary; 0: none.
+  Token database = 0;
+  std::uint64_t needs_from = 0;  // the first WAL piece that the node's files may lack
   bool can_lead = false;
   bool disk_low = false;
-  Term primary_in = {};  // its server is the primary in this term; 0: it is not
-  Token timeline = 0;    // the current one, as far as it knows
+  Term primary_in = {};  // the term in which the node's server is the primary; 0: none
+  Token timeline = 0;    // the current timeline, as far as the node knows
   bool admits_clients = false;
-  Term replica_in = {};     // in this term, its copy can follow any new timeline; 0: it can't
-  Term source_in = {};      // it leads in this term, and others may clone its replica
-  bool can_resume = false;  // its copy is a primary that needs no promotion
-  bool is_current = false;  // its server runs, and has caught up
-  std::uint64_t archives_from = 0;  // the first piece that its archive lacks
-  // For operators
-  Lsn position = 0;             // that it has replayed, or logged as the primary
-  std::uint64_t lag_bytes = 0;  // of committed WAL that it had not replayed then
-  std::string version = {};     // of PostgreSQL
-  std::string extensions = {};  // of which it has the files, separated by spaces
-  std::string locales = {};     // the same
+  // The term in which the node's copy is a replica that can follow any new timeline; 0: none.
+  Term replica_in = {};
+  // The term in which the node leads and lets other nodes clone its replica; 0: none.
+  Term source_in = {};
+  bool can_resume = false;  // the node's copy is a primary that needs no promotion
+  bool is_current = false;  // the node's server runs, and has caught up
+  std::uint64_t archives_from = 0;  // the first WAL piece that the node's archive lacks
+  // The fields below are mainly for operators.
+  Lsn position = 0;             // WAL position replayed; on the primary, the end of the log
+  std::uint64_t lag_bytes = 0;  // size of the committed WAL that is not replayed yet
+  std::string version = {};     // PostgreSQL version
+  std::string extensions = {};  // extensions whose files are installed, separated by spaces
+  std::string locales = {};     // installed locales, separated by spaces
 
   friend bool operator==(const Report&, const Report&) = default;
 };
@@ -81,20 +85,20 @@ class Reports {
     if (const auto found = heard_.find(node); found != heard_.end())
       found->second.fresh_until_ms = 0;
   }
-  // Null: the node is silent.
+  // Returns the latest report of `node`, or null if there is no recent one.
   [[nodiscard]] const Report* of(NodeId node, std::uint64_t now_ms) const {
     const auto found = heard_.find(node);
     const bool is_fresh = found != heard_.end() && now_ms < found->second.fresh_until_ms;
     return is_fresh ? &found->second.report : nullptr;
   }
-  // Null: the leader's server is not the primary yet.
+  // Returns the leader's report, or null if the leader's server is not the primary yet.
   [[nodiscard]] const Report* of_primary(const View& view, std::uint64_t now_ms) const {
     const Report* leader = of(view.leader, now_ms);
     return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
   }
 
-  // The other voters that have a replica with all pieces before `first`. A report of an earlier
-  // term does not count, because that node may have been promoted since.
+  // Returns the other voters that have a replica with all WAL pieces before `first`. A report of an
+  // earlier term does not count, because that node may have been promoted since.
   [[nodiscard]] std::vector<NodeId> replicas(const View& view, std::uint64_t first,
                                              std::uint64_t now_ms) const {
     std::vector<NodeId> found = view.voters;
@@ -105,12 +109,12 @@ class Reports {
     });
     return found;
   }
-  // Whether these replicas and `more` copies are a majority.
+  // Returns whether the replicas on the other voters, plus `more` copies, are a majority.
   [[nodiscard]] bool has_majority(const View& view, std::size_t more, std::uint64_t now_ms) const {
     return replicas(view, view.log.first, now_ms).size() + more >=
            raft::majority_of(view.voters.size());
   }
-  // Another voter whose report passes `test`. 0: there is none.
+  // Returns another voter whose report passes `test`, or 0 if there is none.
   template <class Test>
   [[nodiscard]] NodeId find(const View& view, std::uint64_t now_ms, Test test) const {
     for (const NodeId voter : view.voters) {
@@ -120,7 +124,8 @@ class Reports {
     return {};
   }
 
-  // A majority of the voters has a copy with all pieces before this one. nullopt: with none.
+  // Returns the piece number before which a majority of the voters has all WAL in its copies.
+  // Returns nullopt if no majority has a copy.
   [[nodiscard]] std::optional<std::uint64_t> synced_by_majority(const View& view,
                                                                 std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced;
@@ -136,8 +141,9 @@ class Reports {
     return synced[majority - 1];
   }
 
-  // The pieces before this one may be deleted. No commit may depend on a minority of the disks. The
-  // other members get `max_kept_bytes` to catch up; then they need a clone.
+  // Returns the piece number before which the log may be trimmed. A piece is always kept until a
+  // majority has it in its copies. For slower members, up to `max_kept_bytes` are kept; a member
+  // that lags more needs a new clone.
   [[nodiscard]] std::uint64_t trim_point(const View& view, std::uint64_t max_kept_bytes,
                                          std::uint64_t now_ms) const {
     const WalLog& log = view.log;
@@ -156,7 +162,7 @@ class Reports {
     return std::min(needed, synced_by_majority(view, now_ms).value_or(0));
   }
 
-  // Another voter that could lead, if possible with room on its disk. 0: there is none.
+  // Returns another voter that could lead, preferably one with free disk space; 0 if there is none.
   [[nodiscard]] NodeId successor(const View& view, bool needs_room, std::uint64_t now_ms) const {
     NodeId best;
     std::tuple<bool, bool, Lsn> best_rank;
@@ -171,7 +177,8 @@ class Reports {
     return best;
   }
 
-  // A node counts as having room until it reports otherwise.
+  // Returns whether a majority of the voters has enough free disk space. A node counts as having
+  // enough until it reports otherwise.
   [[nodiscard]] bool majority_has_room(const View& view) const {
     const auto with_room = std::ranges::count_if(view.voters, [this](NodeId voter) {
       const auto found = heard_.find(voter);

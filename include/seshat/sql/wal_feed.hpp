@@ -25,22 +25,25 @@ namespace seshat::sql {
 
 class WalFeed : public std::enable_shared_from_this<WalFeed> {
  public:
-  // With more, a large load would delay heartbeats and the writes of keys.
+  // Limit of the WAL that is proposed but not yet committed. With a higher limit, a bulk load would
+  // delay heartbeats and the writes of keys.
   static constexpr std::size_t kMaxWaitingBytes = 1 << 20;
 
-  // `first`: the next piece, without its bytes.
+  // `first` describes the first piece that the feed will propose, without its bytes.
   WalFeed(Group& group, Term term, Piece first)
       : group_(group), term_(term), next_(std::move(first)), logged_(next_.offset) {}
 
-  // Call these before add(). `acknowledge` must not block.
+  // Returns the first piece, without its bytes. Call it only before add().
   [[nodiscard]] const Piece& first() const { return next_; }
+  // Sets the callback that is told up to which position the WAL is safely replicated. Call it
+  // before add(). `acknowledge` must not block.
   void on_safe(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_ = std::move(acknowledge);
-    await_copies();  // commits may wait for WAL that an earlier feed has logged
+    await_copies();  // commits may already be waiting for WAL that an earlier feed has logged
   }
 
-  // The WAL that follows.
+  // Proposes the next `bytes` of the WAL to Raft, as one piece.
   void add(std::string_view bytes) {
     std::unique_lock lock(mutex_);
     Entry entry{next_};
@@ -51,7 +54,8 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     group_.propose(term_, encode(entry),
                    [self = shared_from_this(), end](bool counts) { self->ended(counts, end); });
   }
-  // Waits for at most `time` until more may be added.
+  // Waits up to `time` until more WAL may be added. Returns false on timeout or if the feed is
+  // broken.
   [[nodiscard]] bool await_room(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     const auto may_continue = [this] {
@@ -59,13 +63,13 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     };
     return (may_continue() || changed_.wait_for(lock, time, may_continue)) && !is_broken_;
   }
-  // Calls `acknowledge` with the last position again.
+  // Repeats the last acknowledgement to PostgreSQL.
   void repeat() {
     const std::lock_guard lock(mutex_);
     if (!is_broken_) acknowledge_(safe_);
   }
 
-  // When this returns, `acknowledge` is not called any more.
+  // Marks the feed as broken. When this returns, the `acknowledge` callback is no longer called.
   void break_off() { ended(false, 0); }
   [[nodiscard]] bool is_broken() const {
     const std::lock_guard lock(mutex_);
@@ -81,7 +85,8 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     logged_ = end;
     await_copies();
   }
-  // mutex_ is held. The log grows while commits wait, because a new copy needs that.
+  // Acknowledges the logged WAL as soon as a majority has a copy of the database. Until then the
+  // feed keeps logging WAL, which a new copy needs. Requires that `mutex_` is held.
   void await_copies() {
     group_.await_copies(term_, [self = shared_from_this(), end = logged_] {
       const std::lock_guard lock(self->mutex_);

@@ -38,12 +38,12 @@ using Lsn = std::uint64_t;
 using Token = std::uint64_t;
 
 inline constexpr std::uint32_t kFormatVersion = 1;
-inline constexpr Lsn kSegmentBytes = 16 << 20;  // of one WAL file
+inline constexpr Lsn kSegmentBytes = 16 << 20;  // size of one WAL file
 
-// What initdb or a restore has made.
+// The identity of a PostgreSQL database cluster, as initdb or a restore has created it.
 struct Database {
-  Token token = 0;            // 0: there is none
-  std::uint32_t major = 0;    // the version of PostgreSQL
+  Token token = 0;            // 0: there is no database yet
+  std::uint32_t major = 0;    // major version of PostgreSQL
   std::string platform = {};  // the processor architecture
 
   friend bool operator==(const Database&, const Database&) = default;
@@ -57,16 +57,16 @@ struct Timeline {
   friend bool operator==(const Timeline&, const Timeline&) = default;
 };
 
-// What the first piece of a timeline says in addition.
+// The additional fields in the first piece of a timeline.
 struct Beginning {
   Database database;
-  std::uint32_t parent = 0;  // the timeline that it forks from; 0: the database is new
-  std::string history = {};  // PostgreSQL's history file
+  std::uint32_t parent = 0;  // number of the parent timeline; 0: the database is new
+  std::string history = {};  // contents of PostgreSQL's timeline history file
 };
 
 struct Piece {
   std::uint64_t number = 0;
-  Token token = 0;  // of its timeline
+  Token token = 0;  // token of the piece's timeline
   std::uint32_t timeline = 0;
   Lsn offset = 0;
   std::string bytes = {};
@@ -75,27 +75,28 @@ struct Piece {
   [[nodiscard]] Lsn end() const { return offset + bytes.size(); }
 };
 
-// An entry of the Raft log. One field is set.
+// An entry of the SQL group's Raft log. One of `piece`, `trim_before` and `establishes` is set.
 struct Entry {
   using Message = proto::SqlEntry;
   std::optional<Piece> piece = {};
-  std::uint64_t trim_before = 0;  // earlier pieces are deleted
-  Token establishes = 0;          // a majority has a copy of this database
+  std::uint64_t trim_before = 0;  // deletes the pieces before this piece number
+  Token establishes = 0;          // records that a majority has a copy of this database
   std::uint32_t version = kFormatVersion;
 };
 
-// Everything but the pieces themselves.
+// The metadata of the replicated WAL: everything but the pieces themselves.
 struct WalLog {
   using Message = proto::SqlWalLog;
   static constexpr std::size_t kMaxTimelines = 64;
 
   Database database;
-  // Until then, no client has used the database, and a leader without a copy may replace it.
+  // Whether a majority has had a copy of the database. Before that, no client has used the
+  // database, and a leader without a copy may replace it.
   bool is_established = false;
-  std::vector<Timeline> timelines;  // the latest ones, the current one last
+  std::vector<Timeline> timelines;  // the most recent timelines; the current one is last
   std::uint64_t first = 0;          // the number of the oldest piece that is kept
   std::uint64_t next = 0;           // the number that the next piece must have
-  Lsn start = 0;                    // of the oldest piece
+  Lsn start = 0;                    // WAL position of the oldest kept piece
   Lsn end = 0;
   std::uint32_t version = kFormatVersion;
 
@@ -111,13 +112,14 @@ struct WalLog {
     if (piece.number != next) return false;
     if (!piece.beginning) return piece.token == current().token && piece.offset == end;
     if (piece.beginning->parent == 0) return !is_established;
-    // A record that switches to the next file stands for the rest of its own.
+    // A fork may lie after `end`, up to the end of that WAL file: a segment switch record skips the
+    // remainder of its file.
     const Lsn furthest = (end + kSegmentBytes - 1) / kSegmentBytes * kSegmentBytes;
     return piece.beginning->database == database && piece.beginning->parent == current().number &&
            piece.timeline > current().number && piece.offset > current().begins_at &&
            piece.offset <= furthest;
   }
-  // Requires accepts(piece).
+  // Updates the metadata for an appended piece. Requires accepts(piece).
   void add(const Piece& piece) {
     if (piece.beginning) {
       if (piece.beginning->parent == 0) timelines.clear();
@@ -133,7 +135,7 @@ struct WalLog {
   friend bool operator==(const WalLog&, const WalLog&) = default;
 };
 
-// For an Entry, a WalLog or a Copy.
+// Serializes an Entry, a WalLog or a Copy as protobuf.
 template <class Record>
 [[nodiscard]] std::string encode(const Record& record) {
   return protobuf::encode<typename Record::Message>(record);

@@ -37,7 +37,7 @@ class Archive {
  public:
   static constexpr std::chrono::milliseconds kInterval{500};
 
-  // `directory`: sql.archive_dir; empty: there is no archive.
+  // `directory` is sql.archive_dir. If it is empty, nothing is archived.
   Archive(std::string directory, sql::Group& group, Logger logger)
       : directory_(std::move(directory)),
         group_(group),
@@ -54,13 +54,13 @@ class Archive {
     problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
   [[nodiscard]] std::uint64_t next_piece() const { return next_piece_; }
-  // Returns how long the oldest WAL has waited that is not archived.
+  // Returns how long the oldest unarchived WAL has been waiting.
   [[nodiscard]] std::uint64_t lag_secs() const {
     const std::uint64_t since_ms = waits_since_ms_;
     return since_ms == 0 ? 0 : (clock_.now_ms() - since_ms) / 1000;
   }
   [[nodiscard]] std::uint64_t gaps() const { return gaps_; }
-  // Empty: there is none.
+  // Returns why archiving fails or lags, or an empty string if it works.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
     if (!problem_.empty() || lag_secs() < 20) return problem_;
@@ -69,7 +69,8 @@ class Archive {
   }
 
  private:
-  // The folder is opened each time, because its file system may have been mounted again.
+  // Writes all new WAL pieces to the archive and syncs them. Opens the folder each time, because
+  // its file system may have been remounted.
   [[nodiscard]] Result<void> write(const sql::View& view) {
     Result<Directory> folder = Directory::open(directory_);
     for (const std::string& name :
@@ -110,7 +111,7 @@ class Archive {
   const Logger logger_;
   std::atomic<std::uint64_t> next_piece_;
   const BootClock clock_{};
-  std::atomic<std::uint64_t> waits_since_ms_{0};  // 0: no WAL waits
+  std::atomic<std::uint64_t> waits_since_ms_{0};  // 0: all WAL is archived
   std::atomic<std::uint64_t> gaps_{0};
   mutable std::mutex mutex_;
   std::string problem_;

@@ -27,14 +27,14 @@
 
 namespace seshat::postgres {
 
-// Returns where a WAL file begins. nullopt: this is the name of something else.
+// Returns the position at which a WAL file begins, or nullopt if `name` is not a WAL file name.
 [[nodiscard]] inline std::optional<Lsn> segment_start(std::string_view name) {
   if (name.size() != 24 || name.find_first_not_of("0123456789ABCDEF") != name.npos)
     return std::nullopt;
   return (from_hex(name.substr(8, 8)) << 32) + from_hex(name.substr(16)) * kSegmentBytes;
 }
 
-// Returns the folders of the nodes in the folder of a history.
+// Returns the paths of the per-node folders in the archive folder `history`.
 [[nodiscard]] inline Result<std::vector<std::string>> node_folders(const std::string& history) {
   Result<std::vector<std::string>> names = backup::names_in(history);
   if (!names) return names;
@@ -51,22 +51,24 @@ class ArchivedWal {
   struct Record {
     Lsn begin = 0;
     Lsn next = 0;                 // where the next record begins, or the page header before it
-    std::uint64_t commit_us = 0;  // since 1970; 0: it is no commit
-    bool prepares = false;        // PREPARE TRANSACTION
+    std::uint64_t commit_us = 0;  // commit time since 1970; 0: the record is not a commit
+    bool prepares = false;        // the record is a PREPARE TRANSACTION
   };
 
   [[nodiscard]] static Result<ArchivedWal> open(const std::vector<std::string>& folders);
 
-  // nullopt: no folder has this record complete and undamaged.
+  // Returns the record at `position`, or nullopt if no folder has it complete and undamaged.
   [[nodiscard]] std::optional<Record> read(Lsn position);
   // Returns the first record that can be found after `position`.
   [[nodiscard]] std::optional<Record> find_after(Lsn position);
   // Returns whether a node has archived more than the beginning of the unreadable record at
   // `position`.
   [[nodiscard]] bool continues_after(Lsn position);
-  // Returns a WAL file that has the records which were read.
+  // Assembles the WAL file that begins at `start`, taking each record from the folder where read()
+  // found it.
   [[nodiscard]] std::string segment(Lsn start);
-  // Returns the files that differ from the records which were read between these positions.
+  // Returns the files whose bytes between `begin` and `end` differ from the records that read()
+  // found.
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
@@ -77,7 +79,7 @@ class ArchivedWal {
   [[nodiscard]] std::string file_at(Lsn position) const {
     return segment_name(timeline_at(position), position);
   }
-  // Returns the history file of one of its timelines.
+  // Returns the contents of PostgreSQL's history file for `timeline`.
   [[nodiscard]] std::string history_of(std::uint32_t timeline) const {
     std::string text;
     for (const auto& [parent, end] : forks_) {
@@ -89,16 +91,17 @@ class ArchivedWal {
  private:
   static constexpr std::size_t kHeaderBytes = 24;
 
-  // The last source has no folder. It merges the others, for a record that is split between them.
+  // One node's folder, with its open file and cached page. The last source has no folder: it merges
+  // the others, for records that are split between them.
   struct Source {
     std::string folder;
-    std::string name = {};  // of `file`
+    std::string name = {};  // name of the open `file`
     FileHandle file{};
     std::pair<std::uint32_t, Lsn> page_at = {};
     std::string page = {};
   };
 
-  // Returns the page that has `position`. What is missing is zero.
+  // Returns the page that contains `position`. Missing bytes are zero.
   [[nodiscard]] std::string_view page(Source& source, Lsn position);
   [[nodiscard]] std::optional<Record> read_from(Source& source, Lsn position);
   [[nodiscard]] bool has_header(std::string_view page, Lsn at) const;
@@ -113,19 +116,21 @@ class ArchivedWal {
 
   std::vector<Source> sources_;
   std::size_t current_ = 0;
-  std::map<Lsn, std::size_t> chosen_ = {{0, 0}};  // the source from each position on
+  std::map<Lsn, std::size_t> chosen_ = {{0, 0}};  // start of a WAL range -> index in sources_
   std::set<Lsn> segments_;
-  std::uint32_t timeline_ = 0;  // the last one
+  std::uint32_t timeline_ = 0;  // the latest timeline
   Forks forks_;
-  std::pair<std::uint64_t, Lsn> end_;  // by the files `end`, which 1.0 does not write
-  std::uint64_t magic_ = 0;            // it depends on the version of PostgreSQL
+  // The highest timeline and position in the nodes' `end` files. Seshat 1.0 does not write them.
+  std::pair<std::uint64_t, Lsn> end_;
+  std::uint64_t magic_ = 0;            // page magic number, which depends on PostgreSQL's version
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-// Histories have no checksum, so the most frequent one counts.
+// Indexes the WAL files in `folders`. Timeline history files have no checksum, so the content that
+// most folders agree on is used.
 inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& folders) {
   ArchivedWal wal;
   std::map<std::uint32_t, std::map<Forks, int>> histories;
@@ -192,7 +197,7 @@ inline bool ArchivedWal::has_header(std::string_view page, Lsn at) const {
 
 inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source, Lsn position) {
   constexpr std::uint64_t kContinues = 1;
-  constexpr std::uint64_t kOverwrites = 8;  // a crashed primary has given up the record
+  constexpr std::uint64_t kOverwrites = 8;  // a crashed primary left the record unfinished
   constexpr std::size_t kHeadBytes = 64;
   const std::uint64_t length =
       number(page(source, position), after_header(position) % kPageBytes, 4);
@@ -229,7 +234,8 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source,
   return record;
 }
 
-// A commit has no blocks. Its data follow a few short headers, and begin with its time.
+// Fills in `record` from `head`, its first bytes. A commit record has no block references. Its data
+// follows a few short headers, and begins with the commit time.
 inline void ArchivedWal::describe(std::string_view head, Record& record) {
   constexpr std::uint64_t kYear2000Us = 946'684'800'000'000;
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
@@ -260,8 +266,8 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
   return std::nullopt;
 }
 
-// WAL beyond the known end may have arrived while this was reading. Only the first page of a folder
-// has no header.
+// The search stops at end_, because later WAL may have been archived during the read. Only the
+// first page of a folder can lack its header.
 inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) {
   for (const Lsn start : segments_) {
     for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kSegmentBytes;
@@ -279,8 +285,7 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) 
   return std::nullopt;
 }
 
-// A damaged length can look like that of an unfinished record, so this searches for the next one,
-// too.
+// A record with a damaged length can look unfinished, so this also searches for a later record.
 inline bool ArchivedWal::continues_after(Lsn position) {
   for (Lsn at = after_header(position) + 8; at % kPageBytes != 0 && at < end_.second; at += 8) {
     if (read(at)) return true;

@@ -37,7 +37,8 @@ namespace seshat::postgres {
 
 class BaseBackup {
  public:
-  // `name` must differ from that of other backups, and consist of letters and digits.
+  // Starts a backup of the primary. `name` must be unique among backups, and consist of letters and
+  // digits.
   [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const Home& home,
                                                                  const std::string& bin,
                                                                  const std::string& name,
@@ -67,13 +68,14 @@ class BaseBackup {
                           "--username=" + std::string(kAdmin)},
                          {},
                          theirs.fd()});
-    backup->program_->send(0);  // waits until it has its end of the pair
+    backup->program_->send(0);  // waits until the child has its end of the socket pair
     return backup;
   }
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
       : primary_(std::move(primary)), archive_(std::move(archive)) {}
 
-  // Empty: there is no more, before or after the pause.
+  // Returns the next bytes of the backup. An empty result means that it is time for pause(), or,
+  // after the pause, that the backup is complete.
   [[nodiscard]] Result<std::string> read() {
     constexpr std::size_t kPieceBytes = 1 << 20;
     Result<void> taken;
@@ -95,7 +97,7 @@ class BaseBackup {
     end_ = lsn_of(now->front());
     return primary_->await_log();
   }
-  // This fails if the pause has ended early, with its connection.
+  // Resumes the outbox. Fails if the pause ended early because its connection broke.
   [[nodiscard]] Result<void> resume() {
     const std::unique_ptr<Connection> paused = std::move(pause_);
     return paused ? paused->run("") : Error{"this backup has not paused"};
@@ -129,7 +131,8 @@ class BaseBackup {
     return {};
   }
 
-  // The base backup begins with a checkpoint, so it needs no WAL from before begin().
+  // Reads the next WAL file into waiting_. The base backup begins with a checkpoint, so it needs no
+  // WAL from before begin().
   [[nodiscard]] Result<void> read_segment() {
     const auto flushed = primary_->row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();
@@ -150,15 +153,15 @@ class BaseBackup {
   }
 
   const std::unique_ptr<Connection> primary_;
-  std::unique_ptr<Connection> pause_;  // see Session::pause_outbox
+  std::unique_ptr<Connection> pause_;  // the outbox pauses while it is open (Session::pause_outbox)
   Socket archive_;
-  std::optional<Program> program_;  // until its archive has ended
+  std::optional<Program> program_;  // pg_basebackup, until its output has ended
   std::uint32_t timeline_ = 0;
   Lsn next_ = 0;            // the next WAL file begins here
-  std::optional<Lsn> end_;  // the moment of the backup
+  std::optional<Lsn> end_;  // WAL position at which the backup ends; set by pause()
   bool has_segment_ = false;
   std::string waiting_;
-  std::size_t sent_bytes_ = 0;  // of waiting_
+  std::size_t sent_bytes_ = 0;  // bytes of waiting_ that read() has returned
 };
 
 }  // namespace seshat::postgres

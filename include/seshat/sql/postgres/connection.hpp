@@ -28,17 +28,18 @@
 
 namespace seshat::postgres {
 
-// It needs no password. Only the node can reach the socket, and it refuses this name to clients.
+// The PostgreSQL superuser that Seshat connects as. It needs no password: only the node can reach
+// the socket, and the node refuses clients that use this name.
 inline constexpr std::string_view kAdmin = "seshat_admin";
 
-// "16/B374D848"
+// Formats a WAL position as PostgreSQL does: "16/B374D848".
 [[nodiscard]] inline std::string text_of(sql::Lsn position) {
   std::array<char, 24> text{};
   std::snprintf(text.data(), text.size(), "%X/%X", static_cast<unsigned>(position >> 32),
                 static_cast<unsigned>(position));
   return text.data();
 }
-// Of the digits at the beginning; 0: there are none.
+// Parses the hex digits at the beginning of `text`. Returns 0 if there are none.
 [[nodiscard]] inline std::uint64_t from_hex(std::string_view text) {
   std::uint64_t number = 0;
   std::from_chars(text.data(), text.data() + text.size(), number, 16);
@@ -48,14 +49,14 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
   return from_hex(text) << 32 | from_hex(text.substr(text.find('/') + 1));
 }
 
-// As a name with '"', or as a text with '\''.
+// Quotes `text` as an SQL string literal, or as an identifier if `quote` is '"'.
 [[nodiscard]] inline std::string in_quotes(std::string_view text, char quote = '\'') {
   std::string out(1, quote);
   for (const char c : text.substr(0, text.find('\0'))) out.append(c == quote ? 2 : 1, c);
   return out + quote;
 }
 
-// The result of seshat.encoded(), split at its spaces: "x4745" ──> "GE".
+// Decodes the hex words that the SQL function seshat.encoded() produces: "x4745" becomes "GE".
 [[nodiscard]] inline std::vector<std::string> decoded(std::span<const std::string_view> words) {
   const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
   std::vector<std::string> all;
@@ -68,7 +69,7 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
   return all;
 }
 
-// Of a column; 0 for NULL.
+// Parses a column value as a number. Returns 0 for NULL.
 [[nodiscard]] inline std::uint64_t number_of(std::string_view text) {
   return parse_number<std::uint64_t>(text).value_or(0);
 }
@@ -81,7 +82,7 @@ class Messages {
   Messages(const Messages&) = delete;
   Messages& operator=(const Messages&) = delete;
 
-  // False: the pipe has ended, or the message is too long.
+  // Reads the next message. Returns false if the pipe has ended or the message is too long.
   [[nodiscard]] bool next() {
     while (unread_.empty() || !scanner_.next(unread_)) {
       unread_ = pipe_.read();
@@ -104,18 +105,18 @@ class Messages {
 
 class Connection {
  public:
-  using Row = std::vector<std::string>;  // NULL is empty
+  using Row = std::vector<std::string>;  // NULL becomes an empty string
   using Rows = std::vector<Row>;
   struct Options {
     Port port = Port::kServer;
     std::string database = "postgres";
     bool is_for_replication = false;
-    std::chrono::milliseconds timeout = {};  // for each answer; 0: none
-    std::uint32_t major = 0;  // the server's version; needed for the database of a user
+    std::chrono::milliseconds timeout = {};  // timeout for each answer; 0: none
+    std::uint32_t major = 0;  // the server's major version; required for user databases
   };
 
-  // The owner of a database can set defaults for its sessions, which must not apply here.
-  // `code` gets the SQLSTATE if the server refuses.
+  // Connects as the superuser, overriding any session defaults that the database's owner has set.
+  // `code` receives the SQLSTATE if the server refuses.
   [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const Home& home,
                                                                 const Options& options,
                                                                 std::string* code = nullptr) {
@@ -157,28 +158,30 @@ class Connection {
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
-  // The rows of all statements. Also returns when the server begins to stream.
+  // Runs the statements in `text` and returns all their rows. For a replication command, returns
+  // when the server begins to stream.
   [[nodiscard]] Result<Rows> query(std::string_view text) {
     return ask(pgwire::Body().text(text).message('Q'));
   }
-  // The SQLSTATE of the last query; empty: the server has sent no error.
+  // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
   [[nodiscard]] const std::string& code() const { return code_; }
   [[nodiscard]] Result<void> run(std::string_view text) {
     const Result<Rows> rows = query(text);
     return rows ? Result<void>() : rows.error();
   }
-  // The first row, which must have at least this many columns.
+  // Runs a query and returns its first row, which must have at least `columns` columns.
   [[nodiscard]] Result<Row> row(std::string_view text, std::size_t columns = 1) {
     Result<Rows> rows = query(text);
     if (!rows) return rows.error();
     if (rows->empty() || rows->front().size() < columns) return Error{"PostgreSQL has sent no row"};
     return std::move(rows->front());
   }
-  // Returns when the log has all WAL that the primary has written so far: a commit waits for that.
+  // Waits until the Raft log has all WAL that the primary has written so far, by making a
+  // synchronous commit.
   [[nodiscard]] Result<void> await_log() {
     return run("SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
-  // Commits without waiting for the log. Returns how far the server's WAL is on its disk then.
+  // Commits without waiting for the Raft log. Returns the server's flushed WAL position.
   [[nodiscard]] Result<sql::Lsn> commit_locally() {
     const Result<Rows> rows = query(
         "BEGIN; SET LOCAL synchronous_commit = local; SELECT pg_logical_emit_message(true, "
@@ -186,7 +189,7 @@ class Connection {
     if (!rows) return rows.error();
     return lsn_of(rows->at(1).at(0));
   }
-  // The beginning of a file in pg_wal. Empty: there is no such file.
+  // Returns the first `size_bytes` of a file in pg_wal, or an empty string if it does not exist.
   [[nodiscard]] Result<std::string> read_wal_file(const std::string& name,
                                                   std::uint64_t size_bytes = sql::kSegmentBytes) {
     const auto found =

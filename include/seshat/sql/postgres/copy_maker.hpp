@@ -65,7 +65,7 @@ class CopyMaker {
     Installation installation;
     Logger logger;
     const sql::Group& group;
-    std::uint64_t reserve_bytes;  // of the disk, which must stay free
+    std::uint64_t reserve_bytes;  // disk space that must stay free
   };
 
   CopyMaker(Environment environment, const sql::Postgres::CopyPlan& plan)
@@ -79,7 +79,7 @@ class CopyMaker {
           if (!made) home_.remove("next");
           return made;
         })) {}
-  ~CopyMaker() { cancel(); }  // then result_ waits for the thread
+  ~CopyMaker() { cancel(); }  // the destructor of result_ then joins the thread
   CopyMaker(const CopyMaker&) = delete;
   CopyMaker& operator=(const CopyMaker&) = delete;
 
@@ -88,7 +88,8 @@ class CopyMaker {
     is_cancelled_ = true;
     if (primary_) primary_->socket().close();
   }
-  // Once: the position up to which the copy has the WAL. nullopt: the work continues.
+  // Returns the position up to which the finished copy has the WAL, or nullopt while the work
+  // continues. The result can be taken only once.
   [[nodiscard]] std::optional<Result<Lsn>> take_result() {
     if (result_.wait_for(std::chrono::seconds(0)) != std::future_status::ready) return std::nullopt;
     return result_.get();
@@ -144,7 +145,8 @@ class CopyMaker {
                          is_cancelled_);
   }
 
-  // Another collation could sort differently on another node, and damage indexes.
+  // Creates a new database with initdb, and installs Seshat's schema. It uses the C collation,
+  // because others could sort differently on another node and damage indexes.
   [[nodiscard]] Result<void> create() {
     Arguments arguments = {data(),          "--username=" + std::string(kAdmin),
                            "--auth=reject", "--encoding=UTF8",
@@ -202,7 +204,8 @@ class CopyMaker {
     }
   }
 
-  // A replica would stream only what it has replayed, but the log may end inside a record.
+  // Copies the WAL files that the clone needs from the leader's replica. Streaming is not enough: a
+  // replica streams only what it has replayed, but the log may end inside a record.
   [[nodiscard]] Result<void> fetch_wal() {
     const auto place = [](Lsn position) { return in_quotes(segment_name(0, position).substr(8)); };
     const auto names = primary_->query(
@@ -241,7 +244,7 @@ class CopyMaker {
     return moved;
   }
 
-  // Some file systems share the blocks of both.
+  // Copies the folder "data" to "next". Some file systems share the blocks between the two.
   [[nodiscard]] Result<void> duplicate() {
     if (home_.free_bytes() < home_.size_bytes("data") + environment_.reserve_bytes) {
       return Error{"the disk has no room for a duplicate"};
@@ -262,8 +265,9 @@ class CopyMaker {
     return end;
   }
 
-  // pg_rewind sees the new timeline only after a checkpoint. It copies the primary's WAL files, and
-  // does not check that they reach back far enough.
+  // Runs pg_rewind on a duplicate of the old copy. pg_rewind sees the new timeline only after a
+  // checkpoint. It does not check that the WAL files it copies reach back far enough, so this
+  // function does.
   [[nodiscard]] Result<Lsn> rewind() {
     Result<void> done = duplicate();
     home_.remove("next/postmaster.pid");
@@ -284,7 +288,7 @@ class CopyMaker {
   [[nodiscard]] Lsn first_needed() const {
     return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
   }
-  // 0: there is no such label.
+  // Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.
   [[nodiscard]] static Lsn position_after(std::string_view text, std::string_view label) {
     const std::size_t at = text.rfind(label);
     return at == std::string_view::npos ? 0 : lsn_of(text.substr(at + label.size()));
@@ -293,8 +297,8 @@ class CopyMaker {
   const Environment environment_;
   const Home& home_;
   const sql::Postgres::CopyPlan plan_;
-  Lsn began_at_ = 0;  // the end of the primary's WAL
-  std::mutex mutex_;  // guards changes of the next two
+  Lsn began_at_ = 0;  // end of the primary's WAL when the copy began
+  std::mutex mutex_;  // guards changes of is_cancelled_ and primary_
   std::atomic<bool> is_cancelled_{false};
   std::unique_ptr<Connection> primary_;
   std::future<Result<Lsn>> result_;

@@ -27,8 +27,9 @@ namespace seshat::postgres {
   return control;
 }
 
-// A connection to a database whose schema is current. Null: it was dropped. A database that allows no
-// connections is opened for a moment, because it may have commands of at_commit.
+// Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
+// was dropped. If it forbids connections, they are allowed for a moment, because its outbox may
+// hold commands of at_commit.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database(const Home& home,
                                                                        Connection& control,
                                                                        std::uint64_t oid,

@@ -30,7 +30,8 @@
 
 namespace seshat::postgres {
 
-// While it exists, this thread opens files as `account`. Only Linux has accounts (find_account).
+// Makes this thread access files as `account` while the object exists. It works only on Linux; on
+// other systems, find_account() returns no account.
 class ActingAs {
  public:
   explicit ActingAs(const std::optional<Account>& account) {
@@ -43,7 +44,8 @@ class ActingAs {
   ActingAs& operator=(const ActingAs&) = delete;
 
  private:
-  // Returns the previous one. The C library would change the groups of all threads.
+  // Switches this thread's file access to `account`, and returns the previous account. It makes raw
+  // system calls, because the C library would change the groups of all threads.
   static Account change_to(Account account) {
 #ifdef __linux__
     const int error = errno;
@@ -60,7 +62,7 @@ class ActingAs {
 
 class Directory {
  public:
-  // Creates it if necessary, and gives it to `account`.
+  // Opens the directory, creating it if necessary, and makes `account` its owner.
   [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
                                               std::optional<Account> account = {}) {
     Directory opened;
@@ -81,15 +83,16 @@ class Directory {
     return opened;
   }
 
-  // The path of a file in it: for messages, and for use under as_owner().
+  // Returns the absolute path of `file`, for use in messages.
   [[nodiscard]] std::string name_of(std::string_view file) const { return name_ + "/" += file; }
+  // Returns the path by which this process opens `file`. Use it under as_owner().
   [[nodiscard]] std::string path(std::string_view file) const { return path_ + "/" += file; }
   [[nodiscard]] int fd() const { return handle_.fd(); }
-  // nullopt: the user of this process.
+  // Returns the directory's owner, or nullopt if that is the user of this process.
   [[nodiscard]] const std::optional<Account>& account() const { return account_; }
   [[nodiscard]] ActingAs as_owner() const { return ActingAs(account_); }
 
-  // As open(). It follows no link, and waits for no named pipe.
+  // Opens `file` with the flags of open(2). It follows no symlink, and does not block on a FIFO.
   [[nodiscard]] FileHandle open_file(std::string_view file, int flags) const {
     const ActingAs owner = as_owner();
     return FileHandle(
@@ -100,7 +103,7 @@ class Directory {
     struct ::stat status{};
     return ::lstat(path(file).c_str(), &status) == 0;
   }
-  // Its last 16 MB. Empty if it can't be read.
+  // Returns the contents of `file`, at most its last 16 MB. Returns "" if it can't be read.
   [[nodiscard]] std::string read(std::string_view file) const {
     const FileHandle in = open_file(file, O_RDONLY);
     const off_t end = ::lseek(in.fd(), 0, SEEK_END);
@@ -108,7 +111,7 @@ class Directory {
     std::string bytes(static_cast<std::size_t>(size), '\0');
     return ::pread(in.fd(), bytes.data(), bytes.size(), end - size) == size ? bytes : std::string();
   }
-  // The names in a directory.
+  // Returns the names of the entries in `directory`.
   [[nodiscard]] std::vector<std::string> list(std::string_view directory) const {
     const ActingAs owner = as_owner();
     std::vector<std::string> names;
@@ -119,7 +122,7 @@ class Directory {
     }
     return names;
   }
-  // Of a file, or of all files in a directory.
+  // Returns the disk usage of a file, or of a directory and everything in it.
   [[nodiscard]] std::uint64_t size_bytes(std::string_view directory) const {
     const ActingAs owner = as_owner();
     const auto size_of = [](const char* file) {
@@ -134,13 +137,13 @@ class Directory {
     }
     return sum;
   }
-  // Without the blocks that are reserved for root.
+  // Returns the free space on the disk, without the blocks that are reserved for root.
   [[nodiscard]] std::uint64_t free_bytes() const {
     struct ::statvfs disk{};
     return ::fstatvfs(fd(), &disk) == 0 ? std::uint64_t{disk.f_bavail} * disk.f_frsize : 0;
   }
 
-  // If one of these two fails, a later step fails.
+  // Creates a subdirectory. Like remove(), it ignores errors, which make a later step fail.
   void make_directory(std::string_view directory) const {
     const ActingAs owner = as_owner();
     ::mkdir(path(directory).c_str(), 0700);
@@ -160,7 +163,7 @@ class Directory {
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(path(to)).parent_path());
   }
-  // The file appears when it is complete. Zeros fill it up to `size_bytes`.
+  // Writes `file` atomically, through a temporary file, and pads it with zeros to `size_bytes`.
   [[nodiscard]] Result<void> write(const std::string& file, std::string_view contents, Sync sync,
                                    std::size_t size_bytes = 0) const {
     const std::string partial = file + ".new";

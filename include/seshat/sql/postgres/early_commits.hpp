@@ -22,7 +22,8 @@ namespace seshat::postgres {
 
 class EarlyCommits {
  public:
-  // Null: no server runs. When this returns, the previous one is not used any more.
+  // Sets the server process to watch; null if none runs. When this returns, the previous server is
+  // no longer used.
   void watch(Program* server) {
     const std::lock_guard lock(mutex_);
     server_ = server;
@@ -31,7 +32,8 @@ class EarlyCommits {
     if (line.is_early_commit()) ++count_;
   }
 
-  // How many there were until now. nullopt: the server has ended, so nothing is certain.
+  // Returns the number of early commits so far. Returns nullopt if the server has ended, because
+  // commits may then have stopped waiting without a warning.
   [[nodiscard]] std::optional<std::uint64_t> count() {
     const std::lock_guard lock(mutex_);
     if (server_ == nullptr || !server_->catch_up()) return std::nullopt;

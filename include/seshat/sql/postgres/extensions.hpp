@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/extensions.hpp - installs, updates and drops extensions that need the superuser.
 //
-// Its script runs as the superuser, and finds names in its own schema and in those of the extensions
-// that it requires. So no user may be able to write to any of these. The script runs in the schema
-// `extensions`. Afterwards, the extensions that allow it move to `public`, where dumps expect them.
+// An extension's script runs as the superuser, and finds names in its own schema and in those of
+// the extensions that it requires. So no user may be able to write to any of these. The script runs
+// in the schema `extensions`. Afterwards, the extensions that allow it move to `public`, where
+// dumps expect them.
 //
 // The database's owner owns the extension, but not its objects, so it can restore the comment that
 // a dump has. It could add objects of its own to the extension, which is checked before a script
@@ -21,7 +22,8 @@
 
 namespace seshat::postgres {
 
-// Without CASCADE and IF NOT EXISTS, it fails if a user takes one of the names in the meantime.
+// Script that installs or updates an extension, and installs those that it requires. It avoids
+// CREATE with CASCADE or IF NOT EXISTS, so that it fails if a user takes one of the names first.
 inline constexpr std::string_view kInstallExtension = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
   wanted name := current_setting('seshat.extension');
@@ -76,7 +78,7 @@ BEGIN
   EXECUTE moves;
 END $$;)sql";
 
-// Seshat's own schema is a part of plpgsql.
+// Script that drops an extension. It refuses plpgsql, because Seshat's schema is a member of it.
 inline constexpr std::string_view kDropExtension = R"sql(DO $$ DECLARE detail text; BEGIN
   IF current_setting('seshat.extension') = 'plpgsql' THEN RAISE 'Seshat needs it'; END IF;
   EXECUTE format('DROP EXTENSION %I', current_setting('seshat.extension'));
@@ -104,7 +106,7 @@ END $$;)sql";
   return Error{name + (updates ? " was not updated: " : " was not installed: ") + row.error().text};
 }
 
-// Fails if other objects depend on the extension.
+// Drops the extension `name`. Fails if other objects depend on it.
 [[nodiscard]] inline Result<void> drop_extension(Connection& database, const std::string& name) {
   std::string script = "SET seshat.extension = " + in_quotes(name) + ";";
   const Result<void> done = database.run(script.append(kDropExtension).append(kDropUnusedSchema));

@@ -32,12 +32,13 @@ class Guard {
  public:
   static constexpr std::chrono::milliseconds kInterval{100};
 
-  // `reserve_bytes`: limits.min_free_disk_mb.
+  // `reserve_bytes` is the disk space that must stay free (limits.min_free_disk_mb).
   Guard(const Home& home, std::uint64_t reserve_bytes, Logger logger)
       : home_(home), reserve_bytes_(reserve_bytes), logger_(std::move(logger)) {}
 
-  // Call it every kInterval while the server runs. `lacks_locks`: a new connection has found the lock
-  // table full. Returns whether a session has held up new connections.
+  // Ends sessions that fill the disk, hoard locks, or belong to a locked user. Call it every
+  // kInterval while the server runs. Set `lacks_locks` if a new connection has found the lock table
+  // full. Returns whether it has ended a session that blocked new connections.
   bool run(bool lacks_locks) {
     const std::lock_guard lock(mutex_);
     protect_disk();
@@ -56,8 +57,8 @@ class Guard {
     return false;
   }
 
-  // Call it before run() on a replica. After SET ROLE, a session would keep keys that its user has
-  // lost.
+  // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
+  // ROLE would otherwise keep that access. Call it on a replica, before run().
   void follow_key_users() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < check_at_ms_) return;
@@ -71,9 +72,9 @@ class Guard {
     if (connection_) key_users_ = rows->at(0).at(0);
   }
 
-  // Call it before a replica gets more WAL. It would crash if its replay found the lock table full.
-  // PostgreSQL can't reserve room there. So if one user's advisory locks fill half of the table,
-  // the replica refuses that user for ten minutes.
+  // Ends sessions to make room in a replica's lock table. Call it before the replica gets more WAL:
+  // replay crashes if the table is full, and PostgreSQL can't reserve room in it. A user whose
+  // advisory locks fill half of the table is banned from the replica for ten minutes.
   void protect_replay() {
     const std::lock_guard lock(mutex_);
     const auto users =
@@ -98,12 +99,14 @@ class Guard {
   }
 
  private:
-  // Queries lock catalogs, which needs room in the lock table, and may have to wait. This transaction
-  // takes these locks in advance. It has no snapshot between queries, so it does not hold up VACUUM.
+  // Begins a transaction that locks the catalogs in advance. Otherwise each query of the guard
+  // would need room in the lock table, and might have to wait. The transaction has no snapshot
+  // between queries, so it does not hold up VACUUM.
   static constexpr std::string_view kKeepLocks = R"sql(SET track_activities = off; BEGIN;
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
-  // Some statements wait for their lock before they check privileges, and others queue behind them.
+  // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
+  // Any user can do that, because some statements wait for their lock before they check privileges.
   static constexpr std::string_view kLoginBlockers = R"sql(
     SELECT pid FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE NOT granted AND mode = 'AccessExclusiveLock' AND (
@@ -114,8 +117,8 @@ class Guard {
   static constexpr std::string_view kMostLocks = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
-  // A user may hold half of the table in advisory locks, or all of it in idle sessions. Beyond that,
-  // it loses each session that has more than its share.
+  // Selects the sessions with more than their share of the lock table, if their user is over its
+  // limit. A user may hold half of the table in advisory locks, or all of it in idle sessions.
   static constexpr std::string_view kLockHoarders = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,
@@ -124,8 +127,8 @@ class Guard {
       FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
-  // If three quarters are taken: the oid and name of each user, and whether it has half in advisory
-  // locks.
+  // Selects a row for each user with locks if the lock table is over three quarters full. A row has
+  // the user's oid and name, and whether its advisory locks fill over half of the table.
   static constexpr std::string_view kUsersOfCrowdedTable = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total
@@ -137,7 +140,7 @@ WHERE total > 0.75 * size)sql";
       SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND total > 0.75 * share * current_setting('max_connections')::int)sql";
-  // 10 is the oid of the first superuser.
+  // Selects sessions that have blocked a query of the node for 3 s. Oid 10 is the first superuser.
   static constexpr std::string_view kBlockers = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
@@ -153,8 +156,9 @@ WHERE total > 0.75 * size)sql";
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
   }
-  // Temporary files go before the reserve is touched. A client can override read-only transactions,
-  // which it needs in order to delete data. It loses its session if the disk keeps filling.
+  // Ends sessions that fill the disk. The session with the largest temporary files is ended before
+  // the reserve is touched. Writing sessions are ended if the disk keeps filling: clients can
+  // override read-only mode, which they need in order to delete data.
   void protect_disk() {
     const std::uint64_t free_bytes = home_.free_bytes();
     if (free_bytes < reserve_bytes_ + reserve_bytes_ / 2) {
@@ -166,7 +170,8 @@ WHERE total > 0.75 * size)sql";
     if (end_sessions(kWriters, "it writes although the disk is nearly full"))
       mark_bytes_ = free_bytes;
   }
-  // Files and folders are named pgsql_tmp<pid>.<number>. "0": no process has a megabyte.
+  // Returns the pid of the process with the largest temporary files, or "0" if none has over 1 MB.
+  // These files and folders are named pgsql_tmp<pid>.<number>.
   [[nodiscard]] std::string largest_temporary_owner() const {
     const std::string folder = "data/base/pgsql_tmp/";
     std::map<std::uint64_t, std::uint64_t> sizes = {{0, 1 << 20}};
@@ -190,7 +195,7 @@ WHERE total > 0.75 * size)sql";
     return rows;
   }
 
-  // Returns whether there were any.
+  // Ends the client sessions that the query `pids` selects. Returns whether there were any.
   bool end_sessions(std::string_view pids, const char* reason) {
     const auto ended = ask(
         "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
@@ -210,11 +215,12 @@ WHERE total > 0.75 * size)sql";
   const BootClock clock_{};
   mutable std::mutex bans_mutex_;
   std::map<std::string, std::uint64_t> banned_until_ms_;
-  std::mutex mutex_;  // guards the rest
+  std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string key_users_ = "{}";  // their oids
+  std::string key_users_ = "{}";  // oids of the roles that may use keys, as an SQL array
   std::uint64_t check_at_ms_ = 0;
-  std::uint64_t mark_bytes_ = 0;  // of free space; writers may use a little more than that
+  // Watermark of free disk space; writing sessions are ended a little below it.
+  std::uint64_t mark_bytes_ = 0;
 };
 
 }  // namespace seshat::postgres

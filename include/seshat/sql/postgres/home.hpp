@@ -41,11 +41,11 @@ enum class Port : std::uint16_t { kServer = 5432, kKeys = 5433, kPrimary = 5434 
 
 class Home : public Directory {
  public:
-  // The file descriptors that programs inherit.
+  // File descriptor numbers under which child programs inherit the lock file and this directory.
   static constexpr int kLockFd = 8;
   static constexpr int kDirectoryFd = 9;
 
-  // `user`: sql.user.
+  // Opens or creates the directory `sql` in `data_dir`. `user` is the setting sql.user.
   [[nodiscard]] static Result<Home> open(const std::string& data_dir, const std::string& user) {
     const Result<std::optional<Account>> account = find_account(user);
     if (!account) return account.error();
@@ -54,7 +54,7 @@ class Home : public Directory {
     return Home(*std::move(directory));
   }
 
-  // The path of a file in it, for programs of PostgreSQL.
+  // Returns the path by which PostgreSQL's programs reach `file` in this directory.
   [[nodiscard]] std::string their_path(std::string_view file = {}) const {
     return file.empty() ? their_path_ : their_path_ + "/" += file;
   }
@@ -66,7 +66,8 @@ class Home : public Directory {
     return connect_to(path(socket(port)));
   }
 
-  // Programs inherit the lock. It is free when the last one of an earlier process has ended.
+  // Tries to lock the directory. Child programs inherit the lock, so this returns false while a
+  // program of an earlier node process still runs.
   [[nodiscard]] bool try_lock() {
     if (lock_.fd() >= 0) return true;
     FileHandle file(::open(path("lock").c_str(),

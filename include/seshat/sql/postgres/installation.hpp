@@ -30,12 +30,13 @@
 
 namespace seshat::postgres {
 
-// Older replicas reuse WAL files, and could replace one that Seshat is writing.
+// The oldest supported major version of PostgreSQL. Replicas of older versions recycle WAL files,
+// and could replace one that Seshat is writing.
 inline constexpr std::uint32_t kOldestMajor = 15;
 
 struct Installation {
   std::string bin;      // the directory with the programs
-  std::string version;  // "15.8"
+  std::string version;  // full version, such as "15.8"
   std::uint32_t major = 0;
 };
 
@@ -44,7 +45,7 @@ struct Account {
   gid_t group = 0;
 };
 
-// Empty if it can't be read.
+// Returns the contents of a file, or "" if it can't be read.
 [[nodiscard]] inline std::string contents_of(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   std::ostringstream contents;
@@ -54,13 +55,14 @@ struct Account {
 
 namespace detail {
 
-// "15" of "15.8" or "18beta1"; 0: none.
+// Returns the number at the start of `text` (15 for "15.8", 18 for "18beta1"), or 0 if it has none.
 [[nodiscard]] inline std::uint32_t leading_number(std::string_view text) {
   return parse_number<std::uint32_t>(text.substr(0, text.find_first_not_of("0123456789")))
       .value_or(0);
 }
 
-// The program prints, for example, "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
+// Returns the installation in the directory `bin`, if there is one. It parses the output of
+// `postgres --version`, such as "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
 [[nodiscard]] inline std::optional<Installation> installation_in(const std::string& bin) {
   if (::access((bin + "/postgres").c_str(), X_OK) != 0 || bin.find('\'') != std::string::npos) {
     return std::nullopt;
@@ -76,7 +78,8 @@ namespace detail {
                       leading_number(words[2])};
 }
 
-// PATH, and the places of Debian, Red Hat and Homebrew.
+// Returns the directories to search for PostgreSQL: PATH, and those of Debian, Red Hat and
+// Homebrew.
 [[nodiscard]] inline std::vector<std::string> usual_places() {
   std::vector<std::string> places;
   const char* path = std::getenv("PATH");
@@ -92,7 +95,8 @@ namespace detail {
   return places;
 }
 
-// See sql/postgres/early_commits.hpp. A small file only starts the real program, and can't be checked.
+// Returns whether the `postgres` binary contains the warnings that sql/postgres/early_commits.hpp
+// relies on. A small file is accepted unchecked, because it is only a wrapper for the real binary.
 [[nodiscard]] inline bool warns_of_early_commits(const std::string& bin) {
   const std::string program = contents_of(bin + "/postgres");
   const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };
@@ -127,12 +131,13 @@ namespace detail {
 
 }  // namespace detail
 
-// The version that has made a data directory; 0: there is none.
+// Returns the major version that created a data directory, or 0 if there is no such directory.
 [[nodiscard]] inline std::uint32_t major_of_data(const std::string& directory) {
   return detail::leading_number(contents_of(directory + "/PG_VERSION"));
 }
 
-// `bin`: sql.postgres_dir. `major`: the version that is needed; 0: any that is new enough.
+// Finds a usable PostgreSQL in `bin` (sql.postgres_dir), or in the usual directories if `bin` is
+// empty. `major` is the required version; 0 accepts any that is new enough.
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin,
                                                             std::uint32_t major) {
   std::string problem;
@@ -151,8 +156,8 @@ namespace detail {
       "on Debian and Ubuntu), or set sql.postgres_dir to the directory with its programs"};
 }
 
-// The extensions whose files are installed, separated by spaces. They are in share/, at one of the
-// places that Debian, other packages, and a build from source use.
+// Returns the names of the extensions whose files are installed, separated by spaces. It searches
+// the share/ directories that Debian, other packages, and a build from source use.
 [[nodiscard]] inline std::string extensions_of(const Installation& installation) {
   std::error_code error;
   const std::filesystem::path root =
@@ -171,14 +176,15 @@ namespace detail {
   return joined(std::vector(names.begin(), names.end()), " ");
 }
 
-// "de_DE.UTF-8" and "de_DE.utf8" name the same locale.
+// Normalizes a locale name, so that "de_DE.UTF-8" and "de_DE.utf8" compare equal.
 [[nodiscard]] inline std::string normal_locale(std::string_view name) {
   std::string normal = to_lower(name);
   std::erase(normal, '-');
   return normal;
 }
 
-// PostgreSQL refuses to run as root. `name`: sql.user. nullopt: it runs as the user of this process.
+// Returns the account that runs PostgreSQL, which refuses to run as root. `name` is sql.user.
+// Returns nullopt if this process is not root: PostgreSQL then runs as the same user.
 [[nodiscard]] inline Result<std::optional<Account>> find_account(const std::string& name) {
   if (::geteuid() != 0) return std::optional<Account>();
 #ifndef __linux__

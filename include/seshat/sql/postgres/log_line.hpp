@@ -22,13 +22,13 @@ namespace seshat::postgres {
 
 inline constexpr std::string_view kLogLinePrefix = "\\n@%p|%e|%b|";
 
-// The warnings of a commit that has stopped waiting for the log (syncrep.c).
+// The warnings that PostgreSQL logs when a commit stops waiting for replication (syncrep.c).
 inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
     "canceling wait for synchronous replication due to user request",
     "canceling the wait for synchronous replication and terminating connection due to "
     "administrator command"};
 
-// A line without the prefix has only `text`.
+// A parsed line of PostgreSQL's log. If the line lacks kLogLinePrefix, only `text` is set.
 struct LogLine {
   std::string_view text;
   std::string_view pid = {};
@@ -40,7 +40,8 @@ struct LogLine {
     return !pid.empty() && text.starts_with(kWarning) &&
            std::ranges::count(kEarlyCommitWarnings, text.substr(kWarning.size())) != 0;
   }
-  // Recovery has failed, and not for lack of resources or because of a setting.
+  // Returns whether the line reports that recovery has failed because of damaged files, rather than
+  // for lack of resources or because of a setting.
   [[nodiscard]] bool shows_damage() const {
     return process == "startup" && (text.starts_with("FATAL:") || text.starts_with("PANIC:")) &&
            (code.starts_with("XX") || code.starts_with("58") || code == "55000" || code == "42809");
@@ -62,15 +63,15 @@ struct LogLine {
   return parsed;
 }
 
-// The beginning of `text`, up to where it could quote a password.
+// Returns `text`, cut off at the first place where it could quote a password.
 [[nodiscard]] inline std::string_view before_secrets(std::string_view text) {
   if (text.starts_with("FATAL:  password authentication failed")) return text;
   return text.substr(0, std::min(text.find(" at or near \""), to_lower(text).find("password")));
 }
 
-// The level at which the node logs a line of the server.
+// Returns the level at which the node logs a line of PostgreSQL's output.
 [[nodiscard]] inline LogLevel level_of(std::string_view line) {
-  // What a server says at each start and promotion, or while it waits for WAL.
+  // Parts of the messages that PostgreSQL logs at each start and promotion, or while it awaits WAL.
   constexpr auto kRoutine =
       std::to_array<std::string_view>({"invalid record length",
                                        "invalid magic number",

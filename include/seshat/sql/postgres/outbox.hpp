@@ -42,8 +42,8 @@
 
 namespace seshat::postgres {
 
-using Oid = std::uint64_t;  // of a database
-using Pid = std::uint64_t;  // of a session's process
+using Oid = std::uint64_t;  // object id of a database
+using Pid = std::uint64_t;  // process id of a session's backend
 
 class Outbox {
  public:
@@ -57,15 +57,15 @@ class Outbox {
     Counts& counts;
     Logger logger;
     sql::Database database;
-    std::string history;  // see sql::View::history_name
+    std::string history;  // name of the WAL history; see sql::View::history_name()
     std::size_t max_workers;
   };
-  // One call of at_commit.
+  // One call of the SQL function seshat.at_commit().
   struct Call {
     Oid oid = 0;
     Xid xid = 0;
     Pid pid = 0;
-    bool waits = true;  // seshat.wait
+    bool waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
   };
 
   Outbox(Environment environment, const std::set<Oid>& databases)
@@ -73,15 +73,17 @@ class Outbox {
   ~Outbox() { stop(); }
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
-  // Ends all waits and threads. One caller at a time.
+  // Wakes all waiting callers, and joins the threads. Only one thread at a time may call it.
   void stop();
 
-  // Returns when the database can't be dropped any more.
+  // Registers a call of at_commit. Returns when a worker is connected to the call's database, which
+  // keeps that database from being dropped.
   [[nodiscard]] Result<void> announce(const Call& call);
-  // Call it when a session may have committed; with pid 0 for any session. Waits for its commands,
-  // and returns a warning for the client, or an empty text. nullopt: the outbox has stopped.
+  // Waits until the committed at_commit commands of session `pid` have run; 0 means all sessions.
+  // Call it when the session may have committed. Returns a warning for the client, "" if there is
+  // none, or nullopt if the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
-  // Whether await() for one session would return an empty text at once.
+  // Returns whether await() for this session would return at once, without a warning.
   [[nodiscard]] bool is_settled(Oid oid, Pid pid) const {
     const std::lock_guard lock(mutex_);
     const auto found = workers_.find(oid);
@@ -89,20 +91,20 @@ class Outbox {
   }
 
   [[nodiscard]] bool is_scanned() const { return is_scanned_; }
-  // False: the outbox has stopped.
+  // Waits for the initial scan of all databases. Returns false if the outbox has stopped.
   [[nodiscard]] bool await_scan() {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Scans one database ahead of the others, which upgrades its schema.
+  // Scans one database now if the initial scan has not reached it yet. This upgrades its schema.
   [[nodiscard]] Result<void> scan(Oid oid) {
     std::unique_lock lock(mutex_);
     return unscanned_.contains(oid) ? connect(lock, oid) : Result<void>();
   }
 
-  // For a backup: until resume(), each command is either executed and deleted, or not begun. Call
-  // resume() after a failure, too.
+  // Pauses delivery for a backup: until resume(), each command is either executed and deleted, or
+  // not begun. Returns false after a timeout or stop(). Call resume() in that case, too.
   [[nodiscard]] bool pause() {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
@@ -118,14 +120,14 @@ class Outbox {
     for (const auto& [oid, worker] : workers_) worker->alarm->wake();
   }
 
-  // Committed transactions whose commands have not run.
+  // Returns the number of committed transactions whose commands have not run yet.
   [[nodiscard]] std::uint64_t waiting() const {
     const std::lock_guard lock(mutex_);
     std::uint64_t count = 0;
     for (const auto& [oid, worker] : workers_) count += worker->committed.size();
     return count;
   }
-  // Empty: there is none.
+  // Returns the error of a database whose worker fails, or "" if there is none.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
     return problems_.empty() ? "" : problems_.begin()->second;
@@ -140,13 +142,13 @@ class Outbox {
 
   using Lock = std::unique_lock<std::mutex>;
 
-  // The transactions of one session that it has not waited for yet.
+  // A session's transactions whose commands it has not awaited yet, and the error to report to it.
   struct Client {
     std::map<Xid, bool> waits;
     std::string error;
   };
   struct Worker {
-    // When a shard for which this transaction waits has last completed a batch.
+    // Returns the last time at which a shard with pending rows of `xid` completed a batch.
     [[nodiscard]] std::uint64_t progress_ms(Xid xid) {
       std::uint64_t at_ms = 0;
       if (!shards.contains(xid)) return at_ms;
@@ -157,7 +159,8 @@ class Outbox {
     std::set<Xid> open;
     std::set<Xid> committed;
     std::map<Pid, Client> clients;
-    std::map<Xid, std::set<raft::GroupId>> shards;  // that have rows of a committed transaction
+    // For each committed transaction, the shards that still have to execute its rows.
+    std::map<Xid, std::set<raft::GroupId>> shards;
     std::map<raft::GroupId, std::uint64_t> progress_at_ms;
     std::uint64_t used_at_ms = 0;
     std::uint64_t snapshots_begun = 0;
@@ -167,7 +170,8 @@ class Outbox {
     bool may_have_batch = false;
     bool has_ended = false;
     std::shared_ptr<Socket> socket;
-    std::shared_ptr<Wakeup> alarm = std::make_shared<Wakeup>();  // shards may use it after the end
+    // Wakes the worker; it is shared because callbacks of shards may outlive the worker.
+    std::shared_ptr<Wakeup> alarm = std::make_shared<Wakeup>();
     std::thread thread;
   };
 
@@ -189,14 +193,14 @@ class Outbox {
   const BootClock clock_{};
   std::atomic<bool> is_scanned_{false};
 
-  mutable std::mutex mutex_;  // guards the rest, and each Worker
+  mutable std::mutex mutex_;  // guards the members below, and each Worker
   std::condition_variable changed_;
   bool is_stopping_ = false;
   std::size_t pauses_ = 0;
   std::set<Oid> unscanned_;
   std::map<Oid, std::string> problems_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
-  std::vector<std::shared_ptr<Worker>> ended_;  // their threads are not joined yet
+  std::vector<std::shared_ptr<Worker>> ended_;  // ended workers whose threads are not joined yet
   Wakeup stop_alarm_;
   std::thread scanner_;
 };
@@ -220,7 +224,8 @@ inline void Outbox::stop() {
   if (scanner_.joinable()) scanner_.join();
 }
 
-// A database that can't be opened is tried again until it can, or is dropped.
+// Starts a worker for each database, to deliver what the last primary has left. A database that
+// can't be opened is retried until it opens or is dropped.
 inline void Outbox::scan() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
@@ -278,7 +283,8 @@ inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
                                        : "the node can't connect to this database"};
 }
 
-// A commit waits as long as one of its shards makes progress.
+// The wait ends with a warning if none of the transaction's shards completes a batch for
+// kShardSilenceMs.
 inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
@@ -318,7 +324,8 @@ inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
 
 // ---- Workers ------------------------------------------------------------------------------------
 
-// A connection that has failed stays until it is replaced, so that nobody drops its database.
+// Runs a worker's thread: connects to the database, delivers its outbox, and retries after errors.
+// A failed connection stays open until it is replaced, so that nobody can drop the database.
 inline void Outbox::work(Oid oid, Worker& worker) {
   name_this_thread("seshat-outbox");
   std::unique_ptr<Connection> connection;
@@ -352,7 +359,7 @@ inline void Outbox::work(Oid oid, Worker& worker) {
   changed_.notify_all();
 }
 
-// Returns when the outbox of the database is empty and quiet.
+// Delivers the commands of one database, until its outbox is empty and was unused for kQuietMs.
 inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
@@ -387,7 +394,8 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
   return {};
 }
 
-// The snapshot comes first: every transaction that has ended in it was announced before.
+// Finds the open transactions that have ended, and queues their rows. It takes the snapshot before
+// it goes through `worker.open`, so each transaction that has ended in it is already announced.
 inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery) {
   if (worker.open.empty()) return {};
   ++worker.snapshots_begun;
@@ -412,7 +420,8 @@ inline void Outbox::note(Worker& worker, const OutboxDelivery::Progress& progres
   for (const auto& [xid, error] : progress.errors) {
     const std::string text = "a command of at_commit has failed; it stays in seshat.outbox";
     environment_.logger.warn(text, {{"xid", xid}, {"reason", error}});
-    worker.used_at_ms = clock_.now_ms();  // so that its session finds the error
+    // Keeps the worker alive, so that the session can still fetch the error.
+    worker.used_at_ms = clock_.now_ms();
     for (auto& [pid, client] : worker.clients) {
       if (client.waits.contains(xid) && client.waits[xid]) client.error = text + ": " += error;
     }

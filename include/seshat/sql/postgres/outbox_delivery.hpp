@@ -41,7 +41,7 @@ namespace seshat::postgres {
 
 using Xid = std::uint64_t;  // a transaction id, with its epoch
 
-// Which transactions had ended at one moment.
+// A PostgreSQL snapshot: it tells which transactions had ended at one moment.
 struct Snapshot {
   Xid next = 0;
   std::set<Xid> running = {};
@@ -54,13 +54,14 @@ class OutboxDelivery {
   struct Environment {
     Connection& connection;
     sql::Keys& keys;
-    std::string source;          // see sql::Keys::Batch
-    std::function<void()> wake;  // a shard has answered; any thread, also after the destructor
+    std::string source;          // identifies this outbox to the shards; see sql::Keys::Batch
+    // Called when a shard has replied: on any thread, and possibly after this object is destroyed.
+    std::function<void()> wake;
   };
   struct Progress {
     std::vector<Xid> finished;
     std::vector<std::pair<Xid, std::string>> errors;
-    std::set<raft::GroupId> shards;  // that have completed a batch
+    std::set<raft::GroupId> shards;  // shards that have completed a batch
     std::uint64_t rows = 0;
     std::vector<std::pair<Xid, raft::GroupId>> parts_queued;
     std::vector<std::pair<Xid, raft::GroupId>> parts_finished;
@@ -69,9 +70,11 @@ class OutboxDelivery {
   explicit OutboxDelivery(Environment environment)
       : environment_(std::move(environment)), connection_(environment_.connection) {}
 
-  // Call it first. Returns the transactions that have rows or are prepared.
+  // Scans the outbox table, and returns the transactions that have rows in it or are prepared. Call
+  // it before any other function.
   [[nodiscard]] Result<std::set<Xid>> load();
-  // "10:20:10,14": the oldest running transaction, the next one, and all running ones.
+  // Returns the current snapshot. PostgreSQL prints it as "10:20:10,14": the oldest running
+  // transaction, the next one, and all running ones.
   [[nodiscard]] Result<Snapshot> snapshot() {
     const auto row = connection_.row("SELECT pg_current_snapshot()");
     if (!row) return row.error();
@@ -80,9 +83,11 @@ class OutboxDelivery {
     for (std::size_t i = 2; i < numbers.size(); ++i) snapshot.running.insert(number_of(numbers[i]));
     return snapshot;
   }
-  // Step 1, for all transactions that have ended in one snapshot.
+  // Appends the rows of the `ended` transactions to the queues of their shards (step 1 above). Pass
+  // all transactions that have ended in one snapshot together.
   [[nodiscard]] Result<void> enqueue(const std::vector<Xid>& ended);
-  // Steps 2 to 4, as far as they need not wait for a shard.
+  // Forms batches, sends them, and deletes executed rows (steps 2 to 4 above), without waiting for
+  // a shard. It forms new batches only if `may_claim` is true.
   [[nodiscard]] Result<Progress> advance(bool may_claim);
   [[nodiscard]] bool has_batch() const {
     return std::ranges::any_of(shards_,
@@ -94,7 +99,7 @@ class OutboxDelivery {
 
   static constexpr std::uint64_t kBatchRows = 500;
   static constexpr std::uint64_t kBatchBytes = 512 << 10;
-  // Within a batch, a row's place has the number of its part above its id.
+  // Number of bits for the row id in a row's position in its batch: `part << kIdBits | id`.
   static constexpr int kIdBits = 48;
   static constexpr std::string_view kColumns =
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
@@ -114,11 +119,12 @@ class OutboxDelivery {
   };
   struct Shard {
     std::deque<Part> queue;
-    std::uint64_t number = 0;                // of the batch
-    std::map<std::uint64_t, Claimed> batch;  // by place
-    std::deque<std::uint64_t> unexecuted;    // places
+    std::uint64_t number = 0;                // number of the current batch
+    std::map<std::uint64_t, Claimed> batch;  // rows of the current batch, by position
+    std::deque<std::uint64_t> unexecuted;    // positions of the rows not yet executed
     std::size_t rows_at_once = kBatchRows;
-    std::shared_ptr<std::promise<Executed>> promise;  // a node that stops drops its callbacks
+    // Keeps the promise from breaking when a stopping node drops the callback that fulfils it.
+    std::shared_ptr<std::promise<Executed>> promise;
     std::future<Executed> answer;
     std::uint64_t retry_at_ms = 0;
   };
@@ -160,7 +166,8 @@ class OutboxDelivery {
 // Bodies
 // =================================================================================================
 
-// CREATE DATABASE copies the rows of its template, which are executed there.
+// Pending rows that CREATE DATABASE has copied from a template are deleted here, because the
+// template's own outbox executes them.
 inline Result<std::set<Xid>> OutboxDelivery::load() {
   const auto prepared = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
@@ -185,7 +192,8 @@ inline Result<std::set<Xid>> OutboxDelivery::load() {
   return found;
 }
 
-// A restored cluster may have other shards than the one that has made the rows.
+// Recomputes the shard of each pending row, and adds the row's transaction to `found`. A restored
+// cluster may have other shards than the cluster that wrote the rows.
 inline Result<void> OutboxDelivery::correct_shards(std::set<Xid>& found) {
   std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" + std::string(kColumns) +
                            "FROM seshat.outbox WHERE error IS NULL; ";
@@ -223,7 +231,8 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
   return {};
 }
 
-// If a deletion is lost in a crash, its batch is only sent again. So it need not wait for the log.
+// Deleting executed rows does not wait for replication: if a crash loses the deletion, the batch is
+// only sent again.
 inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) {
   std::string deletions;
   for (auto& [id, shard] : shards_) {
@@ -238,7 +247,7 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) 
   if (done && !deletions.empty()) {
     done = connection_.run(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
                            array_of(progress_.finished));
-    environment_.wake();  // clients get their replies before the next claim
+    environment_.wake();  // claim in the next round, so that clients get their replies first
   } else if (done && may_claim) {
     done = claim();
   }
@@ -279,7 +288,8 @@ inline Result<void> OutboxDelivery::claim() {
   return {};
 }
 
-// Limits may have changed since at_commit has checked a command.
+// Adds claimed rows to the batches of their shards. It checks each command again, because limits
+// may have changed since at_commit checked it.
 inline void OutboxDelivery::take_claimed(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
     Shard& shard = shards_[shard_of(row.at(0))];
@@ -315,7 +325,8 @@ inline void OutboxDelivery::send(raft::GroupId id, Shard& shard) {
                             });
 }
 
-// Rows that are too much for one log entry are sent in halves.
+// Processes the shard's reply, if it has arrived. If the rows were too large for one log entry, the
+// next attempt sends half as many.
 inline void OutboxDelivery::receive(Shard& shard) {
   constexpr std::uint64_t kRetryMs = 50;
   if (!shard.answer.valid() ||
@@ -336,7 +347,7 @@ inline void OutboxDelivery::receive(Shard& shard) {
   for (std::size_t i = 0; i < shard.rows_at_once; ++i) shard.unexecuted.pop_front();
 }
 
-// Returns the statements that remove the batch.
+// Records the shard's batch as done. Returns the SQL that deletes its rows or stores their errors.
 inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> ids;

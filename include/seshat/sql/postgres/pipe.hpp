@@ -36,12 +36,14 @@ using backup::FileHandle;
 
 enum class Awaited : std::uint8_t { kBytes, kRoom };
 
-// Pipe::watch() leads to one call of one of these functions, perhaps before it returns.
+// The callbacks of Pipe::watch(). Each watch() causes one call of one of them, possibly before
+// watch() returns.
 class PipeWatcher {
  public:
-  // The pipe is ready when this socket is.
+  // Asks the watcher to wait for `socket` itself: the pipe is ready when that socket is.
   virtual void watch_socket(int socket, Awaited what) = 0;
-  // Any thread. `has_time`: the watcher may use this thread for a moment.
+  // Reports that the pipe is ready. Any thread may call it. If `has_time` is true, the watcher may
+  // do brief work on the calling thread.
   virtual void pipe_is_ready(bool has_time) = 0;
 
  protected:
@@ -51,21 +53,24 @@ class PipeWatcher {
 class Pipe {
  public:
   virtual ~Pipe() = default;
-  // Waits for bytes. They are valid until the next call. Empty: no more will come.
+  // Waits for bytes, and returns them; "" at the end of the stream. They are valid until the next
+  // read.
   [[nodiscard]] virtual std::string_view read() = 0;
-  // Waits for room. False: the pipe is broken.
+  // Writes all `bytes`, blocking while the pipe is full. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool write(std::string_view bytes) = 0;
-  // Nothing more will be written, but reading continues.
+  // Closes the pipe for writing only. Reading continues.
   virtual void finish() = 0;
-  // Also ends a read() or write() that waits.
+  // Closes both directions, and wakes a blocked read() or write().
   virtual void close() = 0;
 
   // ---- Without waiting
-  // As read(). nullopt: nothing has arrived.
+  // Reads like read(), but returns nullopt instead of blocking.
   [[nodiscard]] virtual std::optional<std::string_view> try_read() = 0;
-  // Removes what was written from `bytes`. The next call must pass the rest. False: the pipe is broken.
+  // Writes as much as fits without blocking, and removes it from `bytes`. The next call must pass
+  // the remainder. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
-  // Tells `watcher` when it is worth trying again. One watcher at a time for each `what`.
+  // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each value of `what`
+  // can have only one watcher at a time.
   virtual void watch(Awaited what, PipeWatcher& watcher) = 0;
 };
 
@@ -73,7 +78,7 @@ class Socket final : public Pipe {
  public:
   explicit Socket(FileHandle file) : file_(std::move(file)) {}
 
-  // After this time, read() and write() fail. 0: never.
+  // Sets the time after which a blocked read() or write() fails. 0 means no timeout.
   void set_timeout(std::chrono::milliseconds time) {
     has_timeout_ = time.count() != 0;
     const timeval limit{static_cast<time_t>(time.count() / 1000),
@@ -82,12 +87,12 @@ class Socket final : public Pipe {
       ::setsockopt(file_.fd(), SOL_SOCKET, option, &limit, sizeof limit);
     }
   }
-  // Whether read() would return at once, now or within `time`.
+  // Waits up to `time` for the socket to become readable, and returns whether it is.
   [[nodiscard]] bool is_readable(std::chrono::milliseconds time) const {
     pollfd watched{file_.fd(), POLLIN, 0};
     return ::poll(&watched, 1, static_cast<int>(time.count())) > 0;
   }
-  // For a few bytes that must not wait. If they do not fit, the socket is closed.
+  // Writes a few bytes without blocking. Closes the socket if they do not fit in its send buffer.
   void write_now(std::string_view bytes) {
     const ssize_t sent =
         ::send(file_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
@@ -97,7 +102,8 @@ class Socket final : public Pipe {
   [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }
   [[nodiscard]] bool write(std::string_view bytes) override {
     while (send(bytes, 0) && !bytes.empty() && !has_timeout_) {
-      pollfd watched{file_.fd(), POLLOUT, 0};  // a watcher has made the socket non-blocking
+      // Wait for buffer space here, because a watcher has made the socket non-blocking.
+      pollfd watched{file_.fd(), POLLOUT, 0};
       ::poll(&watched, 1, -1);
     }
     return bytes.empty();
@@ -137,7 +143,7 @@ class Socket final : public Pipe {
   }
 
   FileHandle file_;
-  std::string buffer_ = std::string(8 << 10, '\0');  // grows while reads fill it
+  std::string buffer_ = std::string(8 << 10, '\0');  // receive buffer; grows while reads fill it
   std::size_t last_size_ = 0;
   bool has_timeout_ = false;
 };
@@ -150,7 +156,7 @@ class Socket final : public Pipe {
   }
   path.copy(address.sun_path, path.size());
   FileHandle file(::socket(AF_UNIX, SOCK_STREAM, 0));
-  const timeval limit{10, 0};  // a server that has stopped accepts nothing
+  const timeval limit{10, 0};  // timeout for connect(), in case the server hangs
   ::setsockopt(file.fd(), SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
   if (file.fd() < 0 ||
       ::connect(file.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {

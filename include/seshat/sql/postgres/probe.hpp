@@ -34,22 +34,22 @@ class Probe {
     std::string reason = {};
   };
 
-  // How long one step of the probe has waited.
+  // Tracks how long one step of the probe (connecting or committing) has waited for the server.
   struct Wait {
     void begin(std::uint64_t now_ms, const char* what) {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
     }
-    // The server has made progress. If the step is still blocked, its time begins again: the server
-    // may hang right now, and no later probe would notice that.
+    // Records that the server has made progress. If the step is still blocked, its timer restarts:
+    // the server may hang right now, and no later probe would notice that.
     void note_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
     }
 
-    std::uint64_t since_ms = 0;  // 0: nothing is awaited
+    std::uint64_t since_ms = 0;  // when the wait began; 0: not waiting
     std::string reason;
-    bool is_blocked = false;  // in a call to the server
+    bool is_blocked = false;  // whether the step is inside a call to the server
   };
 
   Probe(const Home& home, const Clock& clock) : home_(home), clock_(clock) {}
@@ -78,9 +78,10 @@ class Probe {
     if (written ? *written <= logged_ : is_full((*connection)->code())) writing_ = {};
   }
 
-  // Whether a probe has found the lock table full since the last call.
+  // Returns whether a probe has found the lock table full since the last call.
   [[nodiscard]] bool take_lacks_locks() { return lacks_locks_.exchange(false); }
-  // A client was the reason for the wait so far. It could do the same to the next primary.
+  // Restarts the timers, because a client has caused the wait so far. A failover would not help:
+  // the client could block the next primary in the same way.
   void excuse() {
     const std::lock_guard lock(mutex_);
     for (Wait* wait : {&connecting_, &writing_}) {
@@ -88,7 +89,8 @@ class Probe {
     }
   }
 
-  // Call it often, with the end of the log.
+  // Returns for how long and why the probe has been failing. Call it often. `logged` is the end of
+  // the WAL in the Raft log.
   [[nodiscard]] Failure check(sql::Lsn logged) {
     const std::lock_guard lock(mutex_);
     if (logged > logged_) writing_.note_progress(clock_.now_ms());
@@ -100,12 +102,12 @@ class Probe {
   }
 
  private:
-  // Statistics are in segments of shared memory, which systemd may remove. A client of another
-  // database may need other segments than the probe, so this visits all entries.
+  // Query that checks the shared memory segments for statistics, which systemd may remove. It
+  // visits all entries, because clients of other databases may need other segments than the probe.
   static constexpr std::string_view kAttachMemory =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 
-  // Insufficient resources, or a limit.
+  // Returns whether the SQLSTATE `code` means insufficient resources or an exceeded limit.
   [[nodiscard]] static bool is_full(const std::string& code) {
     return code.starts_with("53") || code.starts_with("54");
   }
@@ -113,7 +115,7 @@ class Probe {
   const Home& home_;
   const Clock& clock_;
   std::atomic<bool> lacks_locks_{false};
-  std::mutex mutex_;  // guards the rest
+  std::mutex mutex_;  // guards the members below
   Wait connecting_;
   Wait writing_;
   sql::Lsn logged_ = 0;

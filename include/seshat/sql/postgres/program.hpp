@@ -49,11 +49,13 @@ namespace seshat::postgres {
 class Program {
  public:
   struct Options {
-    std::vector<std::string> arguments;  // the path of the program first
-    std::string input = {};              // a file in the home; empty: none
-    int output = -1;                     // gets the standard output, instead of `on_line`
-    std::function<void(std::string_view)> on_line = {};  // one call at a time, on any thread
-    int input_fd = -1;                                   // instead of `input`
+    std::vector<std::string> arguments;  // argv, beginning with the program's path
+    std::string input = {};              // file in the Home to use as stdin; empty: none
+    int output = -1;                     // file descriptor for stdout; -1: use `on_line`
+    // Called for each line of output; one call at a time, on any thread.
+    std::function<void(std::string_view)> on_line = {};
+    // File descriptor for stdin; -1: use `input`.
+    int input_fd = -1;
   };
 
   Program(const Home& home, Options options)
@@ -70,8 +72,8 @@ class Program {
     changed_.wait(lock, [this] { return pid_ != 0 || result_; });
     if (!result_) ::kill(pid_, signal);
   }
-  // nullopt: the program or one of its children still runs after `time`. An error has the last
-  // complaint that it has printed.
+  // Waits up to `time` for the program to end, and returns its result. Returns nullopt if it or one
+  // of its children still runs. An error includes the last error message that the program printed.
   [[nodiscard]] std::optional<Result<void>> wait(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     if (time.count() != 0) changed_.wait_for(lock, time, [this] { return result_.has_value(); });
@@ -94,11 +96,12 @@ class Program {
   }
 
  private:
-  // Everything that the child needs. It may not allocate memory.
+  // Everything that the child process needs. It is prepared before the fork, because the child must
+  // not allocate memory.
   struct Plan {
     std::vector<char*> arguments;
     std::vector<char*> variables;
-    std::array<std::pair<int, int>, 5> files;  // ours, and its number in the child
+    std::array<std::pair<int, int>, 5> files;  // file descriptors: {in the parent, in the child}
     std::optional<Account> account;
     pid_t parent;
     int most_files;
@@ -137,7 +140,7 @@ class Program {
       end(Error{name() + how + std::to_string(ending.si_status) + (complaint_.empty() ? "" : ": ") +
                 complaint_});
     }
-    ::waitpid(pid, nullptr, 0);  // only now may another process get this pid
+    ::waitpid(pid, nullptr, 0);  // reap the child last, so that send() can't signal a reused pid
   }
   void end(Result<void> result) {
     const std::lock_guard lock(mutex_);
@@ -152,7 +155,8 @@ class Program {
       if (read_some() == 0) return;
     }
   }
-  // Returns as read(). A long line is cut.
+  // Reads a chunk of output, and handles its complete lines, truncating long ones. Returns the
+  // result of read(2).
   int read_some() {
     constexpr std::size_t kMaxLineBytes = 2000;
     std::array<char, 4096> bytes{};
@@ -169,7 +173,8 @@ class Program {
                                    "cp: ",          "outside the valid range",
                                    "requires a ",   "terminated by signal",
                                    "invalid value", "unrecognized configuration"};
-    // These only repeat that something else went wrong, or concern one client.
+    // Messages that do not explain a failure: they follow from another error, or concern one
+    // client.
     constexpr std::array kEchoes = {"the database system is", "contains errors",
                                     "authentication failed",  "does not exist",
                                     "terminating connection", "connection to client"};
@@ -214,7 +219,8 @@ class Program {
     return pointers;
   }
 
-  // fork() would stop all threads of a large node while it copies their page tables.
+  // Starts the child process, and returns its pid. On Linux it uses vfork(), because fork() would
+  // stop all threads of a large node while it copies the page tables.
   [[gnu::noinline]] static pid_t start_child(Plan& plan) {
 #ifdef __linux__
     const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
@@ -226,7 +232,7 @@ class Program {
   }
   [[noreturn, gnu::noinline]] static void become_program(Plan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
-    ::setsid();  // Ctrl-C is for the node, which stops the program itself
+    ::setsid();  // keeps Ctrl-C from reaching the program; the node stops it itself
     for (auto& [ours, theirs] : plan.files) ours = ::fcntl(ours, F_DUPFD, Home::kDirectoryFd + 1);
     for (int fd = 3; fd <= Home::kDirectoryFd; ++fd) ::close(fd);
     for (const auto& [ours, theirs] : plan.files) ::dup2(ours, theirs);
@@ -246,7 +252,9 @@ class Program {
 #endif
     for (int fd = first; fd < end; ++fd) ::close(fd);
   }
-  // After vfork(), the C library would change the user of all threads of the node.
+  // Switches the child to `plan.account`. On Linux, it also requests SIGQUIT when the parent dies.
+  // It makes raw system calls there: after vfork(), the C library would switch all of the node's
+  // threads.
   [[nodiscard]] static bool give_up_rights(const Plan& plan) {
     const std::optional<Account>& to = plan.account;
 #ifdef __linux__
@@ -262,7 +270,7 @@ class Program {
 
   const Home& home_;
   Options options_;
-  std::mutex output_mutex_;  // guards the next three
+  std::mutex output_mutex_;  // guards the next three members
   FileHandle output_;
   std::string line_;
   std::string complaint_;
@@ -273,7 +281,7 @@ class Program {
   std::thread thread_;
 };
 
-// Runs a program to its end, or until `is_cancelled`.
+// Runs a program to its end, or kills it when `is_cancelled` becomes true.
 [[nodiscard]] inline Result<void> run(const Home& home, Program::Options options,
                                       const std::atomic<bool>& is_cancelled) {
   Program program(home, std::move(options));

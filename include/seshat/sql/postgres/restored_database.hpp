@@ -23,7 +23,7 @@
 
 namespace seshat::postgres {
 
-// The member backup::kOriginName of a backup.
+// The WAL history and WAL position at which a backup begins, from its file backup::kOriginName.
 struct BackupOrigin {
   std::string history;
   Lsn start = 0;
@@ -40,19 +40,20 @@ class RestoredDatabase {
  public:
   static constexpr std::uint64_t kLatest = ~std::uint64_t{0};
 
-  // Of `config`, it uses archive_dir and postgres_dir.
+  // Only `archive_dir` and `postgres_dir` of `config` are used.
   RestoredDatabase(Home home, const Config::Sql& config)
       : home_(std::move(home)), config_(config) {}
 
-  // Takes the next bytes of the backup (backup/sql_file.hpp).
+  // Unpacks the next bytes of the backup (backup/sql_file.hpp).
   [[nodiscard]] Result<void> write(std::string_view bytes);
-  // Returns the time of the last commit that the archive has added; 0: none. Times are since 1970.
-  // `until_us`: nullopt, or an earlier time, for the moment of the backup. `force`: accept
-  // databases that can't be opened.
+  // Completes the restore, replaying archived WAL up to `until_us`. If `until_us` is nullopt or
+  // before the backup, it restores the moment of the backup. `force` accepts databases that can't
+  // be opened. Returns the time of the last commit replayed from the archive, or 0. All times are
+  // Unix times.
   [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
                                              std::optional<std::uint64_t> until_us, bool force);
 
-  // Returns the names of the databases that `force` has accepted.
+  // Returns the databases that can't be opened, which finish() has accepted because of `force`.
   [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_; }
 
  private:
@@ -84,7 +85,9 @@ class RestoredDatabase {
   std::optional<ArchivedWal> wal_;
   Lsn backup_end_ = 0;
   ArchivedWal::Record target_;  // the last commit to replay from the archive, if any
-  bool keeps_wal_ = false;      // PostgreSQL reads prepared transactions again
+  // Whether replayed WAL files are kept, because PostgreSQL rereads prepared transactions from
+  // them.
+  bool keeps_wal_ = false;
 };
 
 // =================================================================================================
@@ -101,7 +104,7 @@ inline Result<void> RestoredDatabase::write(std::string_view bytes) {
     home_.make_directory("data");
     tar_.emplace(home_,
                  Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
-    tar_->send(0);  // waits until it has its end of the pair
+    tar_->send(0);  // waits until tar has started and inherited its socket
   }
   if (to_tar_->write(bytes)) return {};
   const Result<void> ended = end_unpacking();
@@ -158,7 +161,8 @@ inline Result<void> RestoredDatabase::open_archive() {
   Result<ArchivedWal> own = ArchivedWal::open({folders->front()});
   Result<ArchivedWal> all = ArchivedWal::open(*folders);
   if (!own || !all) return own ? all.error() : own.error();
-  const std::string label = home_.read("data/backup_label");  // START WAL LOCATION: 0/2000028 ...
+  // The file begins like this: "START WAL LOCATION: 0/2000028 ...".
+  const std::string label = home_.read("data/backup_label");
   backup_end_ =
       lsn_of(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
   while (const auto record = own->read(backup_end_)) {
@@ -169,8 +173,8 @@ inline Result<void> RestoredDatabase::open_archive() {
   return {};
 }
 
-// PostgreSQL itself would continue up to the next commit. But DROP DATABASE deletes files before
-// that.
+// Sets `target_` to the last commit up to `until_us`. Given a target time, PostgreSQL would replay
+// until just before the next commit, but DROP DATABASE deletes its files before it commits.
 inline Result<void> RestoredDatabase::find_target(std::uint64_t until_us) {
   Lsn position = backup_end_;
   std::uint64_t newest_us = 0;
@@ -234,7 +238,8 @@ inline Result<void> RestoredDatabase::replay() {
                            : Error{"the SQL database does not start: " + replayed.error().text};
 }
 
-// False: PostgreSQL shall look into pg_wal.
+// Writes the archived WAL file `name` to the file "fetched", for restore_command. Returns false if
+// PostgreSQL should look for the file in pg_wal instead.
 inline Result<bool> RestoredDatabase::fetch(const std::string& name) {
   const std::optional<Lsn> start = segment_start(name);
   if (!start || *start + kSegmentBytes <= backup_end_ || *start >= target_.next) return false;
@@ -258,7 +263,7 @@ inline Result<void> RestoredDatabase::open_databases(bool force) {
       return Error{
           "at " + exact_time_text(target_.commit_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
-    std::string detail;  // it names a missing locale
+    std::string detail;  // PostgreSQL's DETAIL line, which names a missing locale
     const Result<void> opened = run_alone(name, "SELECT", [&](std::string_view said) {
       if (said.starts_with("DETAIL:")) detail = said;
     });

@@ -31,7 +31,8 @@ CREATE ROLE seshat_keys;
 CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 )sql";
 
-// Can be repeated. A role with an administrator was made by a user, who must not keep its name.
+// Idempotent script that creates Seshat's roles. If a user has created a role with one of these
+// names, the script renames it. Such a role is recognized by having an administrator.
 inline constexpr std::string_view kRoles = R"sql(DO $$
 DECLARE each record;
 BEGIN
@@ -54,7 +55,7 @@ BEGIN
 END $$;
 )sql";
 
-// Step n makes version n + 1 of version n. Never change a step.
+// The schema migrations: step n upgrades version n to n + 1. Never change an existing step.
 inline constexpr std::array<std::string_view, 2> kSchemaSteps = {
     R"sql(CREATE SCHEMA seshat;
 CREATE SEQUENCE seshat.outbox_ids;
@@ -90,9 +91,10 @@ CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFE
 )sql"};
 inline constexpr std::uint64_t kSchemaVersion = kSchemaSteps.size();
 
-// Each upgrade ends with this. A user can make PL/pgSQL compile a function with the user's own
-// search_path, so the types of variables name their schema. Only connect() runs as the superuser,
-// because dblink demands that. It takes no input, and its names are bound when it is created.
+// Script that defines the schema's functions. Each upgrade runs it after the migrations. Types of
+// variables are schema-qualified, because a user can make PL/pgSQL compile a function with the
+// user's own search_path. Only connect() runs as the superuser, because dblink demands that. It
+// takes no input, and its names are bound when it is created.
 inline constexpr std::string_view kFunctions =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -193,9 +195,10 @@ BEGIN
 END $$;
 )sql";
 
-// Can be repeated. With pg_logical_emit_message, any user could write a record of over 1 GB, which
-// PostgreSQL 15 can't replay. vacuumdb fails unless it can name all tables. pg_dump leaves out the
-// privileges that pg_init_privs has.
+// Idempotent script that adjusts two privileges:
+// - Users lose pg_logical_emit_message: PostgreSQL 15 can't replay a record of over 1 GB.
+// - The database's owner may use the schema: vacuumdb fails unless it can name all tables.
+// Both changes are recorded in pg_init_privs, so that pg_dump leaves them out.
 inline constexpr std::string_view kPrivileges = R"sql(DO $$ DECLARE id regprocedure; BEGIN
   FOR id IN SELECT oid FROM pg_proc
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
@@ -210,25 +213,27 @@ inline constexpr std::string_view kPrivileges = R"sql(DO $$ DECLARE id regproced
 END $$;
 )sql";
 
-// The stand-ins: the oid of each, of its operator, and of the owner whose rights it has.
+// Subquery that lists the stand-in roles (sql/server/logins.hpp). A row has the oids of the role,
+// of the operator who uses it, and of the database owner whose rights it has.
 inline constexpr std::string_view kStandIns = R"sql((
   SELECT member AS id, oids[1]::int8 AS operator, oids[2]::int8 AS owner
   FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
   WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
 
-// Returns an expression for a row of pg_stat_get_activity(): the oid of the session's user.
+// Returns an SQL expression for the oid of a session's user, in a row of pg_stat_get_activity().
 [[nodiscard]] inline std::string login_role() {
   return "coalesce((SELECT operator FROM " + std::string(kStandIns) +
          " WHERE id = usesysid), usesysid::int8)";
 }
 
-// The oids of the roles that `seshat sql` has made, with seshat_local.
+// Subquery for the oids of the roles that `seshat sql` has created, including seshat_local.
 inline constexpr std::string_view kManagedRoles =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
-// A condition for a row of pg_stat_get_activity(). From version 16 on, users can make roles. Such a role
-// is admitted only while its maker is. The superuser (oid 10) has made the maker its administrator.
+// Returns an SQL condition that a session (a row of pg_stat_get_activity()) may stay connected.
+// From PostgreSQL 16 on, users can create roles. Such a role is admitted only while its creator is.
+// The creator is the role's administrator, by a grant of the superuser (oid 10).
 [[nodiscard]] inline std::string is_admitted() {
   return login_role() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
@@ -239,15 +244,16 @@ inline constexpr std::string_view kManagedRoles =
          "SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
 }
 
-// Version 1 has no comments.
+// Query for a database's schema version, which is the schema's comment. No comment means version 1.
 inline constexpr std::string_view kSchemaVersionQuery =
     "SELECT coalesce(obj_description('seshat'::regnamespace, 'pg_namespace'), '1')";
-// The version of the roles and of template0. Older programs accept a higher one.
+// The version of Seshat's roles and of template0. Older releases of Seshat accept a higher one.
 inline constexpr std::uint64_t kClusterVersion = 3;
 inline constexpr std::string_view kClusterVersionQuery =
     "SELECT coalesce(shobj_description('seshat_keys'::regrole, 'pg_authid'), '1')";
 
-// One transaction. `version`: what the database has; 0: no schema.
+// Returns the script that upgrades a database's schema from `version`, in one transaction. Version
+// 0 means that the database has no schema yet.
 [[nodiscard]] inline std::string schema_upgrade(std::uint64_t version) {
   std::string script;
   for (; version < kSchemaVersion; ++version) script += kSchemaSteps.at(version);
@@ -255,8 +261,9 @@ inline constexpr std::string_view kClusterVersionQuery =
          std::to_string(kSchemaVersion) + "';\n";
 }
 
-// The database `keys` only reserves its name. Tools that visit all databases skip it.
-// Operators have their full rights in `postgres`, so users may create nothing there.
+// Returns the last statements of a cluster upgrade, which restrict access and record the version.
+// The database `keys` only reserves its name; it is closed so that tools skip it. Users may create
+// nothing in the database `postgres`, because operators have their full rights there.
 [[nodiscard]] inline std::string cluster_upgrade_end() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
@@ -264,7 +271,7 @@ inline constexpr std::string_view kClusterVersionQuery =
          std::to_string(kClusterVersion) + "';\n";
 }
 
-// For a new template1 that has the schema.
+// Script that creates the initial databases. Run it when a new template1 has Seshat's schema.
 inline constexpr std::string_view kDatabases = R"sql(
 DROP DATABASE postgres;
 

@@ -49,7 +49,7 @@ class Server final : public sql::Postgres {
         group_(group),
         early_commits_(early_commits),
         logger_(std::move(logger)) {}
-  // A clean shutdown spares the next start a recovery.
+  // Stops PostgreSQL, cleanly if possible, so that the next start needs no crash recovery.
   ~Server() override {
     early_commits_.watch(nullptr);
     maker_.reset();
@@ -84,7 +84,7 @@ class Server final : public sql::Postgres {
     return home_.write("copy", sql::encode(copy), Home::Sync::kYes);
   }
   [[nodiscard]] Result<void> write(const sql::Piece& piece) override { return files_.write(piece); }
-  // A promotion removes this file before it writes any WAL.
+  // Returns whether standby.signal still exists. A promotion removes it before writing any WAL.
   [[nodiscard]] bool is_still_replica() override {
     if (!home_.has("data/standby.signal")) return false;
     files_.remove_unborn_timelines();
@@ -100,7 +100,7 @@ class Server final : public sql::Postgres {
     activity_ = Activity::kCopying;
   }
   [[nodiscard]] Result<void> install_copy(const sql::Copy& copy) override {
-    (void)files_.sync();  // closes a file of the old copy
+    (void)files_.sync();  // closes the open WAL file of the old copy
     const Result<void> decided = home_.write("next-copy", sql::encode(copy), Home::Sync::kYes);
     return decided ? finish_install() : decided;
   }
@@ -127,7 +127,8 @@ class Server final : public sql::Postgres {
     if (!connection) return fail(connection.error());
     stream_.emplace(*std::move(connection), std::move(feed));
   }
-  // On a full disk, this may need several attempts.
+  // Sets whether transactions are read-only by default. Call it repeatedly, because writing the
+  // configuration file may fail on a full disk.
   void set_read_only(bool is_read_only) override {
     if (is_read_only == is_read_only_ || !program_ ||
         !write_settings(config_, home_, "data", minimums_, is_read_only))
@@ -181,22 +182,25 @@ class Server final : public sql::Postgres {
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
-  // Of the files that this node has started with. The log does not know a restored database yet.
+  // Major version of the data directory when this node started. It is used while the Raft log has
+  // no database yet, as after a restore.
   const std::uint32_t first_major_ = detail::leading_number(home_.read("data/PG_VERSION"));
   std::uint32_t searched_major_ = 0;
   std::uint64_t search_at_ms_ = 0;
   WalFiles files_{home_};
 
   Activity activity_ = Activity::kStopped;
-  Activity goal_ = Activity::kReplica;  // while it starts
+  Activity goal_ = Activity::kReplica;  // the role that the starting server should reach
   std::uint64_t kill_at_ms_ = 0;
   bool is_read_only_ = false;
   Minimums minimums_;
-  std::string awaited_;         // the last line in which the server has said that it waits for WAL
-  std::atomic<int> waits_{0};   // how often it has repeated that line
-  bool hides_message_ = false;  // its further lines may contain a password
+  std::string awaited_;         // the server's last "waiting for WAL" log line
+  std::atomic<int> waits_{0};   // how often the server has repeated `awaited_`
+  // Whether the remaining lines of the current log message are dropped: they may contain a
+  // password.
+  bool hides_message_ = false;
   std::atomic<Cause> cause_{Cause::kOther};
-  std::future<void> deletion_;  // of sql/old
+  std::future<void> deletion_;  // background deletion of sql/old
   std::optional<Error> failure_;
   std::optional<CopyMaker> maker_;
   std::optional<Program> program_;
@@ -257,8 +261,9 @@ inline Server::Status Server::poll() {
   return {activity_};
 }
 
-// No program of the server runs, so its lock files are old. A process that nobody has reaped would
-// seem to hold them. A slot on a replica would keep its WAL for ever.
+// Starts PostgreSQL as a primary or a replica. It first removes the stale lock files, which a
+// zombie process would seem to hold. On a replica it also removes the replication slot, which would
+// retain WAL forever.
 inline void Server::start(sql::Copy::Kind as) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"), Home::socket(Port::kServer) + ".lock",
@@ -305,6 +310,7 @@ inline void Server::take_line(std::string_view line) {
   logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
+// Replaces the data directory with the new copy, if install_copy() has marked that as complete.
 // Each step can be repeated after a crash.
 inline Result<void> Server::finish_install() {
   if (deletion_.valid() && !home_.has("next-copy")) return {};
@@ -318,17 +324,19 @@ inline Result<void> Server::finish_install() {
   return done;
 }
 
-// The checkpoint of a clean shutdown is the last record.
+// Turns a stopped primary into a replica, if it has shut down cleanly and `log` has all its WAL. It
+// is enough to check for the shutdown checkpoint, which is the last record.
 inline void Server::demote(const sql::WalLog& log) {
   auto control = read_control_file();
   const Lsn last = lsn_of(control["Latest checkpoint location"]);
   if (control["Database cluster state"] != "shut down" || last >= log.end ||
       files_.is_incomplete(log.current().number, last, log.end))
     return;
-  (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);  // else it will be rewound
+  // An error is harmless: without this file, the copy goes through pg_rewind.
+  (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);
 }
 
-// The values by their labels.
+// Runs pg_controldata, and returns the values that it prints, by label.
 inline std::map<std::string, std::string> Server::read_control_file() {
   std::map<std::string, std::string> values;
   const auto take = [&](std::string_view line) {
@@ -344,7 +352,7 @@ inline std::map<std::string, std::string> Server::read_control_file() {
   return values;
 }
 
-// A replica needs at least the limits that its primary has, which its control file records.
+// Returns the primary's limits from the control file. A replica's limits must be at least as high.
 inline Minimums Server::needed_by_replica() {
   auto control = read_control_file();
   return {{"max_connections", number_of(control["max_connections setting"])},
@@ -353,9 +361,10 @@ inline Minimums Server::needed_by_replica() {
           {"max_worker_processes", number_of(control["max_worker_processes setting"])}};
 }
 
-// The last line of postmaster.pid says when the server takes connections.
+// Checks whether the starting server has reached `goal_`, and updates `activity_`. The last line of
+// postmaster.pid says when the server accepts connections.
 inline void Server::watch_start() {
-  constexpr int kMaxWaits = 500;  // ten seconds
+  constexpr int kMaxWaits = 500;  // ten seconds, at one retry every 20 ms
   if (!control_ && waits_ > kMaxWaits) {
     cause_ = Cause::kData;
     return fail({"the replica lacks WAL that it needs to start"});
@@ -378,8 +387,9 @@ inline void Server::stop() {
   control_.reset();
 }
 
-// A server that is promoted does not look for WAL again. So it is not enough that the files are
-// complete: it must have replayed them, up to a record that the log has only a part of.
+// Returns how far the replica has replayed the WAL. The replay is complete when at most a partial
+// record is left in `log`. Having the WAL in its files is not enough for a promotion, because a
+// promoted server does not look for more WAL.
 inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
   const auto row =
       ask("SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "

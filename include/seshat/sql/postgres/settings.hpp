@@ -23,26 +23,31 @@ namespace seshat::postgres {
 
 // Local clients get this role while no user has a password (sql/server/session.hpp).
 inline constexpr std::string_view kLocalUser = "seshat_local";
-// That role owns this database. `seshat sql user app` gives the role this name, and a password.
+// The database that kLocalUser owns. `seshat sql user app` renames that role to "app", and gives it
+// a password.
 inline constexpr std::string_view kFirstDatabase = "app";
 inline constexpr std::string_view kKeysDatabase = "keys";
 
-// Beyond sql.max_connections: for users who have hardly any connection, and for clients that log in.
+// Connections beyond sql.max_connections, for users who have fewer than two.
 inline constexpr std::uint64_t kSpareConnections = 8;
+// Connections beyond sql.max_connections, for clients that are still logging in.
 inline constexpr std::uint64_t kLoginConnections = 16;
 
-using Minimums = std::map<std::string, std::uint64_t>;  // by the names of settings
+using Minimums = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
 
-// Later lines win: Seshat's defaults, then sql.settings, then what must not change.
+// Returns the text of postgresql.conf. Later lines win, so Seshat's defaults come first, then
+// sql.settings, and then the settings that must not change.
 [[nodiscard]] inline std::string server_settings(const Config::Sql& sql, const Home& home,
                                                  const Minimums& minimums, bool is_read_only) {
-  // The node limits its clients itself. Each of them may keep the outbox of another database busy.
-  // The rest is for the node, and for processes that are ending.
+  // The node enforces sql.max_connections itself, so PostgreSQL's limit is higher. Each client may
+  // need a second connection, for the outbox worker of its database. The reserved connections are
+  // for the node, and for processes that are exiting.
   constexpr std::uint64_t kReservedConnections = 16;
   const std::uint64_t connections =
       2 * (sql.max_connections + kSpareConnections) + kLoginConnections + 3 * kReservedConnections;
   config::SqlSettings settings = {
-      {"client_connection_check_interval", "1s"},  // else a long query outlives its server
+      // Without this check, a long query would keep running after its server has died.
+      {"client_connection_check_interval", "1s"},
       {"default_text_search_config", "pg_catalog.english"},
       {"jit", "off"},  // seshat.service forbids memory that is writable and executable
       {"log_checkpoints", "off"},
@@ -65,7 +70,8 @@ using Minimums = std::map<std::string, std::uint64_t>;  // by the names of setti
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(Port::kServer))},
-       {"restart_after_crash", "off"},  // the keeper does that, and logs the WAL first
+       // sql::Keeper restarts the server itself, and replicates its WAL first.
+       {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},
        {"unix_socket_directories", home.their_path()},
@@ -84,7 +90,7 @@ using Minimums = std::map<std::string, std::uint64_t>;  // by the names of setti
   return text;
 }
 
-// `folder`: the data directory in `home`.
+// Writes pg_hba.conf and postgresql.conf into the data directory `folder`, which is in `home`.
 [[nodiscard]] inline Result<void> write_settings(const Config::Sql& sql, const Home& home,
                                                  const std::string& folder,
                                                  const Minimums& minimums = {},

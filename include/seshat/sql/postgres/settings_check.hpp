@@ -22,7 +22,8 @@ namespace seshat::postgres {
 
 namespace detail {
 
-// The first run checks the values and how they fit together. The second one begins a session.
+// Tries the settings on a new database. Returns PostgreSQL's error message, or "" if they work. The
+// first run of `postgres` checks the values and their combination; the second begins a session.
 [[nodiscard]] inline Result<std::string> try_settings(const Config::Sql& config, const Home& home,
                                                       const std::string& bin) {
   const std::string data = home.their_path("data");
@@ -46,7 +47,7 @@ namespace detail {
 
 }  // namespace detail
 
-// Returns what is wrong with the settings, or an empty text. An error: they could not be checked.
+// Returns what is wrong with sql.settings, or "" if nothing is. Fails if it could not check them.
 [[nodiscard]] inline Result<std::string> check_settings(const Config& config) {
   if (!config.sql.enabled || config.sql.settings.empty()) return std::string();
   const auto unchecked = [](const Error& why) {

@@ -50,10 +50,10 @@ inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
   return segment_name(timeline, 0).substr(0, 8) + ".history";
 }
 
-// Where each ancestor of a timeline ends.
+// The WAL position at which each ancestor of a timeline ends, by timeline number.
 using Forks = std::map<std::uint32_t, Lsn>;
 
-// Each line of a history file has a timeline, its end, and a reason.
+// Parses a timeline history file. Each line has a timeline, its end position, and a reason.
 [[nodiscard]] inline Forks forks_of(std::string_view history) {
   Forks forks;
   for (const std::string_view line : split(history, "\n")) {
@@ -64,12 +64,12 @@ using Forks = std::map<std::uint32_t, Lsn>;
   return forks;
 }
 
-// The position after the page header, if there is one at `position`.
+// Returns `position`, moved past the page header if a page begins there.
 [[nodiscard]] constexpr Lsn after_header(Lsn position) {
   if (position % kPageBytes != 0) return position;
   return position + (position % kSegmentBytes == 0 ? 40 : 24);
 }
-// Where a record of this length ends, without its padding.
+// Returns the end of a record of `length` bytes that begins at `position`, without its padding.
 [[nodiscard]] constexpr Lsn record_end(Lsn position, std::uint64_t length) {
   while (length > 0) {
     position = after_header(position);
@@ -82,7 +82,7 @@ using Forks = std::map<std::uint32_t, Lsn>;
 
 class WalFiles {
  public:
-  // `folder`: the place of the files in `home`, with a slash at its end.
+  // `folder` is the directory of the WAL files within `home`. It must end with a slash.
   explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
       : home_(home), folder_(folder) {}
 
@@ -104,7 +104,7 @@ class WalFiles {
     return {};
   }
 
-  // Also closes the file, because the server or a clone may remove it.
+  // Syncs the open WAL file. It also closes the file, which the server or a clone may remove.
   [[nodiscard]] Result<void> sync() {
     const FileHandle file = std::exchange(file_, FileHandle());
     const std::string name = std::exchange(name_, {});
@@ -112,7 +112,7 @@ class WalFiles {
     return system_error(home_.name_of(name) + " can't be synced");
   }
 
-  // Whether the record at `position` ends after `end`. False if that is not certain.
+  // Returns whether the record at `position` extends beyond `end`. Returns false if in doubt.
   [[nodiscard]] bool is_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
     if (record_end(position, kRecordHeaderBytes) > end) return true;
@@ -129,8 +129,8 @@ class WalFiles {
     return true;
   }
 
-  // Whether the files have the WAL that leads to `timeline`, from `first` up to `end`. Of several
-  // timelines in one file, the latest has the WAL of all.
+  // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
+  // Where a segment contains a fork, the file of the latest timeline is enough.
   [[nodiscard]] bool covers(std::uint32_t timeline, Lsn first, Lsn end) const {
     const Forks forks = forks_of(home_.read(folder_ + history_name(timeline)));
     for (Lsn position = first - first % kSegmentBytes; position < end; position += kSegmentBytes) {
@@ -142,8 +142,8 @@ class WalFiles {
     return true;
   }
 
-  // A promotion that was interrupted may have left the first file of a timeline that never began.
-  // Another server may use the same number, and fork elsewhere.
+  // Removes the WAL files of timelines without a history file. An interrupted promotion can leave
+  // such a file, and another server may reuse its timeline number for a different fork.
   void remove_unborn_timelines() const {
     for (const std::string& name : home_.list(folder_)) {
       const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
@@ -158,7 +158,7 @@ class WalFiles {
   [[nodiscard]] std::string file_of(std::uint32_t timeline, Lsn position) const {
     return folder_ + segment_name(timeline, position);
   }
-  // Empty if it can't be read.
+  // Returns `size_bytes` bytes of the file `name` from `offset`, or "" if they can't be read.
   [[nodiscard]] std::string read(const std::string& name, Lsn offset,
                                  std::size_t size_bytes) const {
     const FileHandle file = home_.open_file(name, O_RDONLY);
@@ -180,8 +180,9 @@ class WalFiles {
     return {};
   }
 
-  // The server switches to a timeline as soon as it sees its history, so that comes last. If the
-  // parent's file is gone, the server has passed the fork long ago.
+  // Creates the first WAL file and the history file of the timeline that `piece` begins. The
+  // history file comes last, because the server switches timelines as soon as it sees that file. If
+  // the parent's WAL file is gone, nothing is copied from it: the server passed the fork long ago.
   [[nodiscard]] Result<void> fork(const sql::Piece& piece) {
     const std::string name = file_of(piece.timeline, piece.offset);
     if (!home_.has(name)) {
@@ -200,7 +201,7 @@ class WalFiles {
   const Directory& home_;
   const std::string folder_;
   FileHandle file_;
-  std::string name_;  // of file_
+  std::string name_;  // name of `file_`
 };
 
 }  // namespace seshat::postgres

@@ -27,7 +27,7 @@ namespace seshat::postgres {
 
 class WalStream {
  public:
-  // `connection` is for replication. Any error breaks the feed.
+  // Starts streaming WAL from the replication `connection` into `feed`. Any error breaks the feed.
   WalStream(std::unique_ptr<Connection> connection, std::shared_ptr<sql::WalFeed> feed)
       : connection_(std::move(connection)), feed_(std::move(feed)), thread_([this] {
           name_this_thread("seshat-wal");
@@ -48,14 +48,16 @@ class WalStream {
 
   [[nodiscard]] static std::string status_update(sql::Lsn logged, bool wants_reply) {
     pgwire::Body body;
+    // The three positions are the WAL that is written, flushed and applied.
     body.bytes("r").number(logged, 8).number(logged, 8).number(logged,
-                                                               8);  // written, flushed, applied
+                                                               8);
     return body.number(0, 8).number(wants_reply ? 1 : 0, 1).message('d');
   }
 
   [[nodiscard]] bool begin() {
     position_ = feed_->first().offset;
-    (void)connection_->run("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");  // it may exist
+    // Errors are ignored, because the slot may already exist.
+    (void)connection_->run("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");
     const Result<void> begun =
         connection_->run("START_REPLICATION SLOT seshat PHYSICAL " + text_of(position_) +
                          " TIMELINE " + std::to_string(feed_->first().timeline));
@@ -81,7 +83,7 @@ class WalStream {
       pgwire::Reader in(messages.body());
       if (messages.type() != 'd' || in.bytes(1) != "w") continue;
       if (in.number(8) != position_) return;
-      in.bytes(16);  // the end of the server's WAL, and its clock
+      in.bytes(16);  // skips the end position of the server's WAL, and its timestamp
       position_ += in.rest().size();
       if (!in.rest().empty()) feed_->add(in.rest());
     }

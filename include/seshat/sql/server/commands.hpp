@@ -54,7 +54,7 @@ class Commands {
 
   explicit Commands(Environment environment) : environment_(std::move(environment)) {}
 
-  // Returns the reply in RESP3.
+  // Executes SESHAT.SQL with the arguments `words`, and returns the reply in RESP3.
   [[nodiscard]] std::string run(const std::vector<std::string>& words) {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
@@ -73,7 +73,7 @@ class Commands {
     return out;
   }
 
-  // Ends backups that nobody reads, because they hold WAL, and perhaps the outbox.
+  // Ends backups that nobody reads, because they retain WAL and may keep the outbox paused.
   void drop_idle_backups() {
     const std::lock_guard lock(mutex_);
     std::erase_if(backups_, [this](const auto& each) {
@@ -125,7 +125,7 @@ class Commands {
 
   const Environment environment_;
   std::mutex mutex_;
-  std::map<std::string, Backup> backups_;  // by id
+  std::map<std::string, Backup> backups_;  // running backups, by id
 };
 
 // =================================================================================================
@@ -200,7 +200,8 @@ inline Result<std::string> Commands::change_user(const std::string& action, Word
       "CLONE | BACKUP step [id]"};
 }
 
-// A node without the files would lose the extension when its server becomes the primary.
+// Installs, updates or drops an extension. To install or update it, every node must have its files;
+// otherwise the extension would stop working after a failover.
 inline Result<std::string> Commands::change_extension(Words words, const Status& now) const {
   const std::string& name = words[0];
   const std::string& database = words[1];
@@ -229,8 +230,9 @@ inline Result<std::string> Commands::change_extension(Words words, const Status&
   return "the database " + database + " has the extension " + name + ", version " + *version;
 }
 
-// pg_waldump reads this node's files. It reports an error if the last record is incomplete.
-// Without the names of files, it begins with any file, and fails if that one is still empty.
+// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. Its error
+// is ignored if it has printed records, because the last record may be incomplete. The files are
+// named explicitly; otherwise pg_waldump opens any file first, and fails if that one is empty.
 inline Result<std::string> Commands::explain_wal(const std::string& count,
                                                  const Status& now) const {
   constexpr sql::Lsn kLookBackBytes = 1 << 20;
@@ -241,7 +243,7 @@ inline Result<std::string> Commands::explain_wal(const std::string& count,
     return Error{"this node has no copy of the database: ask another one"};
   const sql::WalLog& log = now.view.log;
   const postgres::WalFiles files(environment_.home);
-  // A file may end early, with a switch to the next one. So reading begins at the start of a file.
+  // Reading begins at the start of a WAL file, because a segment switch may leave its end unused.
   const auto file_before = [&](sql::Lsn distance) {
     const sql::Lsn position = log.end - std::min(log.end, distance);
     return std::max(log.current().begins_at, position - position % sql::kSegmentBytes);

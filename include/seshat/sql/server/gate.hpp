@@ -29,18 +29,20 @@ class Gate {
   Gate(sql::Group& group, const postgres::Home& home, postgres::EarlyCommits& early_commits)
       : group_(group), home_(home), early_commits_(early_commits) {}
 
-  // Call it after the reply was read. False: it must never be sent.
+  // Waits until a reply of the primary is safe to send. Call it after reading the reply. Returns
+  // false if the reply must never be sent.
   [[nodiscard]] bool may_reply(sql::Term term, const std::atomic<bool>& is_ended) {
     return !is_ended && has_logged_all() && still_leads(term, is_ended);
   }
 
-  // The same without waiting. False: may_reply() has to decide.
+  // Returns true if a reply is safe to send without waiting. Otherwise, call may_reply().
   [[nodiscard]] bool may_reply_now(sql::Term term) {
     const std::optional<std::uint64_t> count = early_commits_.count();
     return count && *count <= logged_ && group_.has_lease(term);
   }
 
-  // Only the second rule, for Seshat itself: a clone must continue while commits wait for it.
+  // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
+  // own connections need only this check, because a clone must continue while commits wait for it.
   [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();
@@ -68,7 +70,7 @@ class Gate {
   const postgres::Home& home_;
   postgres::EarlyCommits& early_commits_;
   std::mutex mutex_;
-  std::atomic<std::uint64_t> logged_{0};  // of the early commits
+  std::atomic<std::uint64_t> logged_{0};  // number of early commits known to be in the Raft log
 };
 
 }  // namespace seshat::sql_server

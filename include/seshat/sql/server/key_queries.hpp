@@ -38,7 +38,7 @@
 
 namespace seshat::sql_server {
 
-// Whether PostgreSQL accepts these bytes as a text in UTF-8.
+// Returns whether PostgreSQL accepts `bytes` as text: valid UTF-8 without a zero byte.
 [[nodiscard]] inline bool is_text(std::string_view bytes) {
   while (!bytes.empty()) {
     const std::size_t length = log_detail::utf8_length(bytes);
@@ -48,7 +48,7 @@ namespace seshat::sql_server {
   return true;
 }
 
-// As PostgreSQL writes a bytea.
+// Returns `bytes` in PostgreSQL's hex format for a bytea.
 [[nodiscard]] inline std::string as_bytea(std::string_view bytes) {
   std::string text = "\\x";
   for (const char c : bytes) append_hex(text, static_cast<unsigned char>(c), 2);
@@ -63,19 +63,21 @@ class KeyQueries {
     sql::Keys& keys;
     std::size_t max_query_bytes;
     const std::atomic<bool>& is_ended;
-    Announce announce;  // for the functions of sql/postgres/schema.hpp; null: a person asks
-    std::function<bool()> is_allowed = {};  // whether that person still may use keys
+    // Registers an at_commit call. It is set if the client is an SQL function of
+    // sql/postgres/schema.hpp, and null for a user who is connected to the database `keys`.
+    Announce announce;
+    std::function<bool()> is_allowed = {};  // returns whether the user may still use keys
   };
 
   explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
 
-  // What a server says to a client that needs no password.
+  // Returns the messages with which a PostgreSQL server accepts a client without a password.
   [[nodiscard]] static std::string greeting() {
     return pgwire::Body().number(0, 4).message('R') +
            pgwire::Body().text("client_encoding").text("UTF8").message('S') + ready();
   }
 
-  // Returns when the client has left. `received`: bytes that were read already.
+  // Answers queries until the client disconnects. `received` has the bytes already read from it.
   void serve(postgres::Pipe& client, std::string received) {
     postgres::Messages messages(client, environment_.max_query_bytes, std::move(received));
     while (messages.next() && messages.type() != 'X') {
@@ -116,7 +118,8 @@ class KeyQueries {
     return environment_.announce ? answer_function(query) : answer_person(query);
   }
 
-  // dblink sets the encoding if that of its database is not UTF-8.
+  // Answers a READ or AT_COMMIT query of an SQL function. Any other query is acknowledged as a SET,
+  // which dblink sends if the encoding of its database is not UTF-8.
   [[nodiscard]] std::string answer_function(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
@@ -183,7 +186,7 @@ class KeyQueries {
     const std::size_t rows = append_rows(reply, out);
     return out + complete("SELECT " + std::to_string(rows));
   }
-  // Returns how many.
+  // Appends a DataRow message to `out` for each scalar in `value`. Returns the number of rows.
   std::size_t append_rows(const resp::Value& value, std::string& out) const {
     if (value.kind == resp::Kind::kArray) {
       std::size_t rows = 0;
@@ -193,7 +196,8 @@ class KeyQueries {
     std::string text =
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
     if (!is_text(text)) text = as_bytea(text);
-    if (environment_.announce) text = as_bytea(text);  // the function converts it to its encoding
+    // An SQL function gets a bytea, which it converts to the encoding of its database.
+    if (environment_.announce) text = as_bytea(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
     pgwire::Body row;
     is_null ? row.number(1, 2).number(~0ULL, 4)

@@ -34,19 +34,20 @@ namespace seshat::sql_server {
 class Logins {
  public:
   struct Rights {
-    std::uint64_t database = 0;  // its oid
+    std::uint64_t database = 0;  // oid of the session's database
     bool may_connect = false;
     bool may_use_keys = false;
-    bool is_admitted = false;   // see postgres::is_admitted
-    bool is_managed = false;    // `seshat sql` has made it
-    std::string stand_in = {};  // the role to continue with; empty: it needs none
-    std::string owner = {};     // of the database
+    // Neither the role nor its creator is locked; see postgres::is_admitted().
+    bool is_admitted = false;
+    bool is_managed = false;    // the role was created by `seshat sql`
+    std::string stand_in = {};  // the role that an operator's session must switch to; empty: none
+    std::string owner = {};     // owner of the session's database
   };
 
   Logins(const postgres::Home& home, std::uint64_t max_connections)
       : home_(home), max_connections_(max_connections) {}
 
-  // A user who has deleted its own password still counts.
+  // Returns whether any SQL user has a password. A user who has deleted its own still counts.
   [[nodiscard]] Result<bool> has_passwords(sql::Term term) {
     if (has_passwords_in_ == term.value) return true;
     Result<bool> has =
@@ -58,7 +59,7 @@ class Logins {
   [[nodiscard]] Result<bool> has_database(const std::string& name) {
     return exists("pg_database WHERE datname = " + postgres::in_quotes(name));
   }
-  // Of the session whose process has this pid.
+  // Returns the rights of the session whose backend process is `pid`.
   [[nodiscard]] Result<Rights> rights_of(std::uint64_t pid) {
     const auto row = ask(
         R"sql(
@@ -83,7 +84,7 @@ class Logins {
                   row->at(6)};
   }
 
-  // Creates the stand-in if it is missing, and waits until this node's server has it.
+  // Creates the role `rights.stand_in` if it is missing, and waits until this node's server has it.
   [[nodiscard]] Result<void> prepare_stand_in(const Rights& rights) {
     if (rights.owner.starts_with("seshat_") && rights.owner != postgres::kLocalUser)
       return Error{"the database belongs to " + rights.owner + ": give it to a user first"};
@@ -93,14 +94,16 @@ class Logins {
     for (int attempt = 0; attempt < 150; ++attempt) {
       const Result<bool> found = exists(rows);
       if (!found || *found) return found ? Result<void>() : found.error();
-      if (attempt == 0) created = create_stand_in(rights);  // fails if another session is faster
+      // This fails harmlessly if another session creates the role first.
+      if (attempt == 0) created = create_stand_in(rights);
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
     }
     return created ? Error{"this replica is too far behind for the first login of an operator"}
                    : created;
   }
 
-  // Counts a connection until leave(). False: there are too many. One user can't take the spare ones.
+  // Counts a connection of `user`. Returns false if there are too many. The spare connections are
+  // only for managed users with fewer than two, so that one user can't take them all.
   [[nodiscard]] bool enter(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
@@ -115,7 +118,8 @@ class Logins {
   }
 
  private:
-  // From version 16 on, a user may have taken its name.
+  // Creates the role `rights.stand_in` on the primary. From PostgreSQL 16 on, a user may have
+  // created a role of that name, which is renamed first.
   [[nodiscard]] Result<void> create_stand_in(const Rights& rights) const {
     const auto primary = postgres::Connection::open(
         home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});
@@ -133,7 +137,8 @@ class Logins {
     if (!row) return row.error();
     return row->front() == "t";
   }
-  // The server may have restarted since the last query.
+  // Runs a query, and returns its row. It reconnects and retries once, because the server may have
+  // restarted since the last query.
   [[nodiscard]] Result<postgres::Connection::Row> ask(const std::string& query) {
     const std::lock_guard lock(connection_mutex_);
     if (connection_) {
@@ -147,7 +152,7 @@ class Logins {
 
   const postgres::Home& home_;
   const std::uint64_t max_connections_;
-  std::atomic<std::uint64_t> has_passwords_in_{0};  // a term
+  std::atomic<std::uint64_t> has_passwords_in_{0};  // last term in which has_passwords() was true
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex users_mutex_;

@@ -43,16 +43,17 @@ class Primary {
         home_(environment.home),
         accepted_(databases) {}
 
-  // Gets the name of a locale. Returns why it can't be used, or an empty text.
+  // A function that returns why the named locale can't be used, or "" if it can.
   using LocaleCheck = std::function<std::string(const std::string&)>;
 
-  // Clients may enter a new database only after accept_new().
+  // Returns whether clients may connect to a database. A new one must pass accept_new() first.
   [[nodiscard]] bool is_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
     return accepted_.contains(oid);
   }
-  // PostgreSQL can't be told to refuse a locale. So this drops a new database again if another
-  // node could not open it. `condition` selects rows of pg_database.
+  // Accepts the new databases that `condition` selects from pg_database. If another node lacks the
+  // locale of one, it drops that database and fails. The check comes after CREATE DATABASE, because
+  // PostgreSQL can't be configured to refuse a locale.
   [[nodiscard]] Result<void> accept_new(const std::string& condition,
                                         const LocaleCheck& why_unusable) {
     const auto control = postgres::open_control(home_);
@@ -81,7 +82,7 @@ class Primary {
 
  private:
   const postgres::Home& home_;
-  std::mutex mutex_;  // guards the rest
+  std::mutex mutex_;  // guards the members below
   std::set<postgres::Oid> accepted_;
   std::set<postgres::Oid> refused_;
 };

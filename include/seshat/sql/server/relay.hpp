@@ -37,7 +37,8 @@
 
 namespace seshat::sql_server {
 
-// One for every four cores. It must outlive its relays.
+// The event loops that all relays share: one for every four cores, and at most four. This object
+// must outlive the relays.
 class RelayLoops {
  public:
   [[nodiscard]] asio::io_context& next() { return loops_[next_++ % loops_.size()].io; }
@@ -50,7 +51,8 @@ class RelayLoops {
     }
 
     asio::io_context io{1};
-    asio::posix::stream_descriptor unused{io};  // makes asio open its files now
+    // Makes asio open its internal file descriptors now, instead of on first use.
+    asio::posix::stream_descriptor unused{io};
     std::thread thread{[this] {
       name_this_thread("seshat-relay");
       const auto keeps_running = asio::make_work_guard(io);
@@ -66,15 +68,17 @@ class RelayLoops {
 class Relay {
  public:
   using Pipe = postgres::Pipe;
-  // After a slow check of this many bytes, the session's thread waits for the next ones itself. So a large
-  // result does not occupy the loop. PostgreSQL sends one in parts of this size.
+  // The size from which a read counts as part of a large result; PostgreSQL sends those in chunks
+  // of this size. After a slow check of such a read, the session's thread waits for the next chunk
+  // itself, so that the result does not occupy the event loop.
   static constexpr std::size_t kLargeBytes = 8 << 10;
 
-  // Decides about the bytes of each read.
+  // The callbacks that decide whether the bytes of a read may be forwarded.
   struct Check {
-    // Must not block. True: they pass. False: `slow` decides.
+    // Returns true to forward the bytes at once, or false to let `slow` decide. It must not block.
     std::function<bool(std::string_view)> quick;
-    // May block, and may replace them by bytes that last until its next call. False: the direction ends.
+    // Returns true to forward the bytes, or false to end this direction of the relay. It may block,
+    // and may replace the bytes with others that stay valid until its next call.
     std::function<bool(std::string_view&)> slow;
   };
 
@@ -89,8 +93,9 @@ class Relay {
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
 
-  // `received`: was read from the client already. When the requests end, the server's pipe is finished.
-  // When the replies end, this thread calls `close`, which must close both pipes.
+  // Copies bytes in both directions until both have ended. `received` has the bytes already read
+  // from the client. When the requests end, the server's pipe is closed for writing. When the
+  // replies end, this thread calls `close`, which must close both pipes.
   void run(std::string_view received, const std::function<void()>& close) {
     requests_.start(received);
     replies_.start({});
@@ -103,7 +108,8 @@ class Relay {
   using Awaited = postgres::Awaited;
   using Descriptor = asio::posix::stream_descriptor;
 
-  // Each function passes the direction on with its last call.
+  // Copies bytes from one pipe to the other. The last call in each function may hand the object to
+  // another thread, so no member may be touched after that call.
   class Direction final : private postgres::PipeWatcher {
    public:
     Direction(Relay& relay, Pipe& from, Pipe& to, Check check)
@@ -143,7 +149,7 @@ class Relay {
       is_streaming_ = false;
       asio::dispatch(relay_.loop_, [this, number, what] {
         const auto [place, is_new] = relay_.sockets_.try_emplace(number, relay_.loop_);
-        asio::error_code ignored;  // the wait fails then
+        asio::error_code ignored;  // if assign() fails, async_wait() reports an error
         if (is_new) place->second.assign(number, ignored);
         place->second.async_wait(
             what == Awaited::kBytes ? Descriptor::wait_read : Descriptor::wait_write,
@@ -156,7 +162,8 @@ class Relay {
     Pipe& to_;
     const Check check_;
     std::string_view unsent_;
-    bool is_streaming_ = false;  // the session's thread has the direction, and keeps it
+    // Whether the session's thread, not the event loop, waits for this direction's sockets.
+    bool is_streaming_ = false;
   };
 
   void hold(Direction& direction) {
@@ -185,9 +192,11 @@ class Relay {
   Pipe& server_;
   Direction requests_;
   Direction replies_;
-  std::map<int, Descriptor> sockets_;  // for the loop only; the pipes own them
+  // asio's wrappers of the sockets, by file descriptor. Only the event loop uses them; the pipes
+  // own the sockets.
+  std::map<int, Descriptor> sockets_;
 
-  std::mutex mutex_;  // guards the rest
+  std::mutex mutex_;  // guards the members below
   std::condition_variable changed_;
   std::deque<Direction*> held_;
   bool have_requests_ended_ = false;

@@ -83,7 +83,8 @@ class Service final : public SqlServer, private sql::Group::Listener {
 
  private:
   static constexpr std::chrono::milliseconds kShortestStep{4};
-  static constexpr std::chrono::milliseconds kUsualStep{10};  // so that WAL is written in batches
+  // Pause between two steps of the keeper, so that WAL is written in batches.
+  static constexpr std::chrono::milliseconds kUsualStep{10};
   static constexpr std::chrono::milliseconds kLongestStep{100};
 
   // ---- sql::Group::Listener
@@ -131,7 +132,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   void step(sql::Keeper& keeper, const postgres::Server& server);
   void describe_installation(sql::Report& report, const postgres::Installation& installation);
 
-  // ---- That thread or the watchdog
+  // ---- The keeper's thread or the watchdog
   void start_watchers();
   void publish();
   void replace_hung_server(const Status& now, const sql::Reports& reports, sql::Report& own);
@@ -152,7 +153,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::atomic<bool> wants_clone_{false};
   std::atomic<bool> wants_restart_{false};
   std::atomic<bool> prepares_stop_{false};
-  std::uint64_t stop_at_ms_ = 0;  // the event loop's
+  std::uint64_t stop_at_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
   RelayLoops relay_loops_;
   const Session::Environment for_sessions_{
       environment_.config, home_,       status_, tunnels_, gate_,
@@ -162,24 +163,24 @@ class Service final : public SqlServer, private sql::Group::Listener {
   Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
   WorkPool operators_;
 
-  // Used by the keeper's thread
+  // Only the keeper's thread uses the members of this block.
   std::shared_ptr<Primary> primary_;
-  bool may_have_backup_ = true;  // of `seshat restore`
+  bool may_have_backup_ = true;  // the archive left by `seshat restore` may still need deleting
   std::string extensions_;
   std::uint64_t extensions_at_ms_ = 0;
   std::string locales_;
   std::uint64_t locales_at_ms_ = 0;
 
-  std::mutex publish_mutex_;  // guards this block
-  Status stepped_;            // by the keeper's last step, with only its own report
+  std::mutex publish_mutex_;  // guards the members of this block
+  Status stepped_;            // status after the keeper's last step, with only this node's report
   std::atomic<std::uint64_t> stepped_at_ms_{0};
   sql::Report sent_;
   std::uint64_t report_at_ms_ = 0;
   std::string logged_problem_;
   bool was_ready_ = false;
 
-  std::mutex mutex_;      // guards the next four
-  sql::Reports reports_;  // of the other nodes
+  std::mutex mutex_;      // guards the next four members
+  sql::Reports reports_;  // latest reports of the other nodes
   bool has_new_reports_ = false;
   bool has_changed_ = false;
   bool is_stopping_ = false;
@@ -192,7 +193,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
 // Bodies
 // =================================================================================================
 
-// Sessions and commands that wait for PostgreSQL end when it has stopped.
+// Stops PostgreSQL first, which unblocks the sessions and commands that wait for it.
 inline Service::~Service() {
   environment_.group.listen(nullptr);
   prepares_stop_ = true;
@@ -269,7 +270,8 @@ inline void Service::run() {
   if (primary_) primary_->outbox.stop();
 }
 
-// A primary serves only while its outbox runs, because that must hear of every at_commit.
+// Runs one step of the keeper, starts or stops the Primary, and publishes the new status. A primary
+// serves only while its outbox runs, because the outbox must see every call of at_commit.
 inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (wants_clone_.exchange(false)) keeper.ask_for_clone();
   if (wants_restart_.exchange(false) && primary_)
@@ -327,7 +329,8 @@ inline void Service::describe_installation(sql::Report& report,
   report.locales = locales_;
 }
 
-// Tells the sessions and the other nodes. It never waits for the disk or for PostgreSQL.
+// Publishes the current status to the sessions, and sends this node's report to the other nodes. It
+// never waits for the disk or for PostgreSQL.
 inline void Service::publish() {
   const std::lock_guard lock(publish_mutex_);
   const std::uint64_t now_ms = clock_.now_ms();
@@ -368,8 +371,9 @@ inline void Service::publish() {
   tunnels_.tick();
 }
 
-// A primary is judged by its probe, and any other server by whether it keeps the keeper waiting. If
-// no other node can take over, a restart is the only cure, and it comes later.
+// Transfers leadership if this node's PostgreSQL hangs. A primary hangs if its probe keeps failing;
+// any other server hangs if it blocks the keeper's thread. A hung primary is also restarted, but
+// only after kRestartMs if no other node can take over.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
                                          sql::Report& own) {
   constexpr std::uint64_t kRestartMs = 20'000;
@@ -386,7 +390,8 @@ inline void Service::replace_hung_server(const Status& now, const sql::Reports& 
   const bool is_replaced =
       to != NodeId{} && (!is_primary || reports.has_majority(now.view, 0, now_ms));
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
-  if (!is_replaced) environment_.group.probe_disk();  // a restart can't cure a stalled disk
+  // Let Raft check for a stalled disk, which a restart of PostgreSQL would not cure.
+  if (!is_replaced) environment_.group.probe_disk();
   if (is_primary && (is_replaced || failure.for_ms > kRestartMs)) wants_restart_ = true;
 }
 

@@ -55,22 +55,22 @@ class Session {
  public:
   using Pipe = postgres::Pipe;
   enum class Entrance : std::uint8_t {
-    kPort,         // sql.addr
-    kReplicaPort,  // sql.replica_addr
+    kPort,         // the TCP port sql.addr
+    kReplicaPort,  // the TCP port sql.replica_addr
     kTunnel,
-    kPrimarySocket,  // of sql/postgres/home.hpp
-    kKeysSocket,     // the same
+    kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
+    kKeysSocket,     // the Unix socket by which SQL functions reach the keys
   };
   struct Arrival {
     std::shared_ptr<Pipe> client;
     Entrance entrance = Entrance::kPort;
     Caller caller = Caller::kClient;
-    Term term = {};                                // of a tunnel
+    Term term = {};                                // for a tunnel: the term in which it was opened
     std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
-    std::string host = {};                         // of the client; empty for Seshat itself
+    std::string host = {};                         // the client's host; empty for Seshat itself
     std::uint16_t port = 0;
   };
-  // What all sessions share.
+  // The objects that all sessions share.
   struct Environment {
     const Config& config;
     const postgres::Home& home;
@@ -100,12 +100,12 @@ class Session {
     client_->finish();
     abort();
   }
-  // Call it after run().
+  // Stops counting this session towards sql.max_connections. Call it after run().
   void leave() {
     if (counted_user_) environment_.logins.leave(*counted_user_);
   }
 
-  // Ends the session if its server has lost its role, or if the client has sent nothing.
+  // Ends the session if its server has lost its role, or if the client has not logged in in time.
   void check(const Status& now) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
@@ -147,15 +147,16 @@ class Session {
     std::string_view code;
     std::string text;
   };
-  using Ending = std::optional<Refusal>;  // the last words for the client
+  using Ending = std::optional<Refusal>;  // the fatal error to send to the client, if any
   using Kind = pgwire::FirstPacket::Kind;
 
   static constexpr std::uint64_t kFirstPacketMs = 10'000;
   static constexpr std::uint64_t kLastWordsMs = 1'000;
   static constexpr std::uint64_t kLoginMs = 60'000;
-  static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // of a message
+  static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // size limit of one login message
 
-  static constexpr std::chrono::milliseconds kElectionTime{3'000};  // a new client waits this long
+  // How long a new client waits for a server to become available, as during an election.
+  static constexpr std::chrono::milliseconds kElectionTime{3'000};
 
   [[nodiscard]] static Refusal lost_server() {
     return {"57P01",
@@ -198,7 +199,7 @@ class Session {
   [[nodiscard]] Ending authorize();
   [[nodiscard]] Ending change_to_stand_in(std::string& greeting);
   [[nodiscard]] Ending relay();
-  // See Relay::Check.
+  // These three functions decide whether bytes may be forwarded; see Relay::Check.
   [[nodiscard]] bool may_pass_request_now(std::string_view bytes);
   [[nodiscard]] bool may_pass_replies_now(std::string_view bytes);
   [[nodiscard]] bool may_pass_replies(std::string_view& bytes);
@@ -210,32 +211,35 @@ class Session {
 
   const Environment& environment_;
   const Arrival arrival_;
-  std::shared_ptr<Pipe> client_;  // with TLS, if the client has asked for it
+  std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if it has asked for TLS
   Caller caller_;
   pgwire::FirstPacket packet_;
-  bool is_for_keys_ = false;  // the database `keys`
+  bool is_for_keys_ = false;  // the client has connected to the database `keys`
   postgres::Pid pid_ = 0;
-  postgres::Oid database_ = 0;  // 0: this node has not checked the client
-  std::string login_error_;     // of PostgreSQL
+  postgres::Oid database_ = 0;  // the client's database; 0 unless authorized on the primary
+  std::string login_error_;     // why the login has failed, for the node's log
   Logins::Rights rights_;
   std::optional<std::string> counted_user_;
   std::string last_request_bytes_;
   std::optional<Refusal> last_words_;
-  std::atomic<bool> is_trusted_{false};  // it has logged in at a port without a password
-  std::string received_;                 // after the first packets
+  // The client has logged in at a TCP port without a password.
+  std::atomic<bool> is_trusted_{false};
+  std::string received_;                 // bytes read from the client, but not processed yet
   pgwire::Scanner replies_{512};
-  std::string with_notices_;  // the replies of the last read
-  bool may_speak_ = true;     // the client has only whole messages, and the last one was no error
+  std::string with_notices_;  // the replies of the last read, with Seshat's notices inserted
+  // Whether Seshat may send an error of its own: the client has received only complete messages,
+  // and the last one was not an error.
+  bool may_speak_ = true;
   std::atomic<bool> has_logged_in_{false};
   std::atomic<bool> has_said_goodbye_{false};
 
-  std::mutex mutex_;  // guards changes of the rest
+  std::mutex mutex_;  // guards writes to the members below
   std::atomic<bool> is_ended_{false};
   Route route_ = Route::kNone;
   Term term_;
-  std::shared_ptr<Primary> primary_;  // for Route::kPrimary
+  std::shared_ptr<Primary> primary_;  // set only for Route::kPrimary
   std::shared_ptr<Pipe> server_;
-  std::uint64_t deadline_ms_;  // 0: none
+  std::uint64_t deadline_ms_;  // when check() disconnects the client; 0: never
 };
 
 // =================================================================================================
@@ -270,7 +274,8 @@ inline Session::Ending Session::serve_node() {
   return relay();
 }
 
-// A backup connects to the database `keys`. The outbox pauses until its first query.
+// Pauses the outbox for a backup, which requests that by connecting to the database `keys`. The
+// pause lasts until the backup sends its first query.
 inline Session::Ending Session::pause_outbox() {
   const bool is_paused = primary_->outbox.pause();
   if (is_paused && client_->write(KeyQueries::greeting()) && !client_->read().empty() &&
@@ -281,7 +286,8 @@ inline Session::Ending Session::pause_outbox() {
   return is_paused ? Ending() : not_now("commands of at_commit are waiting for their shards");
 }
 
-// For the database `keys`, PostgreSQL only checks the password. Then this node takes over.
+// Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
+// checks the password, and this node answers the queries.
 inline Session::Ending Session::serve_client() {
   const std::string user = packet_.parameters["user"].substr(0, 63);
   const std::string database = packet_.parameters["database"].substr(0, 63);
@@ -309,12 +315,13 @@ inline Session::Ending Session::serve_client() {
   return std::nullopt;
 }
 
-// A client may ask for GSS, and then for TLS. Bytes that follow at once would not be encrypted.
+// Reads the startup or cancel packet into `packet_`. Before it, a client may ask for GSS and then
+// for TLS. Bytes that directly follow such a request are refused, because they are not encrypted.
 inline Session::Ending Session::read_first_packet() {
   Refusal invalid{"08P01",
                   "this is not the first packet of a PostgreSQL client. This port is "
                   "for SQL; Redis clients use node.client_addr"};
-  constexpr char kTlsHandshake = 0x16;  // sslnegotiation=direct
+  constexpr char kTlsHandshake = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
   for (int requests = 0;;) {
     if (requests == 0 && !has_tls && arrival_.tls && received_.starts_with(kTlsHandshake)) {
@@ -391,8 +398,9 @@ inline Session::Ending Session::connect() {
                    : std::nullopt;
 }
 
-// While no user has a password, a local client may use any name. Clients name their user as the
-// database if they are told no other.
+// Checks and adjusts the client's startup parameters. While no user has a password, a local client
+// may use any user name. Clients default to a database named after their user; if that does not
+// exist, such a local client gets kFirstDatabase.
 inline Session::Ending Session::admit() {
   pgwire::Parameters& parameters = packet_.parameters;
   const std::string user = parameters["user"];
@@ -400,12 +408,13 @@ inline Session::Ending Session::admit() {
     return Refusal{
         "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
   }
-  if (parameters.contains("replication")) {  // it would take a slot that clones need
+  // A replication client would take a slot that nodes need to clone the database.
+  if (parameters.contains("replication")) {
     return Refusal{"0A000",
                    "connections for replication are for Seshat itself; see `seshat backup`"};
   }
-  // A process would keep its slot for this time, even without its client. Of several spellings, the
-  // one in lower case is sent last.
+  // Override post_auth_delay: a backend would hold its connection slot for that long, even after
+  // its client has left. The lower-case spelling is sent last, so it wins over any other.
   parameters["post_auth_delay"] = "0";
   if (is_for_keys_) parameters["database"] = "postgres";
   if (arrival_.entrance == Entrance::kReplicaPort && route_ == Route::kPrimary) {
@@ -427,13 +436,14 @@ inline Session::Ending Session::admit() {
   return std::nullopt;
 }
 
-// The client gets no answer, but waits until the connection is closed.
+// Forwards a cancel request. There is no reply; the client waits until the connection is closed.
 inline Session::Ending Session::cancel() {
   if (server_->write(pgwire::cancel(packet_.cancel_key))) (void)server_->read();
   return std::nullopt;
 }
 
-// Only the answers to PostgreSQL's questions pass, so no query runs before authorize().
+// Relays the authentication between the client and PostgreSQL. Only the client's responses to
+// authentication requests are forwarded, so no query runs before authorize().
 inline Session::Ending Session::log_in() {
   const std::shared_ptr<Pipe> first_server = server_;
   postgres::Messages replies(*first_server, kMaxLoginBytes);
@@ -442,7 +452,7 @@ inline Session::Ending Session::log_in() {
       route_ != Route::kTunnel && packet_.parameters["user"] != postgres::kLocalUser;
   (void)server_->write(pgwire::startup(packet_.parameters, packet_.version));
   std::string unsent;
-  std::size_t greeting_at = 0;  // in `unsent`, after AuthenticationOk
+  std::size_t greeting_at = 0;  // offset in `unsent` of the messages after AuthenticationOk
 
   bool has_password = false;
   while (replies.type() != 'Z') {
@@ -463,7 +473,7 @@ inline Session::Ending Session::log_in() {
       greeting_at = unsent.size();
     }
     if (replies.type() != 'R' || (number != 10 && number != 11))
-      continue;  // the two steps of SCRAM
+      continue;  // only the two steps of SCRAM (10 and 11) need a response
     has_password = true;
     if (!client_->write(std::exchange(unsent, {})) || !answers.next()) return std::nullopt;
     (void)server_->write(answers.bytes());
@@ -484,7 +494,8 @@ inline Session::Ending Session::log_in() {
   return std::nullopt;
 }
 
-// Logs in again, and appends what the server then says. See sql/server/logins.hpp for the reason.
+// Reconnects an operator's session as the role `rights_.stand_in`, and appends the server's startup
+// messages to `greeting`. See sql/server/logins.hpp for the reason.
 inline Session::Ending Session::change_to_stand_in(std::string& greeting) {
   const Result<void> prepared = environment_.logins.prepare_stand_in(rights_);
   const auto socket =
@@ -503,14 +514,16 @@ inline Session::Ending Session::change_to_stand_in(std::string& greeting) {
     const char type = replies.type();
     if (type == 'E') return Refusal{"28000", std::string(pgwire::field_of(replies.body(), 'M'))};
     if (type == 'K') pid_ = pgwire::Reader(replies.body()).number(4);
-    if (type != 'R' && type != 'v') greeting += replies.bytes();  // the client has these two
+    // The client gets the authentication and version messages of the first login instead.
+    if (type != 'R' && type != 'v') greeting += replies.bytes();
     if (type == 'Z') return std::nullopt;
   }
   return not_now("the primary is changing");
 }
 
 inline Session::Ending Session::authorize() {
-  const std::string user = packet_.parameters["user"].substr(0, 63);  // as PostgreSQL cuts it
+  // PostgreSQL truncates names to 63 bytes.
+  const std::string user = packet_.parameters["user"].substr(0, 63);
   const Result<Logins::Rights> rights = route_ == Route::kTunnel
                                             ? Logins::Rights{.is_managed = true}
                                             : environment_.logins.rights_of(pid_);
@@ -519,7 +532,7 @@ inline Session::Ending Session::authorize() {
     return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
   counted_user_ = user;
   rights_ = *rights;
-  if (route_ == Route::kTunnel) return std::nullopt;  // the leader has checked the rest
+  if (route_ == Route::kTunnel) return std::nullopt;  // the leader has done the other checks
   if (!rights->is_admitted)
     return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};
   if (route_ == Route::kReplica && environment_.guard.is_banned(user))
@@ -541,8 +554,9 @@ inline Session::Ending Session::authorize() {
   return ready ? Ending() : not_now(ready.error().text);
 }
 
-// Until the outbox has scanned all databases, none may be dropped or copied. These statements can't
-// run in a function, so their text passes here.
+// Returns whether request bytes may be forwarded at once. Until the outbox has scanned all
+// databases, none may be dropped or copied, so requests with the word "database" must wait. Such
+// statements can't run inside a function, so their text always passes through here.
 inline bool Session::may_pass_request_now(std::string_view bytes) {
   has_said_goodbye_ = bytes.ends_with(pgwire::Body().message('X'));
   constexpr std::string_view kKeyword = "database";
@@ -569,7 +583,7 @@ inline Session::Ending Session::relay() {
   return std::nullopt;
 }
 
-// kCommit: a transaction may have committed.
+// Classifies a message of the server. kCommit means that a transaction may have committed.
 inline Session::Reply Session::kind_of(const pgwire::Scanner& reply) {
   const char type = reply.type();
   if (type == 'E' && pgwire::field_of(reply.body(), 'C') == "25006") return Reply::kReadOnlyError;
@@ -580,7 +594,8 @@ inline Session::Reply Session::kind_of(const pgwire::Scanner& reply) {
                                                                            : Reply::kOther;
 }
 
-// Scanning a large result would delay the other clients of the loop.
+// Returns whether reply bytes may be forwarded without waiting. It returns false for a large read,
+// because scanning that would delay the other clients of the event loop.
 inline bool Session::may_pass_replies_now(std::string_view bytes) {
   if (bytes.size() >= Relay::kLargeBytes) return false;
   pgwire::Scanner replies = replies_;
@@ -595,8 +610,9 @@ inline bool Session::may_pass_replies_now(std::string_view bytes) {
   return true;
 }
 
-// Waits for what the server's last message promises. Returns a notice for the client, or an empty
-// text. nullopt: the message must not be sent.
+// Does the work that must precede the server's latest message, such as awaiting the at_commit
+// commands of a COMMIT. Returns a notice for the client, "" if there is none, or nullopt if the
+// message must not be sent.
 inline std::optional<std::string> Session::complete_reply() {
   const auto notice = [](std::string_view code, const std::string& text) {
     return text.empty() ? text : pgwire::error("WARNING", code, text);
@@ -620,10 +636,11 @@ inline std::optional<std::string> Session::complete_reply() {
   return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
 }
 
-// A notice goes before its message, unless the client has the beginning of that already.
+// Waits until reply bytes may be forwarded, and inserts notices into them. Returns false if they
+// must never be sent. A notice goes before its message, or after it if a part was already sent.
 inline bool Session::may_pass_replies(std::string_view& bytes) {
   with_notices_.clear();
-  std::size_t copied = 0;  // of `bytes`, to with_notices_
+  std::size_t copied = 0;  // how much of `bytes` was copied to `with_notices_`
   for (std::string_view rest = bytes; !rest.empty();) {
     const bool begins_here = replies_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();

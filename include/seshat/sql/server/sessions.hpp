@@ -58,7 +58,7 @@ class Sessions {
   Sessions& operator=(const Sessions&) = delete;
 
   [[nodiscard]] Result<void> listen();
-  // Ends all sessions, and takes no more.
+  // Ends all sessions, and stops accepting connections.
   void close() {
     is_closed_ = true;
     acceptors_.stop();
@@ -66,9 +66,10 @@ class Sessions {
     for (const auto& [id, running] : running_) running.session->abort();
   }
 
-  // Seshat itself has no limit.
+  // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
+  // connections do not count towards the limit.
   void add(Session::Arrival arrival);
-  // Call it after each step of the keeper.
+  // Removes ended sessions, and calls Session::check() on the others. Call it for each new status.
   void check(const Status& now) {
     const std::lock_guard lock(mutex_);
     forget_ended();
@@ -78,7 +79,7 @@ class Sessions {
     const std::lock_guard lock(mutex_);
     tls_ = std::move(tls);
   }
-  // Of the clients at the ports and in tunnels.
+  // Returns the number of client connections at the TCP ports and in tunnels.
   [[nodiscard]] std::size_t count() const { return outside_; }
 
   [[nodiscard]] bool has_replica_clients() {
@@ -95,12 +96,12 @@ class Sessions {
     std::thread thread;
   };
 
-  // `key`: the name of the setting that has `addr`, for the error.
+  // Listens on the TCP address `addr`. `key` is the name of its setting, for the error message.
   [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
                                        Entrance entrance);
   void take_client(Acceptors::Socket& socket, Entrance entrance);
   void keep_alive(Acceptors::Socket& socket) const;
-  // mutex_ is held, in both.
+  // The next two functions require that `mutex_` is held.
   void forget_ended();
   [[nodiscard]] bool make_room();
 
@@ -118,7 +119,7 @@ class Sessions {
   Acceptors acceptors_;
   std::atomic<bool> is_closed_{false};
 
-  std::mutex mutex_;  // guards changes of the rest
+  std::mutex mutex_;  // guards writes to the members below
   std::shared_ptr<const tls::Context> tls_;
   std::map<std::uint64_t, Running> running_;
   std::uint64_t next_id_ = 0;
@@ -184,7 +185,8 @@ inline void Sessions::take_client(Acceptors::Socket& socket, Entrance entrance) 
        port});
 }
 
-// By default, a client whose machine has vanished loses its locks after two minutes.
+// Enables TCP keepalive as sql.settings specifies. By default, a client whose machine has vanished
+// is disconnected after two minutes, which releases its locks.
 inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
@@ -208,7 +210,7 @@ inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
 #endif
 }
 
-// A new socket has room for the refusal, so writing it does not block.
+// Refusing a connection does not block, because the error fits in a new socket's send buffer.
 inline void Sessions::add(Session::Arrival arrival) {
   const std::string host = arrival.host;
   const std::shared_ptr<postgres::Pipe> client = arrival.client;
@@ -254,7 +256,8 @@ inline void Sessions::forget_ended() {
   }
 }
 
-// A session that waits for a primary ends only a moment after abort(), so there is a second limit.
+// Returns whether another client may connect. At the limit, it aborts a session that has not logged
+// in. An aborted session may take a moment to end, so the limit can be exceeded by up to 64.
 inline bool Sessions::make_room() {
   if (outside_ >= max_outside_) forget_ended();
   if (outside_ < max_outside_) return true;

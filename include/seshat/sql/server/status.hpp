@@ -27,14 +27,14 @@ using sql::Term;
 
 class Primary;
 
-// What this node knew after a step of its keeper.
+// The state of SQL in the cluster, as this node knew it after a step of its sql::Keeper.
 struct Status {
   sql::View view;
-  std::map<NodeId, sql::Report> reports;  // of the nodes that are not silent, with this one
-  std::string bin;                        // PostgreSQL's programs; empty: there are none
+  std::map<NodeId, sql::Report> reports;  // recent reports by node, including this node's
+  std::string bin;                        // directory of PostgreSQL's programs; empty: not found
   std::uint64_t failures = 0;
   bool commits_wait = false;
-  std::shared_ptr<Primary> primary = {};  // null: this node has none
+  std::shared_ptr<Primary> primary = {};  // null unless this node runs the primary
 
   [[nodiscard]] const sql::Report& report_of(NodeId node) const {
     static const sql::Report kSilent;
@@ -49,12 +49,13 @@ struct Status {
     return has_primary() && report_of(view.leader).admits_clients;
   }
 
-  // The leader's server is a replica that other nodes may clone.
+  // Returns whether the leader's server is a replica that other nodes may clone.
   [[nodiscard]] bool has_source() const {
     return view.term != Term{} && report_of(view.leader).source_in == view.term;
   }
 
-  // Empty: all nodes that report their locales have this one.
+  // Returns an error message if a node lacks `locale`, or "" if all nodes that report locales have
+  // it.
   [[nodiscard]] std::string why_unusable(const std::string& locale) const {
     const std::string name = postgres::normal_locale(locale);
     for (const auto& [node, report] : reports) {
@@ -67,7 +68,7 @@ struct Status {
     return {};
   }
 
-  // Empty if admits_clients().
+  // Returns why clients can't use SQL now, or "" if they can.
   [[nodiscard]] std::string why_not_serving() const {
     if (admits_clients()) return {};
     if (view.self == NodeId{}) return "this node is starting";
@@ -98,14 +99,14 @@ class SharedStatus {
     const std::lock_guard lock(mutex_);
     return now_;
   }
-  // Returns when `is_right` is true of the status, or after `time`.
+  // Waits up to `time` until the status satisfies `is_right`, and returns the latest status.
   template <class IsRight>
   [[nodiscard]] Now await(std::chrono::milliseconds time, IsRight is_right) const {
     std::unique_lock lock(mutex_);
     changed_.wait_for(lock, time, [&] { return is_closed_ || is_right(*now_); });
     return now_;
   }
-  // Nothing waits any more.
+  // Makes all current and future calls of await() return at once.
   void close() {
     const std::lock_guard lock(mutex_);
     is_closed_ = true;

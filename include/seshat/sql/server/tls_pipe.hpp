@@ -20,7 +20,7 @@ namespace seshat::sql_server {
 
 class TlsPipe final : public postgres::Pipe {
  public:
-  // `received`: bytes that were read from `sealed` already.
+  // Wraps the pipe `sealed` in TLS. `received` has the bytes that were already read from it.
   TlsPipe(std::shared_ptr<Pipe> sealed, std::shared_ptr<const tls::Context> context,
           std::string received = {})
       : sealed_(std::move(sealed)),
@@ -48,7 +48,8 @@ class TlsPipe final : public postgres::Pipe {
     lock.unlock();
     return sealed_->write(sealed);
   }
-  // Without this message, clients report that the connection was cut.
+  // Sends TLS close_notify, and ends writing. Without that alert, clients report a broken
+  // connection.
   void finish() override {
     std::unique_lock lock(mutex_);
     session_.close();
@@ -68,7 +69,7 @@ class TlsPipe final : public postgres::Pipe {
     if (end == 0) return std::nullopt;
     return std::string_view(plain_.data(), end);
   }
-  // `bytes` count as written when all their records are.
+  // Encrypts and writes `bytes`. They are removed only when all their TLS records are written.
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     if (unsent_.empty()) {
       const std::lock_guard lock(mutex_);
@@ -97,7 +98,7 @@ class TlsPipe final : public postgres::Pipe {
   std::string received_;
   std::string plain_;
   std::string records_;
-  std::string_view unsent_;  // of records_
+  std::string_view unsent_;  // the part of `records_` that is not written yet
 };
 
 }  // namespace seshat::sql_server

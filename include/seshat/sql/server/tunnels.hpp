@@ -32,23 +32,23 @@ namespace seshat::sql_server {
 using sql::NodeId;
 using sql::Term;
 
-// Who uses a connection. Nodes send each other these numbers: never change them.
+// The kind of client on a connection. Nodes send each other these numbers: never change them.
 enum class Caller : std::uint8_t {
   kClient = 0,
-  kLocalClient = 1,  // on the machine of a node whose Redis clients need no password
+  kLocalClient = 1,  // a client on the machine of a node whose Redis clients need no password
   kNode = 2,         // Seshat itself, or a program that it runs
 };
 
-// What the two ends of a tunnel send each other. The same holds for its numbers.
+// A message between the two ends of a tunnel. The values of Kind are sent: never change them.
 struct Message {
   enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
 
   Kind kind = Kind::kData;
   std::uint64_t tunnel = 0;
   std::uint64_t number = 0;
-  std::uint64_t read_bytes = 0;  // that the sender has taken out of the tunnel so far
-  std::string bytes = {};        // of kData, and may be empty; of kOpen, the client's host
-  Term term = {};                // of kOpen: the one in which the receiver leads
+  std::uint64_t read_bytes = 0;  // total bytes that the sender has read, for flow control
+  std::string bytes = {};        // kData: the payload, possibly empty; kOpen: the client's host
+  Term term = {};                // kOpen: the term in which the receiver leads
   Caller caller = Caller::kClient;
 };
 
@@ -84,7 +84,7 @@ class Tunnel final : public postgres::Pipe {
     const std::lock_guard lock(mutex_);
     send({Message::Kind::kFinish});
   }
-  // What has arrived can still be read.
+  // Closes the tunnel. Bytes that have already arrived can still be read.
   void close() override {
     const std::lock_guard lock(mutex_);
     end();
@@ -119,7 +119,8 @@ class Tunnel final : public postgres::Pipe {
     if (!follows(message) || message.kind == Message::Kind::kClose) return end();
     take(message);
   }
-  // Takes the next message if it has data. This thread passes a small one on, which saves a wake-up.
+  // Accepts `message` if it is the next in sequence and has data, and returns whether it did. The
+  // calling thread forwards a small message itself, which saves a thread wake-up.
   [[nodiscard]] bool receive_early(const Message& message) {
     constexpr std::size_t kSmallBytes = 8 << 10;
     std::unique_lock lock(mutex_);
@@ -131,7 +132,8 @@ class Tunnel final : public postgres::Pipe {
     if (reader != nullptr) reader->pipe_is_ready(message.bytes.size() <= kSmallBytes);
     return true;
   }
-  // A ping shows whether the last message was lost. Returns false if the tunnel is closed.
+  // Closes the tunnel if the peer is silent, and pings it when idle, so that it notices a lost
+  // message. Returns false if the tunnel is closed.
   [[nodiscard]] bool tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
@@ -143,7 +145,7 @@ class Tunnel final : public postgres::Pipe {
  private:
   static constexpr std::size_t kPartBytes = kWindowBytes / 4;
 
-  // mutex_ is held in all these functions.
+  // The functions below require that `mutex_` is held.
   [[nodiscard]] bool is_readable() const {
     return !received_.empty() || is_finished_ || is_closed_;
   }
@@ -185,9 +187,9 @@ class Tunnel final : public postgres::Pipe {
   const NodeId peer_;
   const std::uint64_t id_;
   const Clock& clock_;
-  std::string taken_;  // the reader's
+  std::string taken_;  // the bytes that the last read returned; only the reader uses them
 
-  std::mutex mutex_;  // guards the rest
+  std::mutex mutex_;  // guards the members below
   std::condition_variable changed_;
   postgres::PipeWatcher* reader_ = nullptr;
   postgres::PipeWatcher* writer_ = nullptr;
@@ -218,11 +220,13 @@ class Tunnels {
     return tunnel;
   }
 
-  // Returns the tunnel if the message has opened one.
+  // Passes a message to its tunnel. Returns the tunnel if the message has opened it, otherwise
+  // null.
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const Message& message) {
     const std::lock_guard lock(mutex_);
     const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
-    // If the message is no kOpen, its number is wrong, and the new tunnel answers with kClose.
+    // An unknown id creates a tunnel. Unless the message is a kOpen, its sequence number is wrong,
+    // so the new tunnel replies with kClose.
     if (is_new && message.kind != Message::Kind::kClose) {
       place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
     }
@@ -233,7 +237,8 @@ class Tunnels {
     place->second->receive(message);
     return is_new && message.kind == Message::Kind::kOpen ? place->second : nullptr;
   }
-  // See sql::Group::Listener::received_early. Only a sender that was checked knows a tunnel's id.
+  // Passes a message to its tunnel before the event loop has checked the sender. That is safe,
+  // because only a checked sender knows a tunnel's id. See sql::Group::Listener::received_early().
   [[nodiscard]] bool receive_early(NodeId from, const Message& message) {
     std::unique_lock lock(mutex_);
     const auto found = tunnels_.find({from, message.tunnel});

@@ -33,7 +33,7 @@ class Users {
   Users(Connection& primary, Open open, std::uint32_t major)
       : primary_(primary), open_(std::move(open)), major_(major) {}
 
-  // These three also change the password of an existing user.
+  // These three functions create a user of their kind, or change the password of an existing one.
   [[nodiscard]] Result<std::string> set_owner(const std::string& name, const std::string& password);
   [[nodiscard]] Result<std::string> set_reader(const std::string& name, const std::string& database,
                                                const std::string& password);
@@ -41,13 +41,14 @@ class Users {
                                                  const std::string& password);
   [[nodiscard]] Result<std::string> allow_keys(const std::string& name, bool is_allowed);
   [[nodiscard]] Result<std::string> add_group(const std::string& name);
-  // `group` may also be a user.
+  // Adds `name` to `group`, or removes it. `group` may also be a user.
   [[nodiscard]] Result<std::string> set_member(const std::string& name, const std::string& group,
                                                bool is_member);
-  // These two include the roles that the user has made.
+  // These two functions lock or remove a user, together with the roles that it has created.
   [[nodiscard]] Result<std::string> lock(const std::string& name, bool is_locked);
   [[nodiscard]] Result<std::string> remove(const std::string& name, bool drops_data);
-  // Name, kind, keys, locked, connections, groups, databases.
+  // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
+  // connections, groups, databases.
   [[nodiscard]] Result<Connection::Rows> list() {
     return primary_.query("SELECT rolname, " + std::string(kKind) + R"sql(,
       pg_has_role(oid, 'seshat_keys', 'USAGE'), NOT rolcanlogin,
@@ -63,7 +64,7 @@ class Users {
   }
 
  private:
-  // Of the role r. "other": a user has made it.
+  // SQL expression for the kind of the role `r`. The kind "other" means that a user has created it.
   static constexpr std::string_view kKind = R"sql(coalesce((SELECT max(CASE roleid::regrole::text
       WHEN 'seshat_users' THEN 'user' WHEN 'seshat_readers' THEN 'reader' WHEN 'seshat_operator' THEN 'operator'
       WHEN 'seshat_groups' THEN 'group' END)
@@ -82,7 +83,7 @@ class Users {
     if (!done) return done.error();
     return text;
   }
-  // Empty: there is no row.
+  // Runs "SELECT `query`", and returns its single value, or "" if there is no row.
   [[nodiscard]] Result<std::string> value_of(const std::string& query) {
     const auto row = primary_.row("SELECT (SELECT " + query + ")");
     if (!row) return row.error();
@@ -96,10 +97,10 @@ class Users {
     return value_of("pg_get_userbyid(datdba) FROM pg_database WHERE datname = " +
                     postgres::in_quotes(database));
   }
-  // Returns whether the user is new.
+  // Validates the name and password for a role of this `kind`. Returns whether the role is new.
   [[nodiscard]] Result<bool> check(const std::string& name, const std::string& password,
                                    const std::string& kind);
-  // `statements` run first, in the same transaction.
+  // Sets a user's password without logging it. `statements` run first, in the same transaction.
   [[nodiscard]] Result<void> set_password(const std::string& statements, const std::string& name,
                                           const std::string& password) {
     const Result<void> quiet = primary_.run(
@@ -109,11 +110,12 @@ class Users {
                                 postgres::in_quotes(password))
                  : quiet;
   }
-  // Returns the oids of a user, of the roles that it has made, and of their stand-ins, as "(1, 2)".
+  // Returns an SQL list such as "(1, 2)" with the oids of a user, of the roles that it has created,
+  // and of their stand-in roles.
   [[nodiscard]] Result<std::string> family_of(const std::string& name);
-  // Ends the sessions of `name`, and takes `role` from it.
+  // Revokes `role` from the user `name`, and ends that user's sessions.
   [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
-  // A revoke() that was interrupted has left its user locked.
+  // Returns a hint for the reply if the user is locked, as it is after an interrupted revoke().
   [[nodiscard]] std::string lock_note(const std::string& name) {
     const auto is_locked = value_of(
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
@@ -121,7 +123,8 @@ class Users {
   }
   [[nodiscard]] Result<void> disown_keys_role();
   [[nodiscard]] Result<void> lock_out(const std::string& name);
-  // Runs a statement in `postgres`, and then in each database that `oids` selects.
+  // Runs `statement` in the database `postgres`, and then in each one that the query `oids`
+  // selects.
   [[nodiscard]] Result<void> run_in_databases(const std::string& oids,
                                               const std::string& statement);
 
@@ -169,7 +172,8 @@ inline Result<bool> Users::check(const std::string& name, const std::string& pas
                "choose another name; nothing was done"};
 }
 
-// Before version 16, a user that may create roles could make itself a superuser.
+// The user gets CREATEROLE only from PostgreSQL 16 on. Before that version, the right would let it
+// make itself a superuser.
 inline Result<std::string> Users::set_owner(const std::string& name, const std::string& password) {
   const Result<bool> is_new = check(name, password, "user");
   if (!is_new) return is_new.error();
@@ -194,7 +198,8 @@ inline Result<std::string> Users::set_owner(const std::string& name, const std::
                         : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
 }
 
-// The role pg_read_all_data would include the password hashes of all users.
+// A reader gets a grant for each object, because the role pg_read_all_data would also expose the
+// password hashes of all users.
 inline Result<std::string> Users::set_reader(const std::string& name, const std::string& database,
                                              const std::string& password) {
   const Result<bool> is_new = check(name, password, "reader");
@@ -226,7 +231,8 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
   return said(done, name + " may read the database " + database);
 }
 
-// Nodes of 1.0 have no stand-ins, and rely on this search_path.
+// An operator's search_path is set to pg_catalog for nodes of Seshat 1.0. They have no stand-in
+// roles (sql/server/logins.hpp), and rely on that path instead.
 inline Result<std::string> Users::set_operator(const std::string& name,
                                                const std::string& password) {
   const Result<bool> is_new = check(name, password, "operator");
@@ -238,7 +244,8 @@ inline Result<std::string> Users::set_operator(const std::string& name,
               name + " may act as the owner of any database, and see and end any query");
 }
 
-// The role is not limited by the users and passwords of Redis clients.
+// Grants or revokes the role seshat_keys. It gives access to all keys, regardless of the users and
+// passwords of Redis clients.
 inline Result<std::string> Users::allow_keys(const std::string& name, bool is_allowed) {
   Result<std::string> kind = kind_of(name);
   if (!kind) return kind;
@@ -291,8 +298,9 @@ inline Result<std::string> Users::set_member(const std::string& name, const std:
               name + " has the rights of " + group);
 }
 
-// A session keeps a role that it has set, and a function keeps the rights of its owner. The user is
-// locked while both are removed, because each of them could make the other again.
+// REVOKE alone is not enough: a session keeps a role after SET ROLE, and a function keeps the
+// rights of its owner. So this also ends the sessions, and reassigns what seshat_keys owns. The
+// user is locked during both steps, because a session or a function could recreate the other.
 inline Result<void> Users::revoke(const std::string& role, const std::string& name) {
   if (const Result<std::string> family = family_of(name); !family) return family.error();
   const std::string grants =
@@ -359,7 +367,8 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
   return {};
 }
 
-// Only its maker can administer a role at first. The superuser (oid 10) has granted that right.
+// The query recognizes a role's creator by its ADMIN option from the superuser (oid 10). At first,
+// only the creator has that option.
 inline Result<std::string> Users::family_of(const std::string& name) {
   Result<std::string> oids = value_of(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
@@ -385,8 +394,8 @@ inline Result<std::string> Users::lock(const std::string& name, bool is_locked) 
   return said(primary_.run("ALTER ROLE " + quoted(name) + " LOGIN"), name + " may log in again");
 }
 
-// A session can make ALTER ROLE fail by changing its own password, so the sessions end first. On
-// replicas, postgres::Guard ends them.
+// Forbids a user to log in, and ends its sessions. The sessions end first, because one could make
+// ALTER ROLE fail by changing its own password. On replicas, postgres::Guard ends the sessions.
 inline Result<void> Users::lock_out(const std::string& name) {
   constexpr int kRounds = 30;
   Result<void> locked = Error{};
@@ -405,7 +414,8 @@ inline Result<void> Users::lock_out(const std::string& name) {
              : locked.error();
 }
 
-// Its objects are not given to another user, because its functions would then run as that user.
+// The user's objects are dropped, not reassigned: its functions would run with the rights of their
+// new owner.
 inline Result<std::string> Users::remove(const std::string& name, bool drops_data) {
   Result<std::string> family = family_of(name);
   if (!family) return family;
