@@ -107,10 +107,13 @@
 
 namespace seshat {
 
+// The Storage of a real node. Functions that queue work report a disk error through
+// on_storage_failed, unless they have a `done` callback. A group must be open before it is used;
+// otherwise the process may abort. Sections (§) and figures are those of the Raft paper.
 class Store final : public Storage {
  public:
-  // Creates the directory, or recovers its contents. An Error says what is wrong and what to do,
-  // and leaves the directory unchanged.
+  // Opens the data directory: creates it, or recovers its contents. Blocks on the disk. An Error
+  // says what is wrong and what to do, and leaves the directory unchanged.
   [[nodiscard]] static Result<std::unique_ptr<Store>> open(StoreOptions options);
 
   Store(const Store&) = delete;
@@ -120,46 +123,74 @@ class Store final : public Storage {
   // Completes and reports all queued work, then ends the threads. No callback follows.
   void stop() override;
 
-  // Storage; store/storage.hpp explains the functions.
+  // ---- Storage (store/storage.hpp)
+
+  // Returns the ids of this node, its data directory and its cluster.
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
+  // Returns whether no group has a log, a vote or applied entries: the node is new or lost its
+  // data.
   [[nodiscard]] bool is_new() const override { return is_new_.load(std::memory_order_relaxed); }
+  // Records whether this node founds or joins a cluster. Call it before start(). Blocks until the
+  // record is durable, and returns an Error if it can't be written.
   [[nodiscard]] Result<void> record_origin(const Origin& origin) override {
     if (origin == identity_.origin) return {};
     identity_.origin = origin;
     return database_.record_origin(origin);
   }
+  // Records the cluster's founders and initial number of shards. Durable by the next log write.
   void set_founded(Origin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
     queue_.add(identity_);
   }
+  // Records the id of this node's cluster. Durable by the next log write.
   void set_cluster_id(std::string cluster_id) override {
     identity_.cluster_id = std::move(cluster_id);
     queue_.add(identity_);
   }
+  // Records that this node was removed from its cluster. Durable by the next log write.
   void set_removed() override {
     identity_.removed = true;
     database_.dir().mark_removed();
     queue_.add(identity_);
   }
+  // Records the shards that `seshat recover --shards` lets this node continue alone. Durable by the
+  // next log write.
   void set_recovers(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
     queue_.add(identity_);
   }
+  // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
   void set_ends_on_damage(bool ends) override { ends_on_damage_ = ends; }
+  // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
+  // Returns `why` with advice for the operator, and with the error if marking failed.
   [[nodiscard]] std::string reject_data(const std::string& why) override {
     return database_.reject(why);
   }
+  // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
+  // it. Returns an Error if a group can't be created or loaded, or if the store is stopping.
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>& groups) override;
+  // Restores `machine`, which applies the group's entries from now on. Call it once per group.
+  // Returns Raft's persistent state (Figure 2), or an Error if it is unreadable or inconsistent.
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
     return find(id).restore(machine, kRestoredTailSizeBytes);
   }
+  // Starts the store's threads. They report to `events`, which must live until stop() returns.
   void start(StoreEvents& events) override;
+  // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
+  // Any thread may call it.
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return find(group).data; }
+  // Runs `work` with the group's applied data, on a thread that may wait for the disk. If the view
+  // that `how` asks for can't be made, `work` gets a map whose lookups fail.
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override;
+  // Calls `done` on a pool thread with an immutable view of all that the group has applied, or with
+  // nullptr if the store has failed. Destroy the view before the store.
   void freeze(GroupId group, const Frozen& done) override;
+  // Frees the disk space of all deleted data, then calls `done` on another thread. `done` gets an
+  // Error if the store fails or stops first.
   void compact(const Compacted& done) override;
+  // Returns the store's counters, timings and sizes. Any thread may call it.
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.read();
     stats.free_disk_bytes = database_.space().free_bytes();
@@ -167,16 +198,24 @@ class Store final : public Storage {
     if (since_ms != 0) stats.unsynced_age_ms = BootClock().now_ms() - since_ms;
     return stats;
   }
+  // Returns the approximate size of the group's applied data.
   [[nodiscard]] std::uint64_t size_bytes(GroupId group) const override {
     return find(group).size_bytes;
   }
 
-  // LogStore and Applier (cluster/replica.hpp)
+  // ---- LogStore and Applier (cluster/replica_io.hpp)
+
+  // Queues a write of log entries, term and vote (Figure 2). on_synced follows when it is durable.
+  // The writes of a group keep their order.
   void append(GroupId id, raft::Write write) override {
     queue_.add(LogWrite{&find(id), std::move(write)});
   }
+  // Keeps append() from starting a sync while `holds` is true, so that all groups share one.
   void hold_appends(bool holds) override { queue_.hold_writes(holds); }
+  // Queues a read of log entries that Raft no longer has in memory. on_fetched follows.
   void fetch(GroupId id, raft::Fetch fetch) override;
+  // Queues committed entries for the state machine (§5.3). on_applied follows, perhaps only for a
+  // prefix of them. `awaited` says which ones need a reply. Aborts if restore() was not called.
   void apply(GroupId id, std::vector<raft::Entry> entries, AwaitedEntries awaited) override {
     Group& group = find(id);
     raft::require(group.machine != nullptr, "apply() was called before restore()");
@@ -185,39 +224,62 @@ class Store final : public Storage {
           if (!failed()) apply_to_machine(group, std::move(entries), awaited);
         });
   }
+  // Applies all `entries` on the calling thread, and returns their outcomes. Returns nullopt and
+  // applies nothing if that would take long or need the disk; call apply() then.
   [[nodiscard]] std::optional<std::vector<Outcome>> apply_now(
       GroupId group, const std::vector<raft::Entry>& entries,
       const AwaitedEntries& awaited) override;
 
-  // SnapshotStore (cluster/snapshot_io.hpp)
+  // ---- SnapshotStore (cluster/snapshot_io.hpp)
+
+  // Queues the deletion of the applied log entries up to and including `to` (§7). They are deleted
+  // once their changes are written. on_log_cut follows.
   void cut_log(GroupId id, Index to) override { queue_.add(Cut{&find(id), to}); }
+  // Requests an early write of the group's applied changes, so that its log can be compacted.
   void write_soon(GroupId group) override { writer_.request_write(find(group)); }
+  // Returns the index range of the group's log, and its approximate size in bytes.
   [[nodiscard]] LogStats log_stats(GroupId group) const override { return find(group).log_stats(); }
+  // Returns the index to pass to cut_log() so that about `keep_size_bytes` of the log remain.
   [[nodiscard]] Index cut_point(GroupId group, std::uint64_t keep_size_bytes) const override {
     return find(group).log.cut_point(keep_size_bytes);
   }
+  // Returns the approximate size in bytes of the log entries up to and including `last`.
   [[nodiscard]] std::uint64_t log_size_until(GroupId group, Index last) const override {
     return find(group).log.size_until(last);
   }
+  // Returns whether less than limits.min_free_disk_mb is free. Any thread may call it.
   [[nodiscard]] bool disk_low() const override { return database_.space().is_low(); }
+  // Returns whether less than twice limits.min_free_disk_mb is free.
   [[nodiscard]] bool disk_nearly_low() const override { return database_.space().is_nearly_low(); }
+  // Builds a snapshot of the group's applied data and `membership` (§7), which replaces an older
+  // one. Calls `done` on another thread with its metadata, or with an Error.
   void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
+  // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
     return shelf_->newest(group);
   }
+  // Opens the snapshot that ends at `index`. Calls `done` on a pool thread with a reader, or with
+  // an Error if the snapshot is gone or unreadable.
   void open_snapshot(GroupId group, Index index, Opened done) override {
     pool_.post([this, group, index, done = std::move(done)] { done(shelf_->read(group, index)); });
   }
+  // Removes the snapshot that ends at `index`. Its files are deleted after the last reader ends.
   void remove_snapshot(GroupId group, Index index) override {
-    // Its destructor blocks on the disk.
+    // The snapshot's destructor blocks on the disk, so it runs on another thread.
     slow_pool_.post([kept = shelf_->take(group, index)]() mutable { kept.reset(); });
   }
+  // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for its
+  // data, or with an Error.
   void receive_snapshot(SnapshotMetadata metadata, Receiving done) override {
     pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
       done(shelf_->receive(metadata, database_.of(metadata.group).rows_options, database_.space()));
     });
   }
+  // Queues the replacement of the group's data and log by `snapshot` (Figure 13). Append and apply
+  // no entries until on_installed follows. Aborts unless `snapshot` is a finished writer that
+  // receive_snapshot() made for this group.
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
+  // Deletes a received snapshot that will not be installed, on a pool thread.
   void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) override {
     pool_.post([snapshot = std::move(snapshot)]() mutable { snapshot.reset(); });
   }
@@ -225,12 +287,15 @@ class Store final : public Storage {
  private:
   using SteadyClock = std::chrono::steady_clock;
 
-  static constexpr std::size_t kRestoredTailSizeBytes = 4 << 20;  // applied, for followers
+  // How much of the applied log restore() loads into memory, for followers that lag.
+  static constexpr std::size_t kRestoredTailSizeBytes = 4 << 20;
   static constexpr std::size_t kPoolThreads = 2;
-  // Each of them may run a script that takes an eighth of the memory.
+  // How many shards may apply entries at once. Each may run a script that takes an eighth of the
+  // memory.
   static constexpr std::size_t kMostApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
-  static constexpr std::chrono::milliseconds kMarkInterval{20};  // saves a write in most rounds
+  // The minimum time between updates of the durable mark, so that most syncs need no extra write.
+  static constexpr std::chrono::milliseconds kMarkInterval{20};
 
   using Group = StoreGroup;
   using LogWrite = StoreQueue::LogWrite;
@@ -246,19 +311,21 @@ class Store final : public Storage {
     Round round;
     while (queue_.take(round, write_due_)) {
       write_due_ = SteadyClock::now() + StoreWriter::kNever;
-      if (!failed()) do_round(round);  // otherwise discard it
+      if (!failed()) do_round(round);  // a failed store discards its work
     }
     if (!failed()) advance_mark(unmarked_);
     if (!failed() && !waiting_cuts_.empty()) write_last_cuts();
   }
   void do_round(Round& round);
   [[nodiscard]] bool write_log(Round& round);
-  // After a failed sync, writes fail too. Waiting for the sync lets it report the original cause.
+  // Fails the store after a write error. It first waits for a running sync: if that sync failed and
+  // caused the error, it reports the original cause.
   void fail_write(const std::string& what) {
     const std::lock_guard after_the_sync(sync_call_mutex_);
     fail(what);
   }
-  // The applied state was written before the cut, so it is durable when the cut is.
+  // Adds the round's log compactions to `batch`. The applied state that they depend on was written
+  // earlier, so the same sync makes it durable.
   [[nodiscard]] Result<void> add_cuts(Round& round, rocksdb::WriteBatch& batch) {
     for (Cut& cut : round.cuts) {
       Group& group = *cut.group;
@@ -268,7 +335,7 @@ class Store final : public Storage {
     }
     return {};
   }
-  // Writes the applied state that the remaining cuts depend on.
+  // Completes the waiting log compactions at shutdown, after writing the applied state they need.
   void write_last_cuts() {
     for (Group& group : groups_) {
       writer_.finish(group);
@@ -280,7 +347,8 @@ class Store final : public Storage {
     round.cuts = take_cuts({});
     if (write_log(round)) advance_mark(sync(round));
   }
-  // Returns the cuts whose applied state is written. The others wait.
+  // Adds `asked` to the waiting log compactions, and takes out those whose applied state is
+  // written.
   [[nodiscard]] std::vector<Cut> take_cuts(std::vector<Cut> asked) {
     for (Cut& cut : asked) {
       cut.to = std::min(cut.to, Index{cut.group->applied});
@@ -294,9 +362,10 @@ class Store final : public Storage {
   }
   void install(Install& work);
 
-  // The applier of a group
-  // After the report, the event loop may apply the next entries at once. So neither the machine nor
-  // the memory of a batch may be used after it.
+  // The applier thread of a group
+
+  // Applies entries and reports their outcomes. After the report, the event loop may apply the next
+  // entries at once, so this thread must no longer use the machine or the memory of its batch.
   void apply_to_machine(Group& group, std::vector<raft::Entry> entries,
                         const AwaitedEntries& awaited) {
     std::unique_lock turn(applying_, std::defer_lock);
@@ -305,7 +374,7 @@ class Store final : public Storage {
     Result<std::vector<Outcome>> outcomes =
         group.apply_from_disk(entries, awaited, readers_, [&] { return writer_.write_out(group); });
     turn = {};
-    caches_.expect(group.changed_bytes, 3);  // a batch, a write buffer, and cached rows
+    caches_.expect(group.changed_bytes, 3);  // 3 copies: batch, write buffer and row cache
     const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);
     was_applied(group, watch);
@@ -324,9 +393,12 @@ class Store final : public Storage {
   }
 
   // Syncing: the storage thread, and the housekeeping thread for data that the writer wrote
-  // Returns the sequence number up to which everything is durable; 0: it failed.
+
+  // Syncs RocksDB's log and reports the round's work as durable. Returns the RocksDB sequence
+  // number up to which everything is durable, or 0 if the sync failed.
   [[nodiscard]] std::uint64_t sync(const Round& round);
-  // Done after the reports: the mark may be too low, but never too high.
+  // Records in the durable mark that RocksDB is synced up to `sequence`. This can wait until after
+  // on_synced, because the mark may be too low, but never too high.
   void advance_mark(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(sync_call_mutex_);
@@ -338,7 +410,7 @@ class Store final : public Storage {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     return sync_wal_alone();
   }
-  // sync_call_mutex_ is held
+  // Syncs RocksDB's log, and returns whether that succeeded. The caller holds sync_call_mutex_.
   [[nodiscard]] bool sync_wal_alone() {
     if (failed()) return false;  // a failed sync is never repeated
     const Stopwatch watch;
@@ -357,8 +429,8 @@ class Store final : public Storage {
     reports_.report([&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
     reclaim_later(*cut.group);
   }
-  // Deletes cut entries from disk. One queued pass serves all cuts until it starts, so that
-  // building a snapshot does not wait behind many passes.
+  // Queues a pass that frees the disk space of compacted log entries. At most one pass per group is
+  // queued, so that building a snapshot does not wait behind many.
   void reclaim_later(Group& group) {
     if (group.reclaim_queued.exchange(true)) return;
     slow_pool_.post([this, &group] {
@@ -378,6 +450,7 @@ class Store final : public Storage {
     meter_->measure();
     caches_.adapt();
   }
+  // Queues background work that is skipped if the store fails or stops first.
   void post_optional(std::function<void()> work) {
     slow_pool_.post([this, work = std::move(work)] {
       if (!failed() && !stopping_) work();
@@ -397,14 +470,14 @@ class Store final : public Storage {
     if (reports_.fail(what + " (" + database_.path() + ")")) writer_.give_up();
   }
   [[nodiscard]] bool failed() const { return reports_.failed(); }
-  // Writing out is optional: if it fails, the next start recovers from the log. A store that was
-  // never started has nothing to write.
+  // Writes all applied changes to RocksDB's tables at shutdown. Errors are ignored, because the
+  // next start can recover from the log.
   void flush() {
     rocksdb::Status status;
     for (Group& group : groups_) {
       if (status.ok()) status = writer_.write_now(database_, group);
     }
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
+    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps column families alive
     if (status.ok())
       status = db().Flush(rocksdb::FlushOptions(), all_families(database_, groups_, generations));
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
@@ -418,7 +491,7 @@ class Store final : public Storage {
   StoreGroups groups_;  // destroyed before the database
   std::unique_ptr<SnapshotDirectory> shelf_;
 
-  NodeIdentity identity_;  // used by the owner
+  NodeIdentity identity_;  // only the event loop uses it
   std::atomic<bool> is_new_{true};
   std::atomic<bool> ends_on_damage_{true};
 
@@ -426,9 +499,10 @@ class Store final : public Storage {
   StoreQueue queue_;
 
   // Used by the storage thread
-  std::vector<Cut> waiting_cuts_;  // until the applied state that they depend on is written
+  std::vector<Cut> waiting_cuts_;  // log compactions whose applied state is not written yet
   SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
-  std::uint64_t unmarked_ = 0;  // synced, but not in the durable mark yet; 0: nothing
+  // The synced RocksDB sequence number that is not in the durable mark yet; 0: none.
+  std::uint64_t unmarked_ = 0;
   SteadyClock::time_point mark_due_;
 
   // Used by the housekeeping thread
@@ -444,9 +518,9 @@ class Store final : public Storage {
   std::atomic<bool> stopping_{false};  // long-running work should end early
 
   StoreCounters counters_;
-  // Of the oldest write that is not durable. 0: there is none.
+  // When the oldest log write that is not durable yet began, by BootClock; 0: there is none.
   std::atomic<std::uint64_t> unsynced_since_ms_{0};
-  std::optional<StoreMeter> meter_;  // from open() on
+  std::optional<StoreMeter> meter_;  // set by open()
   CacheLimits caches_{database_, groups_};
 
   std::thread storage_thread_;
@@ -563,10 +637,10 @@ inline Store::~Store() {
   compactor_.join();
   queue_.forget_installs();  // an uninstalled snapshot is dropped at the next start
   groups_.close();
-  database_.close();  // its threads may report failures until here
+  database_.close();  // RocksDB's threads may report failures until this returns
 }
 
-// In the order of the data flow, so that each thread can finish its queue.
+// Stops the threads in the order of the data flow, so that each can finish its queue.
 inline void Store::stop() {
   {
     const std::lock_guard no_new_groups(opening_);
@@ -579,7 +653,8 @@ inline void Store::stop() {
   writer_.stop();
   housekeeping_thread_.stop();
   compactor_.stop();
-  if (database_.is_open()) db().DisableManualCompaction();  // one may occupy slow_pool_ for minutes
+  // A manual compaction could occupy slow_pool_ for minutes.
+  if (database_.is_open()) db().DisableManualCompaction();
   slow_pool_.stop();
   readers_.stop();
   pool_.stop();
@@ -587,7 +662,7 @@ inline void Store::stop() {
 
 // ---- Calls of the event loop --------------------------------------------------------------------
 
-// Entries of the system group always go to its applier.
+// Applies entries in memory if possible. Those of the system group always go to its applier thread.
 inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const std::vector<raft::Entry>& entries,
                                                             const AwaitedEntries& awaited) {
@@ -656,7 +731,7 @@ inline void Store::do_round(Round& round) {
   }
 }
 
-// The writes of a round become durable together or not at all.
+// Writes the round to RocksDB as one atomic batch, without syncing. Returns false on failure.
 inline bool Store::write_log(Round& round) {
   caches_.expect(round.largest_entry_bytes(), kCopiesOfRequest);
   rocksdb::WriteBatch batch(round.size_bytes());
@@ -682,8 +757,8 @@ inline bool Store::write_log(Round& round) {
   return status.ok();
 }
 
-// A single synced write: after a crash, either the old state and its log exist, or the new state
-// and an empty log.
+// Switches a group to a received snapshot with a single synced write. After a crash, either the old
+// state and its log exist, or the new state and an empty log.
 inline void Store::install(Install& work) {
   Group& group = *work.group;
   writer_.finish(group);
@@ -738,7 +813,8 @@ inline std::uint64_t Store::sync(const Round& round) {
 
 // ---- The pool -----------------------------------------------------------------------------------
 
-// Fetched entries are already applied, so they are neither changed nor waiting to be written.
+// Reads log entries on a pool thread. This is safe because they are already applied, so they
+// neither change nor wait to be written.
 inline void Store::fetch(GroupId id, raft::Fetch fetch) {
   pool_.post_first([this, &group = find(id), fetch] {
     Result<StoreLog::Fetched> fetched = group.log.read(fetch);
@@ -780,8 +856,8 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
   raft::require(incoming != nullptr && incoming->is_finished() &&
                     incoming->metadata().group == id && find(id).machine != nullptr,
                 "a snapshot was to be installed that is not finished, or not the group's");
-  // Everything except the switch. RocksDB refuses to open a column family whose tables are newer
-  // than a torn log, so all logs are synced before tables are added.
+  // Load the snapshot into a new generation; install() switches to it later. Sync RocksDB's log
+  // first, because RocksDB refuses to open a column family whose tables are newer than a torn log.
   pool_.post([this, &group = find(id), incoming = std::move(incoming)] {
     if (failed()) return;
     counters_.count(&StoreStats::snapshots_received);
@@ -790,7 +866,7 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
     if (!sync_wal()) return;
     const rocksdb::Status status = incoming->ingest(db(), (*next)->family());
     if (!status.ok()) return fail("a snapshot could not be installed: " + status.ToString());
-    // The switch comes after the entries that are being applied.
+    // Go through the applier's queue, so that install() runs after the entries being applied.
     group.applier.post([this, work = Install{&group, std::move(*next)}] { queue_.add(work); });
   });
 }

@@ -26,17 +26,17 @@ namespace seshat {
 
 class BatchScans final : private OrderedMap {
  public:
-  // `disk` must not change, and `changes` must not be cleared.
+  // While this object exists, `disk` must not change, and `changes` must not be cleared.
   BatchScans(const OrderedMap& disk, const RowTable& changes) : disk_(disk), changes_(changes) {
     for (const RowTable::Row& row : changes) note_put(row);
   }
 
-  // Call it for each row of `changes` that gets a value.
+  // Adds `row` to the sorted index of written rows. Call it when a row of `changes` gets a value.
   void note_put(const RowTable::Row& row) {
     written_.insert(static_cast<std::size_t>(&row - changes_.begin()));
   }
 
-  // As OrderedMap::scan_parts().
+  // Visits the rows in a key range, including the batch's changes. See OrderedMap::scan_parts().
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
     const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
       for (auto at = written_.lower_bound(key); at != written_.end(); at = written_.erase(at)) {
@@ -70,7 +70,7 @@ class BatchScans final : private OrderedMap {
   }
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const VisitOrSkip& visit) const override {
-    std::string begin(from);  // of the search for the next row
+    std::string begin(from);  // key at which the search for the next row began
     Clock::time_point began = Clock::now();
     bool continues = true;
     const auto visit_unchanged = [&](std::string_view key, std::string_view value,
@@ -94,7 +94,7 @@ class BatchScans final : private OrderedMap {
     return lookup;
   }
 
-  // Sets `skip_to` if `key` is in a gap.
+  // Sets `skip_to` to the end of the known empty range that contains `key`, if there is one.
   void skip_gap(std::string_view key, std::string& skip_to) const {
     const auto gap = gaps_.upper_bound(key);
     if (gap != gaps_.end() && gap->second <= key) skip_to = gap->first;
@@ -115,10 +115,12 @@ class BatchScans final : private OrderedMap {
 
   const OrderedMap& disk_;
   const RowTable& changes_;
-  std::set<std::size_t, ByKey> written_{ByKey{&changes_}};  // some may be erased by now
-  // Ranges without unchanged rows: their first keys, by the keys after them.
+  // Positions in `changes_` of the written rows, in key order. Some may have been erased since.
+  std::set<std::size_t, ByKey> written_{ByKey{&changes_}};
+  // Key ranges known to have no unchanged row. Maps the exclusive end of each range to its first
+  // key.
   mutable std::map<std::string, std::string, std::less<>> gaps_;
-  mutable std::size_t gaps_bytes_ = 0;  // of all that were added
+  mutable std::size_t gaps_bytes_ = 0;  // size of all gaps added since `gaps_` was last cleared
 };
 
 }  // namespace seshat

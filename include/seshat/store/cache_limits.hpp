@@ -2,8 +2,8 @@
 // seshat/store/cache_limits.hpp - shrinks the caches when the process needs their memory.
 //
 // A large write needs several times its size for a few seconds, and malloc keeps some memory.
-// Neither has a share of its own (config/memory_shares.hpp). The row cache gives way first, then
-// the block cache. Afterwards both grow back slowly.
+// Neither has a memory budget of its own (config/memory_shares.hpp). The row cache shrinks first,
+// then the block cache. Afterwards both grow back slowly.
 //
 // Threads: any. A call blocks while it frees memory.
 #ifndef SESHAT_STORE_CACHE_LIMITS_HPP
@@ -24,7 +24,8 @@ class CacheLimits {
   CacheLimits(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Makes room for `copies` more copies of a write. Small writes fit into their shares.
+  // Shrinks the caches to make room for `copies` more copies of a write of `write_bytes`. Does
+  // nothing for a small write, which fits into the normal memory budgets.
   void expect(std::uint64_t write_bytes, std::uint64_t copies) {
     if (options_.memory_size_bytes == 0 || write_bytes < step_bytes_) return;
     const std::lock_guard lock(mutex_);
@@ -39,7 +40,7 @@ class CacheLimits {
   void adapt() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    expected_bytes_ /= 2;  // assumes that half has been allocated
+    expected_bytes_ /= 2;  // assume that half of the expected memory is allocated by now
     const std::uint64_t used_bytes = process_memory().used_bytes;
     shrink_rows(excess_of(used_bytes + expected_bytes_));
     if (used_bytes > options_.memory_size_bytes) give_back_free_memory();
@@ -49,7 +50,8 @@ class CacheLimits {
       limit_rows(
           std::min<std::uint64_t>(rows_limit_bytes_ + step_bytes_, options_.row_cache_size_bytes));
     }
-    // Reads are slow without indexes and filters, so blocks give way only during large writes.
+    // Grow the block cache back as soon as no large write is expected: reads are slow without
+    // cached indexes and filters.
     if (expected_bytes_ < step_bytes_) {
       blocks_.SetCapacity(std::min<std::uint64_t>(blocks_.GetCapacity() + step_bytes_,
                                                   options_.block_cache_size_bytes));
@@ -57,12 +59,13 @@ class CacheLimits {
   }
 
  private:
-  // Returns how much the caches should free, including a margin.
+  // Returns how many bytes the caches must free so that `needed_bytes` is within the memory limit,
+  // plus a margin. Returns 0 if it is within the limit already.
   [[nodiscard]] std::uint64_t excess_of(std::uint64_t needed_bytes) const {
     if (needed_bytes <= options_.memory_size_bytes) return 0;
     return needed_bytes - options_.memory_size_bytes + step_bytes_;
   }
-  // These two free up to `wanted_bytes`, and return how much that was.
+  // Frees up to `wanted_bytes` from the row caches. Returns the number of bytes freed.
   std::uint64_t shrink_rows(std::uint64_t wanted_bytes) {
     if (wanted_bytes == 0) return 0;
     std::uint64_t used_bytes = 0;
@@ -94,7 +97,7 @@ class CacheLimits {
   rocksdb::Cache& blocks_ = database_.block_cache();
   const std::uint64_t step_bytes_ = options_.memory_size_bytes / 32;
   std::mutex mutex_;                                                // guards the members below
-  std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;  // of all shards together
+  std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;  // total for all shards
   std::uint64_t expected_bytes_ = 0;
 };
 

@@ -55,7 +55,8 @@ namespace seshat {
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// The first key of a log that is still needed. Raised only when the cut is durable.
+// The lowest RocksDB key of a Raft log that is still needed. Rows below it may be removed, so it is
+// raised only after a log compaction is durable.
 class LogFloor {
  public:
   [[nodiscard]] std::string key() const {
@@ -74,7 +75,7 @@ class LogFloor {
 
 namespace store_detail {
 
-// Makes a filter for each compaction. `make` returns null if all rows stay.
+// Creates a filter for each compaction by calling `make`, which returns null to keep all rows.
 class FilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
   using Make = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
@@ -96,7 +97,7 @@ class FilterFactory final : public rocksdb::CompactionFilterFactory {
   const Make make_;
 };
 
-// Skips all rows below the floor as one range.
+// A compaction filter that drops all log rows whose keys are below `floor`, in a single skip.
 class BelowFloor final : public rocksdb::CompactionFilter {
  public:
   explicit BelowFloor(std::string floor) : floor_(std::move(floor)) {}
@@ -130,7 +131,8 @@ class BelowFloor final : public rocksdb::CompactionFilter {
   return db.GetApproximateSizes(tables, &log, &below, 1, &size_bytes).ok() ? size_bytes : 0;
 }
 
-// Deletes the tables of level 0 that end below `floor`. Their compaction skips all rows.
+// Deletes the level-0 tables whose keys are all below `floor`. It does so by compacting them: the
+// compaction filter drops every row.
 inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
                                const std::string& floor) {
   rocksdb::ColumnFamilyMetaData family;
@@ -144,8 +146,8 @@ inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log
   if (!dead.empty()) db.CompactFiles(options, &log, dead, 0).PermitUncheckedError();
 }
 
-// Frees the space below `floor` in `log`, except for amounts that are not worth a compaction. If
-// something can't be deleted now, the next cut tries again. Disk errors are reported to the
+// Frees the disk space of the rows of `log` below `floor`. Less than `worth_compacting_bytes` may
+// remain. What can't be deleted now is left to the next call. Disk errors are reported to the
 // database's listener.
 inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std::string& floor,
                     std::uint64_t worth_compacting_bytes) {
@@ -155,7 +157,7 @@ inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std
   if (table_bytes_below(db, log, floor) < worth_compacting_bytes) return;
   drop_level_0_below(db, log, floor);
   if (table_bytes_below(db, log, floor) < worth_compacting_bytes) return;
-  // This also writes entries that are still needed, even those in memory.
+  // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
   db.CompactRange(options, &log, nullptr, &end).PermitUncheckedError();
@@ -167,28 +169,30 @@ inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std
 
 class DeadDatabases {
  public:
-  // The database numbers of a durable state. A number is dead when it was given out, but no database
-  // has it any more: FLUSHDB gives a database a new number.
+  // The internal numbers that identify the Redis databases in row keys, as of a durable state.
+  // FLUSHDB gives a database a new number; its old number is then dead.
   struct Numbers {
     std::uint32_t next = 0;
     std::vector<std::uint32_t> alive = {};
-    std::vector<std::uint32_t> replaced = {};  // dead first numbers of databases from 16 on
+    // Dead initial numbers of databases 16 and up. Unlike other dead numbers, they exceed `next`.
+    std::vector<std::uint32_t> replaced = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
       if (number >= next) return std::ranges::find(replaced, number) != replaced.end();
       return std::ranges::find(alive, number) == alive.end();
     }
-    // Whether any number is dead.
+    // Returns whether any database number is dead.
     [[nodiscard]] bool has_dead() const {
       const auto below = [&](std::uint32_t number) { return number < next; };
       return std::ranges::count_if(alive, below) != next || !replaced.empty();
     }
   };
 
-  // Takes the numbers of a state that is durable. Does nothing while a hold exists.
+  // Records the database numbers of `state`, which must be durable. Does nothing while a token from
+  // hold() exists.
   void note_durable(const MachineState& state) {
     const std::lock_guard lock(mutex_);
-    if (is_held()) return;  // the next state says the same
+    if (is_held()) return;  // a later call catches up
     numbers_.next = state.next_database_number;
     numbers_.alive.clear();
     numbers_.replaced.clear();
@@ -198,7 +202,7 @@ class DeadDatabases {
       if (i >= kDatabases && database.number != first) numbers_.replaced.push_back(first);
     });
   }
-  // While the result exists, no other numbers become dead.
+  // Returns a token that prevents further database numbers from becoming dead while it exists.
   [[nodiscard]] std::shared_ptr<const void> hold() const {
     const std::lock_guard lock(mutex_);
     return hold_;
@@ -217,7 +221,8 @@ class DeadDatabases {
 
 namespace store_detail {
 
-// The number of the database that a row belongs to. nullopt: it belongs to none, and always stays.
+// Returns the database number in the row key `row`. Returns nullopt if the row belongs to no
+// database; the compaction filter keeps such rows.
 [[nodiscard]] inline std::optional<std::uint32_t> number_of_row(std::string_view row) {
   constexpr std::size_t kSlotAndCopyBytes = 6;
   const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
@@ -255,7 +260,8 @@ class DeadRows final : public rocksdb::CompactionFilter {
   DeadDatabases::Numbers numbers_;
 };
 
-// While no number is dead, compactions run without a filter.
+// Returns a factory of compaction filters that drop the rows of emptied databases. It creates no
+// filter while no database number is dead.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> dead_rows_factory(
     std::shared_ptr<const DeadDatabases> databases) {
   return std::make_shared<FilterFactory>(
@@ -267,7 +273,7 @@ class DeadRows final : public rocksdb::CompactionFilter {
 
 // ---- Splitting tables ---------------------------------------------------------------------------
 
-// Makes a compaction begin a new table at each of some keys.
+// Makes a compaction start a new output table at each key that was passed to set().
 class SplitKeys final : public rocksdb::SstPartitionerFactory {
  public:
   const char* Name() const override { return "seshat.SplitKeys"; }

@@ -34,9 +34,9 @@ namespace seshat {
 // The arguments of one call of DB::CompactFiles.
 struct CompactionStep {
   std::vector<std::string> tables = {};
-  std::uint64_t size_bytes = 0;  // of these tables
+  std::uint64_t size_bytes = 0;  // total size of `tables`
   int output_level = 0;
-  std::vector<std::string> split_keys = {};  // sorted; a new table begins at each
+  std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
   void add(std::span<const rocksdb::SstFileMetaData> inputs) {
     for (const rocksdb::SstFileMetaData& table : inputs) {
@@ -48,17 +48,18 @@ struct CompactionStep {
 
 // A compaction of all rows that existed when it began. It takes many steps.
 struct FullCompaction {
-  std::uint64_t last_sequence = 0;  // of these rows
+  std::uint64_t last_sequence = 0;  // highest RocksDB sequence number at the start
   std::uint64_t last_file_number = 0;
 };
 
 class CompactionPicker {
  public:
-  // Merges of level 0 are four times rarer than by RocksDB's default, which is best for writes.
+  // Level 0 is merged when it has this many tables. Four times RocksDB's default favors writes.
   static constexpr std::size_t kLevel0Tables = 16;
   static constexpr std::uint64_t kLevelRatio = 8;
 
-  // A step exceeds `max_step_bytes` only if it has at most one table of each of its levels.
+  // Creates a picker for the tables of `family`. Its steps read at most `max_step_bytes`, except
+  // those that are already minimal (at most one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
       : family_(std::move(family)),
         max_level_0_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
@@ -67,8 +68,8 @@ class CompactionPicker {
   [[nodiscard]] std::uint64_t size_bytes() const { return family_.size; }
   [[nodiscard]] std::size_t level_0_tables() const { return tables(0).size(); }
 
-  // Returns a step for a level that is too large, if there is one. Level 0 comes last, so its size
-  // shows whether compactions keep up.
+  // Returns a step that shrinks an oversized level, or nullopt if there is none. Level 0 is checked
+  // last, so its size shows whether compactions keep up.
   [[nodiscard]] std::optional<CompactionStep> next_step() const {
     for (int level = level_below(0); level < bottom(); level = level_below(level)) {
       const int next = level_below(level);
@@ -79,7 +80,8 @@ class CompactionPicker {
     return std::nullopt;
   }
 
-  // Returns a step that shrinks level 0, or makes room for that. Level 0 must not be empty.
+  // Returns a step that merges the oldest level-0 tables into a lower level, or that first makes
+  // room for them in level 1. Level 0 must not be empty.
   [[nodiscard]] CompactionStep merge_level_0() const {
     CompactionStep step;
     for (Tables left = tables(0); !left.empty(); left = left.first(left.size() - 1)) {
@@ -109,8 +111,8 @@ class CompactionPicker {
     return full;
   }
 
-  // Returns the next step of `full`; nullopt: it is complete. Its rows first move to the bottom level.
-  // Then the tables are rewritten that this has not touched.
+  // Returns the next step of the full compaction `full`, or nullopt if it is complete. The steps
+  // first move all its rows to the bottom level, and then rewrite the remaining old tables there.
   [[nodiscard]] std::optional<CompactionStep> next_step(const FullCompaction& full) const {
     for (int level = 0; level < bottom(); ++level) {
       for (const Table& table : tables(level)) {
@@ -135,7 +137,7 @@ class CompactionPicker {
   static constexpr std::uint64_t kSmallLevelBytes = 8 << 20;
 
   [[nodiscard]] int bottom() const { return static_cast<int>(family_.levels.size()) - 1; }
-  // Level 0 begins with its newest table. The other levels are sorted by key.
+  // Returns the tables of `level`: newest first for level 0, sorted by key for the other levels.
   [[nodiscard]] Tables tables(int level) const {
     return family_.levels[static_cast<std::size_t>(level)].files;
   }
@@ -156,7 +158,8 @@ class CompactionPicker {
             std::ranges::upper_bound(tables(level), table.largestkey, {}, &Table::smallestkey)};
   }
 
-  // Takes the table that rewrites the fewest bytes for each of its own.
+  // Returns a step that merges one table of `level` into level `next`. It picks the table with the
+  // lowest write amplification.
   [[nodiscard]] CompactionStep merge_down(int level, int next) const {
     const auto cost = [&](const Table& table) {
       return static_cast<double>(size_of(overlap(table, next))) / static_cast<double>(table.size);
@@ -183,7 +186,8 @@ class CompactionPicker {
   }
 
   const rocksdb::ColumnFamilyMetaData family_;
-  // Both have an upper limit, because the steps of other groups have to wait.
+  // Size limits of one step. They are capped even on a large disk, because a running step delays
+  // the compactions of all other groups.
   const std::uint64_t max_level_0_step_bytes_;
   const std::uint64_t max_step_bytes_;
 };

@@ -63,14 +63,15 @@ class StoreCompactor {
       }
     });
   }
-  // Fails all requests. No further step begins.
+  // Stops starting new compaction steps, and fails all pending compact_all() requests.
   void stop() {
     is_stopping_ = true;
     wakeup_.wake();
     const std::lock_guard lock(mutex_);
     answer(requests_.size(), Error{kStopping});
   }
-  // Cancels the running step, after stop(). RocksDB can't flush afterwards.
+  // Cancels the running step and joins the thread. Call stop() first. RocksDB can't flush
+  // afterwards.
   void join() {
     if (!thread_.joinable()) return;
     rocksdb::CancelAllBackgroundWork(&db(), false);
@@ -85,8 +86,9 @@ class StoreCompactor {
     wakeup_.wake();
   }
 
-  // Returns how long `group` must wait after it has changed this many bytes. A delay begins at 64 MB/s,
-  // and doubles with every four further tables in level 0.
+  // Returns how long `group` must pause after applying `size_bytes` of changes, so that compactions
+  // can catch up. Throttling starts at 64 MB/s with kTooManyTables tables in level 0, and the pause
+  // doubles with every four further tables.
   [[nodiscard]] static std::chrono::microseconds delay_for(const StoreGroup& group,
                                                            std::uint64_t size_bytes) {
     if (!is_behind(group)) return {};
@@ -99,7 +101,7 @@ class StoreCompactor {
     return group.level_0_tables >= kTooManyTables;
   }
 
-  // Gives each group its turn. Returns false if no step was taken.
+  // Runs the next compaction steps of each group. Returns false if no step was run.
   bool run_once() {
     database_.space().measure();
     begin_requests();
@@ -122,25 +124,29 @@ class StoreCompactor {
   static constexpr const char* kStopping = "the node is stopping";
   static constexpr std::chrono::seconds kPause{1};
   static constexpr std::uint64_t kTooManyTables = 2 * CompactionPicker::kLevel0Tables;
-  // Estimates: compacting this many bytes takes as long as asking a table for a key that it does not
-  // have, and as skipping a tombstone.
+  // Estimated costs of a Bloom filter miss and of skipping a tombstone, expressed as the number of
+  // bytes that could be compacted in the same time.
   static constexpr std::uint64_t kBytesPerFilterMiss = 128;
   static constexpr std::uint64_t kBytesPerSkippedRow = 20;
 
   struct Progress {
     std::optional<FullCompaction> full;
     Clock::time_point full_began;
-    Clock::time_point rested_at;  // four times as long after the last one as that took
+    // End of the cooldown after a full compaction. It lasts four times as long as the compaction.
+    Clock::time_point rested_at;
     DeadBytes estimate;
-    bool was_flushed = true;  // before the last one; otherwise it may have freed nothing
-    // RocksDB's counters, when they last led to a compaction
+    // Whether the memtables were flushed before the last full compaction. If not, that compaction
+    // may have freed nothing.
+    bool was_flushed = true;
+    // Baselines of RocksDB's counters. Only growth beyond them counts towards the next compaction.
     std::uint64_t filter_misses = 0;
     std::uint64_t skipped_rows = 0;
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
   [[nodiscard]] Progress& of(const StoreGroup& group) { return progress_[group.id.value]; }
-  // RocksDB counts for all families together, so each shard gets an equal share.
+  // Returns a RocksDB counter divided by the number of shards. This estimates one shard's part,
+  // because RocksDB counts for all column families together.
   [[nodiscard]] std::uint64_t share_of(rocksdb::Tickers counter) const {
     return database_.ticker(counter) / database_.shares();
   }
@@ -152,8 +158,9 @@ class StoreCompactor {
 
   // ---- Steps
 
-  // Nearly every lookup asks all tables of level 0. So they are also merged when lookups have wasted as
-  // much time as that takes, and always if the data is small.
+  // Runs one step of leveled compaction if `group` needs it, and returns whether it did. Nearly
+  // every lookup probes all level-0 tables, so they are merged early if the data is small, or once
+  // lookups have wasted as much time as the merge takes.
   bool keep_levels(StoreGroup& group) {
     constexpr std::size_t kWorthMergingTables = 4;
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
@@ -192,8 +199,8 @@ class StoreCompactor {
     return false;
   }
 
-  // Returns false, and sets problem_, if the step was not taken. The database's listener also reports
-  // errors of the disk.
+  // Runs one compaction step. Returns false and sets problem_ if the step can't start or fails.
+  // Disk errors are also reported by the database's listener.
   bool run(const StoreGeneration& generation, const CompactionStep& step) {
     const DiskSpace& space = database_.space();
     if (is_stopping_) {
@@ -210,7 +217,8 @@ class StoreCompactor {
     }
     return false;
   }
-  // Small tables allow small steps, but each needs a file descriptor.
+  // Returns the target size of output tables. Small tables allow small steps, but each needs a file
+  // descriptor.
   [[nodiscard]] std::uint64_t table_bytes() const {
     std::uint64_t size_bytes = 0;
     for (const StoreGroup& group : groups_) size_bytes += group.size_bytes;
@@ -226,9 +234,10 @@ class StoreCompactor {
     of(group).estimate = found;
     group.dead_bytes = found.dead_bytes;
   }
-  // Takes about a hundredth of the time, and a tenth while the disk is low.
-  // The estimates are repeated for a while after the last write,
-  // because rows reach tables later, and databases become dead later.
+  // Estimates the dead bytes of all groups, and starts full compactions where needed. It schedules
+  // its next run so that estimating takes about 1 % of the time, or 10 % while disk space is low.
+  // Estimating continues for a while after the last write, because flushes and emptied databases
+  // take effect with a delay.
   void estimate_all() {
     constexpr std::chrono::seconds kLongestPause{20};
     constexpr std::chrono::seconds kSettleTime{5};
@@ -252,10 +261,12 @@ class StoreCompactor {
         begin_full(group);
     }
   }
-  // A busy node rewrites at most three live bytes for each dead one, unless space is short.
+  // Returns whether `group` should start a full compaction. Unless disk space is short, a busy node
+  // waits until a quarter of the bytes are dead.
   [[nodiscard]] bool needs_full(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kWorthFreeingBytes = 16 << 20;
-    constexpr std::uint64_t kHarmlessBytes = 128 << 20;  // they wait, because more may die soon
+    // A busy node tolerates this many dead bytes, because more data may be deleted soon.
+    constexpr std::uint64_t kHarmlessBytes = 128 << 20;
     constexpr std::uint64_t kWorthRemovingTombstones = 10'000;
     const Progress& progress = of(group);
     if (progress.full || database_.of(group.id).dead_databases->is_held()) return false;
@@ -293,7 +304,7 @@ class StoreCompactor {
     const std::lock_guard lock(mutex_);
     answer(std::exchange(running_requests_, 0), is_complete ? Result<void>{} : Error{problem_});
   }
-  // Answers the oldest requests. mutex_ is held.
+  // Completes the `count` oldest requests with `result`. The caller holds mutex_.
   void answer(std::size_t count, const Result<void>& result) {
     for (; count != 0 && !requests_.empty(); --count) {
       requests_.front()(result);
@@ -305,17 +316,18 @@ class StoreCompactor {
   const StoreGroups& groups_;
   const std::function<bool()> has_checkpoint_;
 
-  // Used by its thread
+  // Only the compaction thread uses these members.
   std::array<Progress, kMaxGroups> progress_;
   std::string problem_;
   std::size_t running_requests_ = 0;
-  std::uint64_t sequence_ = 0;  // of the last write that estimate_all() has seen
+  std::uint64_t sequence_ = 0;  // latest RocksDB sequence number that estimate_all() has seen
   Clock::time_point changed_at_;
   Clock::time_point estimated_at_;
   Clock::time_point next_estimate_;
 
   std::mutex mutex_;            // guards requests_
-  std::vector<Done> requests_;  // limited by the requests of clients
+  // Callbacks of pending compact_all() calls; bounded by the number of client requests.
+  std::vector<Done> requests_;
   std::atomic<bool> is_stopping_{false};
   Wakeup wakeup_;
   std::thread thread_;

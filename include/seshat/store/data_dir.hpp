@@ -38,14 +38,15 @@ namespace seshat {
 
 namespace store_detail {
 
-// Makes the names of the files in a directory durable.
+// Syncs the directory `path`, which makes the names of its files durable.
 inline rocksdb::Status sync_directory(rocksdb::Env& env, const std::string& path) {
   std::unique_ptr<rocksdb::Directory> directory;
   const rocksdb::Status status = env.NewDirectory(path, &directory);
   return status.ok() ? directory->Fsync() : status;
 }
 
-// RocksDB's Env knows no permissions, and a simulated disk has none.
+// Makes `path` accessible only to its owner. Does nothing on a simulated disk, which has no
+// permissions.
 inline void keep_private(const rocksdb::Env& env, const std::string& path) {
   if (is_real_disk(env)) seshat::keep_private(path);
 }
@@ -62,14 +63,15 @@ class DataDir {
          {&DataDir::make, &DataDir::check, &DataDir::lock, &DataDir::make_database}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
-    // The root of a volume may belong to another user, but the directories in it are ours.
+    // Restrict the subdirectories too: the top one may be a volume root that another user owns.
     for (const std::string& each : {dir->path(), dir->database(), dir->snapshots()}) {
       store_detail::keep_private(env, each);
     }
     return dir;
   }
-  // The same, but creates nothing. Returns an error if `path` contains no data of a node.
-  // A copy without the file LOCK is not locked, because that would create the file.
+  // Opens and locks an existing data directory, without creating anything. Returns an error if
+  // `path` contains no data of a node. A directory without the file LOCK stays unlocked, because
+  // locking would create that file.
   [[nodiscard]] static Result<DataDir> open_existing(rocksdb::Env& env, const std::string& path) {
     Result<DataDir> dir = at(env, path);
     if (!dir) return dir;
@@ -95,7 +97,7 @@ class DataDir {
   [[nodiscard]] std::string database() const { return path_ + "/rocksdb"; }
   [[nodiscard]] std::string durable_mark() const { return path_ + "/durable-mark"; }
   [[nodiscard]] std::string snapshots() const { return path_ + "/snapshots"; }
-  // From now on, the directory can't be opened. The error then contains `why`.
+  // Marks the directory as unusable. Every later open() fails with an error that contains `why`.
   [[nodiscard]] Result<void> reject(const std::string& why) const {
     const std::string file = path_ + "/rejected";
     rocksdb::Status status = rocksdb::WriteStringToFile(env_, why, file, /*should_sync=*/true);
@@ -109,7 +111,7 @@ class DataDir {
         .PermitUncheckedError();
   }
   void unmark_removed() const { env_->DeleteFile(path_ + "/removed").PermitUncheckedError(); }
-  // Whether a database was created here, even if that was not completed.
+  // Returns whether the directory contains a RocksDB database, even a partly initialized one.
   [[nodiscard]] bool has_database() const { return env_->FileExists(database() + "/CURRENT").ok(); }
 
  private:
@@ -119,7 +121,7 @@ class DataDir {
   DataDir(rocksdb::Env& env, std::string path) : env_(&env), path_(std::move(path)) {}
   [[nodiscard]] static Result<DataDir> at(rocksdb::Env& env, const std::string& path) {
     if (path.empty()) return Error{"no data directory is given: set node.data_dir"};
-    // An absolute path without a final '/', for clear log lines and for finding parent directories.
+    // Make the path absolute and drop a final '/', for clear logs and for finding its parents.
     std::filesystem::path absolute = std::filesystem::absolute(path).lexically_normal();
     if (!absolute.has_filename()) absolute = absolute.parent_path();
     return DataDir(env, absolute.string());
@@ -137,8 +139,8 @@ class DataDir {
     }
     return {};
   }
-  // Syncs the parent too; otherwise a power failure could remove the directory with everything in
-  // it.
+  // Creates `directory` and syncs its parent. Without the sync, a power failure could remove the
+  // directory with everything in it.
   [[nodiscard]] Result<void> make_one(const std::string& directory) {
     rocksdb::Status status = env_->CreateDirIfMissing(directory);
     const std::string parent = std::filesystem::path(directory).parent_path().string();
@@ -153,7 +155,7 @@ class DataDir {
     }
     std::vector<std::string> names;
     const rocksdb::Status status = env_->GetChildren(path_, &names);
-    // RocksDB also says NotFound if the permission is missing.
+    // RocksDB also returns NotFound if permission is denied.
     if (status.IsNotFound() && ::access(path_.c_str(), R_OK | X_OK) != 0 && errno == EACCES) {
       return Error{
           "the data directory " + path_ +
@@ -185,7 +187,7 @@ class DataDir {
     const rocksdb::Status status = env_->LockFile(file, &lock_);
     if (status.ok()) return {};
     lock_ = nullptr;
-    // RocksDB returns the same status for all cases; only the text differs.
+    // RocksDB returns the same status code for every locking failure; only the text differs.
     if (status.ToString().find("lock hold by current process") != std::string::npos) {
       return Error{path_ + " is already open in this program: a data directory can be opened once"};
     }
@@ -196,7 +198,8 @@ class DataDir {
                  ": stop it first, or give each node its own data directory (`fuser " + file +
                  "` shows the process; " + status.ToString() + ")"};
   }
-  // RocksDB would create it without syncing its name, so a power failure could remove it.
+  // Creates the directory `rocksdb` durably. RocksDB would create it without syncing the parent, so
+  // a power failure could remove it.
   [[nodiscard]] Result<void> make_database() {
     if (env_->FileExists(database()).ok()) return {};
     return make_one(database());

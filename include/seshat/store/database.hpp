@@ -63,13 +63,14 @@ class StoreDatabase {
   static constexpr std::array<store_detail::Family, 3> kFixed{
       store_detail::kDefault, store_detail::kSystemState, store_detail::kDataState};
 
-  // What the database has for one group.
+  // The column families of one Raft group, their options, and the state of their filters.
   struct OfGroup {
     rocksdb::ColumnFamilyHandle* log = nullptr;
-    rocksdb::ColumnFamilyHandle* rows = nullptr;  // until take_generation()
+    // State machine data; null after take_generation().
+    rocksdb::ColumnFamilyHandle* rows = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
     rocksdb::ColumnFamilyOptions rows_options;
-    // Any thread may use these.
+    // The inputs of the compaction filters. Any thread may use them.
     std::shared_ptr<LogFloor> floor = std::make_shared<LogFloor>();
     std::shared_ptr<DeadDatabases> dead_databases = std::make_shared<DeadDatabases>();
   };
@@ -87,15 +88,16 @@ class StoreDatabase {
   ~StoreDatabase() { close(); }
 
   [[nodiscard]] Result<void> open(OnFailure on_failure);
-  // Ends RocksDB's threads. Nothing from this object may be used afterwards.
+  // Closes RocksDB and stops its threads. Nothing from this object may be used afterwards.
   void close();
 
   [[nodiscard]] const StoreOptions& options() const { return options_; }
   [[nodiscard]] rocksdb::Cache& block_cache() const { return *block_cache_; }
-  [[nodiscard]] const std::string& path() const {  // until it is open, the path as it was given
+  // Returns the data directory: as configured before open(), and as an absolute path afterwards.
+  [[nodiscard]] const std::string& path() const {
     return dir_ ? dir_->path() : options_.data_dir;
   }
-  // Where a lookup may read if it must not wait for the disk.
+  // Returns the ReadFrom mode for lookups that must not wait for the disk.
   [[nodiscard]] ReadFrom without_waiting() const {
     return real_env_ != nullptr ? ReadFrom::kFileCache : ReadFrom::kMemory;
   }
@@ -109,23 +111,24 @@ class StoreDatabase {
     return db_options_.statistics->getTickerCount(counter);
   }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
-  // Durable when it returns. Call it before other threads write.
+  // Durably stores `origin` in the node's identity. Call it before other threads write.
   [[nodiscard]] Result<void> record_origin(Origin origin) {
     identity_.origin = std::move(origin);
     return write_identity();
   }
-  // Among how many shards memory is divided.
+  // Returns the number of shards among which the memory budgets are divided.
   [[nodiscard]] std::size_t shares() const { return shares_; }
   void set_shares(std::size_t shares) { shares_ = shares; }
   [[nodiscard]] bool has(GroupId group) const { return (present_ >> group.value & 1) != 0; }
   [[nodiscard]] const OfGroup& of(GroupId group) const { return *groups_.at(group.value); }
-  // Creates the families of groups that it does not have. One thread at a time; it blocks on the disk.
+  // Creates the column families of the groups in `missing`. Blocks on the disk. Only one thread may
+  // call it at a time.
   [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
-  // One of kFixed.
+  // Returns the handle of `family`, which must be listed in kFixed.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
     return *fixed_[family];
   }
-  // All families except those of states, which have generations.
+  // Returns all column families except those with state machine data, which snapshots replace.
   [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> fixed_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
     families.reserve(kFixed.size() + groups_.size());
@@ -133,35 +136,36 @@ class StoreDatabase {
     for (const auto& [id, group] : groups()) families.push_back(group.log);
     return families;
   }
-  // Of its tables, and of what will become tables.
+  // Returns the total size of the tables and memtables of `family`.
   [[nodiscard]] std::uint64_t size_bytes(rocksdb::ColumnFamilyHandle& family) const;
-  // Measures everything about RocksDB, and deletes obsolete files faster while the disk is full.
-  // Call it regularly. `families`: all that count for the size.
+  // Fills `measured` with RocksDB's statistics and the total size of `families`. It also speeds up
+  // the deletion of obsolete files while disk space is short, so call it regularly.
   void measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
                StoreMeasurements& measured) const;
-  // The current family of a state. Call it once for each, and destroy the result before the
-  // database.
+  // Returns the column family with the current data of `group`, and passes its ownership to the
+  // caller. Call it once for each group, and destroy the handle before the database.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_generation(GroupId group) {
     return std::exchange(groups_.at(group.value)->rows, nullptr);
   }
-  // Any thread; blocks on the disk. Creates an empty family for a state, which is not used yet.
+  // Creates an empty column family for a new generation of the data of `group`, without making it
+  // current. Blocks on the disk. Any thread may call it.
   [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> make_generation(GroupId group);
-  // Any thread. Creating and dropping families excludes writes: with unordered_write, RocksDB looks
-  // up the families of a batch without a lock.
+  // Writes `batch` to RocksDB. Any thread may call it. It waits while a column family is created or
+  // dropped, because with unordered_write RocksDB looks up a batch's families without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
     space_->note_written(batch.GetDataSize());
     const std::shared_lock lock(families_mutex_);
     return db_->Write(options, &batch);
   }
-  // Returns whether a large batch would take the write buffers far beyond their share. RocksDB
-  // limits only the number of a family's buffers, and a buffer takes a batch of any size.
+  // Returns whether a batch of `batch_bytes` would push the memtables far beyond their budget.
+  // RocksDB limits only the number of memtables, and a memtable accepts a batch of any size.
   [[nodiscard]] bool would_overfill_buffers(std::size_t batch_bytes) const {
     const rocksdb::WriteBufferManager& buffers = *db_options_.write_buffer_manager;
     const bool is_large = batch_bytes > buffers.buffer_size() / 2;
     return is_large && buffers.memory_usage() + batch_bytes > 2 * buffers.buffer_size();
   }
-  // Runs a step of a state's compaction on this thread; one thread at a time.
+  // Runs one compaction step on the calling thread. Only one thread may call it at a time.
   [[nodiscard]] rocksdb::Status compact(rocksdb::ColumnFamilyHandle& family,
                                         const CompactionStep& step, std::uint64_t table_bytes) {
     rocksdb::CompactionOptions options;
@@ -175,8 +179,8 @@ class StoreDatabase {
     ++compaction_steps_;
     return status;
   }
-  // Writes the families' buffers to tables, unless that could fill the disk. Any thread; it blocks. The
-  // listener reports errors. Returns false if there is no room.
+  // Flushes the memtables of `families` and waits for that. Returns false, without flushing, if the
+  // flush could fill the disk. The listener reports errors. Any thread may call it.
   bool flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
     if (space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage()) return false;
     db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
@@ -186,14 +190,15 @@ class StoreDatabase {
     const std::unique_lock lock(families_mutex_);
     db_->DropColumnFamily(&family).PermitUncheckedError();
   }
-  // Whether no group has a log, a vote or applied entries. Call it before take_generation().
+  // Returns true if no group has a log, a vote or applied entries. Call it before
+  // take_generation().
   [[nodiscard]] bool holds_nothing() const;
 
-  // An error about this directory, as a sentence that contains its path.
+  // Returns the error "<data directory> can't be used: <why>".
   [[nodiscard]] Error refused(const std::string& why) const {
     return Error{path() + " can't be used: " + why};
   }
-  // See Storage::reject_data.
+  // Marks the data directory as unusable. Returns `why`, followed by advice for the operator.
   [[nodiscard]] std::string reject(const std::string& why) {
     const std::string text = why + ". " + rebuild_advice(path());
     const Result<void> rejected = dir().reject(text);
@@ -212,16 +217,16 @@ class StoreDatabase {
     Listener(OnFailure on_failure, DiskSpace& space)
         : on_failure_(std::move(on_failure)), space_(space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
-      // Repeats an error of another thread, which reports it with its cause.
+      // Ignore follow-up errors: the thread that hit the original error reports it.
       if (error->ToString().find("previous error") != std::string::npos) return;
       on_failure_("the database could not write: " + error->ToString());
     }
-    // Failed operations are never repeated.
+    // Disables RocksDB's automatic error recovery, so that a failed operation is never retried.
     void OnErrorRecoveryBegin(rocksdb::BackgroundErrorReason, rocksdb::Status,
                               bool* tries_again) override {
       *tries_again = false;
     }
-    // Compactions run with low priority, because no client waits for them.
+    // Lowers the priority of the compacting thread, because no client waits for a compaction.
     void OnCompactionBegin(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
       lower_thread_priority();
     }
@@ -273,7 +278,7 @@ class StoreDatabase {
     unused_.erase(found);
     return handle;
   }
-  // Generations that a crash left behind: not yet in use, or not yet deleted.
+  // Drops the generations that a crash left behind, either not yet in use or not yet deleted.
   [[nodiscard]] Result<void> drop_orphans() {
     if (options_.read_only) return {};
     for (rocksdb::ColumnFamilyHandle* handle : unused_) {
@@ -284,8 +289,8 @@ class StoreDatabase {
     return {};
   }
   [[nodiscard]] Result<void> open_identity();
-  // The incarnation distinguishes this directory from any other one that the same node had or will
-  // have.
+  // Creates and stores the node's identity in a new database. Its random incarnation distinguishes
+  // this data directory from any other one with the same node id.
   [[nodiscard]] Result<void> make_identity() {
     if (db_->GetLatestSequenceNumber() != 0) return refused("it contains data, but no node id");
     identity_.id = options_.node_id;
@@ -299,7 +304,7 @@ class StoreDatabase {
     }
     return mark_->sync();
   }
-  // No other thread writes yet, so a synced write blocks nobody.
+  // Stores identity_ durably. No other thread writes yet, so the synced write blocks nobody.
   [[nodiscard]] Result<void> write_identity() {
     rocksdb::WriteOptions synced;
     synced.sync = true;
@@ -316,7 +321,7 @@ class StoreDatabase {
                  "and log entries of this node. " + rebuild_advice(path())};
   }
 
-  std::unique_ptr<rocksdb::Env> real_env_;  // null: a test has given one
+  std::unique_ptr<rocksdb::Env> real_env_;  // null if a test supplies its own Env
   StoreOptions options_;
   std::optional<DataDir> dir_;
   std::optional<DurableMark> mark_;
@@ -324,20 +329,21 @@ class StoreDatabase {
   std::shared_ptr<store_detail::SplitKeys> split_keys_ =
       std::make_shared<store_detail::SplitKeys>();
   std::atomic<std::uint64_t> compaction_steps_{0};
-  WalContinuity continuity_{WalContinuity::Mode::kReplay};  // the database has a pointer to it
-  std::unique_ptr<rocksdb::Env> wal_env_;                   // used by the database
+  WalContinuity continuity_{WalContinuity::Mode::kReplay};  // must outlive db_
+  std::unique_ptr<rocksdb::Env> wal_env_;                   // must outlive db_
   std::unique_ptr<rocksdb::Env> outer_env_;                 // wraps wal_env_
   std::shared_ptr<rocksdb::Cache> block_cache_;
   std::shared_ptr<Listener> listener_;
   rocksdb::DBOptions db_options_;
   std::unique_ptr<rocksdb::DB> db_;
   std::shared_mutex families_mutex_;
-  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> fixed_{};  // kFixed
+  // Handles of the column families in kFixed, indexed by Family.
+  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> fixed_{};
   std::array<std::unique_ptr<OfGroup>, kMaxGroups> groups_;
-  std::atomic<std::uint64_t> present_{0};  // a bit for each of them that other threads may use
+  std::atomic<std::uint64_t> present_{0};  // bit i is set once any thread may use groups_[i]
   std::atomic<std::size_t> shares_{1};
   std::vector<rocksdb::ColumnFamilyHandle*> unused_;
-  std::atomic<std::uint64_t> next_generation_{1};  // for all states
+  std::atomic<std::uint64_t> next_generation_{1};  // one counter for all groups
   NodeIdentity identity_;
 };
 
@@ -354,7 +360,7 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
   listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
   db_options_.listeners.push_back(listener_);
-  if (options_.read_only) db_options_.sst_file_manager.reset();  // it would delete files
+  if (options_.read_only) db_options_.sst_file_manager.reset();  // the manager deletes files
   if (Result<void> whole = check_synced_data(); !whole) return whole;
   const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
@@ -376,7 +382,7 @@ inline void StoreDatabase::close() {
   unused_.clear();
   db_->Close().PermitUncheckedError();
   db_.reset();
-  db_options_ = {};  // ends the deletion of files
+  db_options_ = {};  // destroys the SstFileManager, which stops deleting files
 }
 
 inline Result<void> StoreDatabase::open_dir() {
@@ -385,7 +391,7 @@ inline Result<void> StoreDatabase::open_dir() {
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
   dir_.emplace(std::move(*dir));
-  // The mark is created before the database.
+  // The durable mark is created before the database, so a database without it has lost a file.
   if (dir_->has_database() && options_.env->FileExists(dir_->durable_mark()).IsNotFound()) {
     return Error{dir_->durable_mark() + " is missing, so lost data in " + dir_->path() +
                  " could not be detected. " + rebuild_advice(dir_->path())};
@@ -436,8 +442,8 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
   return descriptors;
 }
 
-// Each group has its own filters: a number of a database may be dead in one group, and in use in
-// another.
+// Returns the entry of groups_ for `id`, and creates it if needed. Each group has its own
+// compaction filters, because a database number may be dead in one group and in use in another.
 inline StoreDatabase::OfGroup& StoreDatabase::add_group(GroupId id) {
   std::unique_ptr<OfGroup>& place = groups_.at(id.value);
   if (place) return *place;
@@ -504,7 +510,7 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   });
   if (!status.ok()) return refused(status.ToString());
   if (Result<void> sorted = sort_families(); !sorted) return sorted;
-  // Checked again after the actual recovery.
+  // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t found = db_->GetLatestSequenceNumber();
   if (found < mark_->sequence()) return missing(found, continuity_.file());
   return {};
@@ -560,7 +566,7 @@ inline Result<void> StoreDatabase::open_identity() {
     return refused(std::string(kDataIsTooOld));
   identity_ = std::move(*found);
   if (options_.read_only || !is_older(identity_.written_by, kVersion)) return {};
-  identity_.written_by = kVersion;  // before this version writes anything else
+  identity_.written_by = kVersion;  // record the upgrade before this version writes anything else
   return write_identity();
 }
 
@@ -588,9 +594,8 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
   store_detail::hurry_deletion(*db_options_.sst_file_manager, *space_);
 }
 
-// Checks all families except the one with the identity, also those of groups that were not
-// requested. Families that are quick to check come first: a log may begin with many deleted
-// entries.
+// Checks that all column families except the default one are empty, including those of groups that
+// the caller has not opened. Logs come last, because skipping their deleted entries may be slow.
 inline bool StoreDatabase::holds_nothing() const {
   std::vector families = {fixed_[store_detail::kSystemState], fixed_[store_detail::kDataState]};
   for (const auto& [id, group] : groups()) families.push_back(group.rows);

@@ -38,7 +38,7 @@ namespace seshat {
 
 namespace store_detail {
 
-// Its value has the format of format/snapshot_rows.hpp.
+// Name of the table property with the sampled rows, encoded as in format/snapshot_rows.hpp.
 inline constexpr const char* kSamplesProperty = "seshat.samples";
 
 [[nodiscard]] inline std::string sample_hash(const rocksdb::Slice& value) {
@@ -47,13 +47,14 @@ inline constexpr const char* kSamplesProperty = "seshat.samples";
   return hash;
 }
 
-// Takes the samples of one table. When it has too many, it doubles their distance. Only whole blocks have
-// a compressed size, so one row stands for each block; the chance of a row follows its size.
+// Samples the rows of one table at equal distances in its file, and doubles the distance when there
+// are too many samples. File offsets are known only for blocks, so one random row represents each
+// block; larger rows are more likely to be chosen.
 class RowSampler final : public rocksdb::TablePropertiesCollector {
  public:
   const char* Name() const override { return "seshat.RowSampler"; }
 
-  // `file_bytes`: where the block of this row begins.
+  // Considers a row as the sample of its block. `file_bytes` is the offset of that block.
   rocksdb::Status AddUserKey(const rocksdb::Slice& key, const rocksdb::Slice& value,
                              rocksdb::EntryType type, rocksdb::SequenceNumber,
                              std::uint64_t file_bytes) override {
@@ -90,8 +91,8 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   }
 
   std::uint64_t block_offset_ = 0;
-  std::uint64_t block_bytes_ = 0;  // of its rows so far
-  std::string candidate_;          // one of them
+  std::uint64_t block_bytes_ = 0;  // total size of the current block's rows so far
+  std::string candidate_;          // the row chosen to represent the current block
   std::uint64_t random_ = 0;
   std::uint64_t distance_bytes_ = 1024;
   std::vector<std::string> samples_;
@@ -105,7 +106,8 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   }
 };
 
-// Looks up the sample at `position` of a table, from 0 to below 1. An unreadable row counts as live.
+// Returns whether a sampled row is dead. `position`, in [0, 1), selects one of the samples in the
+// table property `property`. An unreadable row counts as live.
 [[nodiscard]] inline bool is_sample_dead(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                                          const DeadDatabases::Numbers& numbers,
                                          std::string_view property, double position) {
@@ -125,13 +127,14 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 }  // namespace store_detail
 
 struct DeadBytes {
-  std::uint64_t table_bytes = 0;  // live and dead
+  std::uint64_t table_bytes = 0;  // total size of all tables, including dead bytes
   std::uint64_t dead_bytes = 0;
-  std::uint64_t unsampled_bytes = 0;  // in tables of 1.0
-  std::uint64_t tombstones = 0;       // exact, and including those that are not in a table yet
+  std::uint64_t unsampled_bytes = 0;  // size of tables without samples, written by Seshat 1.0
+  std::uint64_t tombstones = 0;       // exact count, including the active memtable
 };
 
-// Looks up at most 128 samples. Returns zeros if the tables can't be read.
+// Estimates the dead bytes of `family` by looking up at most 128 sampled rows. Returns zeros if the
+// tables can't be read.
 [[nodiscard]] inline DeadBytes estimate_dead_bytes(rocksdb::DB& db,
                                                    rocksdb::ColumnFamilyHandle& family,
                                                    const DeadDatabases::Numbers& numbers) {

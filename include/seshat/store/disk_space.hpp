@@ -37,7 +37,8 @@ class DiskSpace {
     const std::uint64_t borrowed_bytes = input_bytes_ - std::min(input_bytes_, reserve_bytes_ / 3);
     is_low_ = free_bytes + std::min(output_bytes_, input_bytes_) < reserve_bytes_ + borrowed_bytes;
   }
-  // Measures after every few megabytes, because a fast disk can fill the reserve within a second.
+  // Counts written bytes, and measures the free space after every 4 MB, because a fast disk can
+  // fill the reserve within a second.
   void note_written(std::uint64_t size_bytes) {
     constexpr std::uint64_t kIntervalBytes = 4 << 20;
     if ((unmeasured_bytes_ += size_bytes) < kIntervalBytes) return;
@@ -47,7 +48,7 @@ class DiskSpace {
 
   [[nodiscard]] std::uint64_t free_bytes() const { return free_bytes_; }
   [[nodiscard]] std::uint64_t reserve_bytes() const { return reserve_bytes_; }
-  // Returns whether clients have used up their part.
+  // Returns whether client writes have used up their disk space, so that only the reserve is left.
   [[nodiscard]] bool is_low() const { return is_low_.load(std::memory_order_relaxed); }
   // Returns whether less than twice the reserve is free.
   [[nodiscard]] bool is_nearly_low() const { return free_bytes_ / 2 < reserve_bytes_; }
@@ -58,7 +59,7 @@ class DiskSpace {
     const std::uint64_t reserved_bytes = std::min(free_bytes, reserve_bytes_);
     return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;
   }
-  // Sets the size of the compaction that begins now; 0: it has ended.
+  // Records the input size of the compaction that starts now. Call it with 0 when that ends.
   void set_compaction(std::uint64_t input_bytes) {
     {
       const std::lock_guard lock(mutex_);
@@ -77,7 +78,7 @@ class DiskSpace {
   rocksdb::Env& env_;
   const std::string path_;
   const std::uint64_t reserve_bytes_;
-  std::atomic<std::uint64_t> free_bytes_{std::uint64_t{1} << 50};  // until it is known
+  std::atomic<std::uint64_t> free_bytes_{std::uint64_t{1} << 50};  // huge until first measured
   std::atomic<std::uint64_t> unmeasured_bytes_{0};
   std::atomic<bool> is_low_{false};
 

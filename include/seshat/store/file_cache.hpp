@@ -33,7 +33,8 @@
 
 namespace seshat {
 
-// While it exists, a read of a table fails with Incomplete instead of waiting for the disk.
+// A scope guard that makes this thread's table reads return Incomplete instead of waiting for the
+// disk.
 class OnlyFileCache {
  public:
   explicit OnlyFileCache(bool applies = true) : before_(std::exchange(is_active_, applies)) {}
@@ -54,7 +55,8 @@ namespace file_cache_detail {
   return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
 }
 
-// RocksDB's own class hides its file descriptor.
+// A table file whose reads obey OnlyFileCache. It replaces RocksDB's own class, which hides the
+// file descriptor that preadv2() needs.
 class TableFile final : public rocksdb::FSRandomAccessFile {
  public:
   TableFile(int file, std::string path) : file_(file), path_(std::move(path)) {}
@@ -84,8 +86,8 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
     *result = {to, done};
     return {};
   }
-  // Otherwise the system would read ahead for every lookup. Scans and compactions read ahead by
-  // themselves, because this class has no Prefetch().
+  // Disables the kernel's readahead, which would otherwise run for every lookup. RocksDB does its
+  // own readahead for scans and compactions, because this class has no Prefetch().
   void Hint([[maybe_unused]] AccessPattern pattern) override {
 #ifdef POSIX_FADV_RANDOM
     if (pattern == kRandom) (void)::posix_fadvise(file_, 0, 0, POSIX_FADV_RANDOM);
@@ -93,7 +95,7 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
   }
 
  private:
-  // A larger block could take too long to decompress.
+  // The size limit of a non-blocking read. A larger block could take too long to decompress.
   static constexpr std::size_t kMostCachedBytes = 32 << 10;
 
   [[nodiscard]] bool read_cached([[maybe_unused]] std::uint64_t offset, std::size_t size_bytes,
@@ -125,7 +127,7 @@ class TableFiles final : public rocksdb::FileSystemWrapper {
                                         rocksdb::IODebugContext* debug) override {
     if (OnlyFileCache::is_active()) return would_wait();
     const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
-    // RocksDB tries again, and returns its usual error.
+    // On failure, let RocksDB try to open the file, so that the caller gets its usual error.
     if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
     *result = std::make_unique<TableFile>(file, path);
     return {};
@@ -134,12 +136,12 @@ class TableFiles final : public rocksdb::FileSystemWrapper {
 
 }  // namespace file_cache_detail
 
-// RocksDB's default Env, whose reads obey OnlyFileCache.
+// Returns an Env like RocksDB's default one, except that table reads obey OnlyFileCache.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_file_cache() {
   return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::TableFiles>());
 }
 
-// False: `env` simulates a disk.
+// Returns true if `env` uses the real file system, and false if it simulates a disk.
 [[nodiscard]] inline bool is_real_disk(const rocksdb::Env& env) {
   const std::string_view name = env.GetFileSystem()->Name();
   return &env == rocksdb::Env::Default() || name == file_cache_detail::TableFiles::kName;

@@ -38,13 +38,14 @@ namespace seshat {
 
 class StoreGeneration {
  public:
-  // The row of the state stays in the cache, because INFO can't wait for the disk.
+  // Takes ownership of the handle `family`. The row kDataStateKey is pinned in the row cache,
+  // because INFO reads it and can't wait for the disk.
   StoreGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                   std::size_t row_cache_size_bytes, ReadFrom without_waiting,
                   StoreMap::OnDamage on_damage)
       : db_(db),
         family_(family),
-        // Only scans read the expiry index.
+        // The expiry index is not cached, because only scans read it.
         cache_(row_cache_size_bytes, kDataStateKey, {kExpiryPrefix, kNumberedExpiryPrefix}),
         in_memory_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
         cached_(buffer_, cache_, StoreMap(db, family, without_waiting, on_damage)),
@@ -54,11 +55,12 @@ class StoreGeneration {
   ~StoreGeneration() { db_.DestroyColumnFamilyHandle(&family_).PermitUncheckedError(); }
 
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family() const { return family_; }
-  // Applied changes that are not in the family yet.
+  // Returns the buffer of applied changes that are not in RocksDB yet.
   [[nodiscard]] StoreBuffer& buffer() const { return buffer_; }
-  // Cached rows of the family.
+  // Returns the row cache of this generation.
   [[nodiscard]] RowCache& cache() const { return cache_; }
-  // All maps include the buffer and the cache; see ReadFrom.
+  // These return views of the data that read process memory only, also the OS file cache, or also
+  // the disk (see ReadFrom). Every view includes the write-behind buffer and the row cache.
   [[nodiscard]] const BufferedMap& in_memory() const { return in_memory_; }
   [[nodiscard]] const BufferedMap& cached() const { return cached_; }
   [[nodiscard]] const BufferedMap& on_disk() const { return on_disk_; }
@@ -82,7 +84,7 @@ class GenerationMap final : public OrderedMap {
   }
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
                                const VisitRow& visit) const override {
-    constexpr std::size_t kMostFromFileCache = 128;  // they take about a millisecond
+    constexpr std::size_t kMostFromFileCache = 128;  // this many reads take about a millisecond
     const std::shared_ptr<const StoreGeneration> generation = now();
     const bool are_few = keys.size() <= kMostFromFileCache;
     return (are_few ? generation->cached() : generation->in_memory()).get_all(keys, visit);
@@ -91,7 +93,7 @@ class GenerationMap final : public OrderedMap {
     const std::lock_guard lock(mutex_);
     return generation_;
   }
-  // Returns the previous one.
+  // Makes `next` the current generation, and returns the previous one.
   std::shared_ptr<const StoreGeneration> switch_to(std::shared_ptr<const StoreGeneration> next) {
     const std::lock_guard lock(mutex_);
     return std::exchange(generation_, std::move(next));
@@ -102,10 +104,10 @@ class GenerationMap final : public OrderedMap {
   std::shared_ptr<const StoreGeneration> generation_;
 };
 
-// A generation as it was at one moment, without changes that were not written to RocksDB yet; see
-// Store::freeze(). Until the map is destroyed, RocksDB keeps what was overwritten since. That may
-// delete files, so destroy it on a thread that may wait for the disk. `hold` keeps the rows of
-// databases that are emptied later (store/compaction.hpp).
+// Returns a point-in-time view of `generation`, without the changes that are not in RocksDB yet;
+// see Store::freeze(). RocksDB keeps overwritten rows while the view exists. Destroying the view
+// may delete files, so do that on a thread that may block. `hold` keeps the rows of databases that
+// are emptied later (store/compaction.hpp).
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> frozen_map(
     rocksdb::DB& db, std::shared_ptr<const StoreGeneration> generation,
     std::shared_ptr<const void> hold) {
@@ -136,7 +138,8 @@ namespace store_detail {
   return generation == 0 ? first : first + "." + std::to_string(generation);
 }
 
-// 0: the first generation; nullopt: not a generation of `group`.
+// Returns the generation number in the column family name `name`; the first generation is 0.
+// Returns nullopt if `name` is not a generation of `group`.
 [[nodiscard]] inline std::optional<std::uint64_t> generation_of(std::string_view name,
                                                                 GroupId group) {
   const std::string first = rows_family_name(group);

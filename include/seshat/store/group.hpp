@@ -52,7 +52,7 @@ class StoreGroup {
     if (!state) return refused(state.error().text);
     machine = &state_machine;
     machine->committed();
-    applied = written = applied_durable = state->applied_index.value;  // read from disk
+    applied = written = applied_durable = state->applied_index.value;  // this state came from disk
     return restore_log(*state, tail_size_bytes);
   }
   [[nodiscard]] Result<raft::Restored> restore_log(const MachineState& state,
@@ -61,39 +61,41 @@ class StoreGroup {
     return {log.first_index(), log.last_index(), Index{applied_durable}, log.size_bytes()};
   }
 
-  // Applies committed entries to the state machine; one thread at a time.
+  // Applies committed entries on the event loop, so that clients get their replies without waking
+  // another thread. This is the usual case: few entries, whose keys are in memory. Only one thread
+  // may apply at a time.
   //
-  // In memory, on the event loop: few entries whose keys are in memory, the usual case. Clients get
-  // their replies without waking another thread. nullopt: nothing was changed, because it would
-  // take too long or a key is not in memory. Also if the machine returns an error, because
-  // apply_from_disk() repeats and reports it.
+  // Returns nullopt and changes nothing if the work would take too long, a key is not in memory, or
+  // the state machine fails. The caller then uses apply_from_disk(), which reports errors.
   [[nodiscard]] std::optional<std::vector<Outcome>> apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
-  // On the applier: everything else. Applies all entries, or the first ones if the rest
-  // would produce too much. An error: the store can't continue. `write_out`: see StoreBatch.
+  // Applies committed entries on the applier thread, reading from disk as needed. It applies only a
+  // prefix of `entries` if their output would be too large. After an error, the store can't
+  // continue. For `write_out`, see StoreBatch::allow_scans().
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers,
       std::function<bool()> write_out);
 
-  // Removes deleted log entries from the disk. Any thread; it blocks.
+  // Removes deleted log entries from the disk. It blocks. Any thread may call it.
   void reclaim_log() {
     log.reclaim(database_.options().write_buffer_size_bytes / 4 / database_.shares());
   }
 
-  // The number of shards may have changed.
+  // Resizes the group's row cache to its share of the memory. Call it when the shards change.
   void share_memory(const GroupInfo& info) {
     has_keys_ = info.has_keys();
     const std::shared_ptr<const StoreGeneration> generation = data.now();
     generation->cache().set_limit_bytes(cache_bytes());
   }
 
-  // An empty generation that is not in use yet.
+  // Creates an empty generation, without making it current.
   [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
     const auto family = database_.make_generation(id);
     if (!family) return family.error();
     return generation_in(**family);
   }
-  // Adds to `batch`: `generation` is current, its state is at `state`, and the log is empty.
+  // Adds the writes that install a snapshot to `batch`: `generation` becomes current, and the log
+  // restarts empty after the last entry that `state` has applied.
   [[nodiscard]] rocksdb::Status install(const StoreGeneration& generation,
                                         const MachineState& state, rocksdb::WriteBatch& batch) {
     rocksdb::Status status =
@@ -107,26 +109,27 @@ class StoreGroup {
   const GroupKind kind;
   StoreLog log;
   GenerationMap data;
-  // Used by the thread that applies
+  // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
-  RowTable changes;                 // of one batch; empty in between
-  std::uint64_t changed_bytes = 0;  // by the last apply_from_disk()
+  RowTable changes;                 // changes of the batch being applied; otherwise empty
+  std::uint64_t changed_bytes = 0;  // size of the changes of the last apply_from_disk()
 
   std::atomic<std::uint64_t> applied{0};
-  std::atomic<std::uint64_t> written{0};  // applied and in RocksDB (store/writer.hpp)
+  std::atomic<std::uint64_t> written{0};  // index of the last entry whose changes are in RocksDB
   std::atomic<std::uint64_t> applied_durable{0};
-  std::atomic<bool> reclaim_queued{false};  // deleted entries are about to be removed from disk
-  // Of the state, when they were last measured
+  std::atomic<bool> reclaim_queued{false};  // a call of reclaim_log() is queued
+  // The latest measurements of the group's state machine data.
   std::atomic<std::uint64_t> size_bytes{0};
   std::atomic<std::uint64_t> dead_bytes{0};
   std::atomic<std::uint64_t> level_0_tables{0};
 
   // Used by StoreWriter
-  std::atomic<std::int64_t> unwritten_since_ns{0};  // steady clock; 0: everything is written
+  // Steady-clock time of the oldest change that waits to be written; 0 if there is none.
+  std::atomic<std::int64_t> unwritten_since_ns{0};
   std::atomic<bool> write_asked{false};
   bool writing = false;
   bool is_sweeping = false;
-  PageSweeper sweeper;  // on the writer's thread
+  PageSweeper sweeper;  // used only on the writer's thread
 
   WorkPool applier;  // one thread, for the entries that the event loop does not apply
 
@@ -139,7 +142,8 @@ class StoreGroup {
     return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes(),
                                                    database_.without_waiting(), on_damage_);
   }
-  // The rows of the SQL group are read once.
+  // Returns the size limit of the group's row cache. It is small for a group without keys, and for
+  // the SQL group, whose rows are read only once.
   [[nodiscard]] std::size_t cache_bytes() const {
     constexpr std::size_t kSmallBytes = 1 << 20;
     const std::size_t share_bytes = database_.options().row_cache_size_bytes / database_.shares();
@@ -148,14 +152,15 @@ class StoreGroup {
   struct RowsAhead {
     std::vector<std::string> keys;
     std::atomic<std::size_t> next{0};
-    std::atomic<std::size_t> size_bytes{0};  // of what was read
+    std::atomic<std::size_t> size_bytes{0};  // total size of the values read so far
   };
   [[nodiscard]] std::shared_ptr<RowsAhead> read_ahead(const std::vector<raft::Entry>& entries,
                                                       WorkPool& readers) const;
-  // Makes the changes visible.
+  // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void commit(StoreBatch& batch, Index last) {
     batch.commit(last);
-    applied = last.value;  // first, so that a scan sees the rows that the machine reports
+    // Set `applied` before committed(), so that a scan sees the rows that the machine reports.
+    applied = last.value;
     machine->committed();
   }
   [[nodiscard]] Error refused(const std::string& why) const {
@@ -212,8 +217,8 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
   constexpr std::size_t kMaxEntriesInMemory = 512;
   constexpr std::size_t kMaxBytesInMemory = 256 << 10;
-  constexpr std::size_t kMaxProducedBytesInMemory = 1 << 20;  // replies and rows
-  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;      // a few milliseconds
+  constexpr std::size_t kMaxProducedBytesInMemory = 1 << 20;  // total size of replies and rows
+  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;      // takes a few milliseconds to read
   if (entries.size() > kMaxEntriesInMemory) return std::nullopt;
   std::size_t size_bytes = 0;
   for (const raft::Entry& entry : entries) size_bytes += entry.size_bytes();
@@ -236,7 +241,7 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
   batch.fall_back_to(generation->on_disk(), [&] { ahead = read_ahead(entries, readers); });
   batch.allow_scans(std::move(write_out));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
-  if (ahead != nullptr) ahead->next = ahead->keys.size();  // the readers stop
+  if (ahead != nullptr) ahead->next = ahead->keys.size();  // stop the prefetching threads
   const std::string name = "group " + std::to_string(id.value);
   if (!batch.failure().ok()) {
     return Error{name + " could not be read: " + batch.failure().ToString()};
@@ -248,9 +253,9 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
   return outcomes;
 }
 
-// Entries are applied one after the other, so each would wait for the disk alone. The readers fetch
-// their rows in parallel. That only fills the caches, so it can't change a result. Half of the
-// readers stay free for clients.
+// Prefetches the rows that `entries` will read, in parallel on `readers`. Otherwise the entries
+// would wait for the disk one after the other. Prefetching only fills the caches, so it can't
+// change a result. Half of the readers stay free for clients.
 inline std::shared_ptr<StoreGroup::RowsAhead> StoreGroup::read_ahead(
     const std::vector<raft::Entry>& entries, WorkPool& readers) const {
   constexpr std::size_t kMostBytes = 8 << 20;
@@ -281,14 +286,14 @@ class StoreGroups {
   };
   [[nodiscard]] Iterator begin() const { return {in_order_.data()}; }
   [[nodiscard]] static std::nullptr_t end() { return nullptr; }
-  // Null: it is not open.
+  // Returns the group `id`, or null if it is not open.
   [[nodiscard]] StoreGroup* find(GroupId id) const { return by_id_.at(id.value); }
 
   void add(std::unique_ptr<StoreGroup> group) {
     in_order_[owned_.size()] = by_id_.at(group->id.value) = group.get();
     owned_.push_back(std::move(group));
   }
-  // No other function may be called afterwards.
+  // Destroys all groups. No other function may be called afterwards.
   void close() { owned_.clear(); }
 
  private:
@@ -297,7 +302,8 @@ class StoreGroups {
   std::array<std::atomic<StoreGroup*>, kMaxGroups> by_id_{};
 };
 
-// All column families of the database. `generations` keeps those of the states alive.
+// Returns all column families of the database. It appends each group's current generation to
+// `generations`, which keeps the returned handles valid.
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_families(
     const StoreDatabase& database, const StoreGroups& groups,
     std::vector<std::shared_ptr<const StoreGeneration>>& generations) {

@@ -35,7 +35,7 @@ class StoreHousekeeping {
   StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, Post post)
       : database_(database), groups_(groups), post_(std::move(post)) {}
 
-  // Lets compactions remove the rows of an emptied database, once it is durable that it was emptied.
+  // Lets compactions remove the rows of emptied databases, once the FLUSHDB or FLUSHALL is durable.
   void note_databases() {
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
@@ -44,12 +44,13 @@ class StoreHousekeeping {
       MachineState state;
       const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
       if (read_data_state(written, storage, state) != Lookup::kFound) continue;
-      if (state.applied_index > Index{group.applied_durable}) continue;  // next time
+      if (state.applied_index > Index{group.applied_durable}) continue;  // not durable yet
       database_.of(group.id).dead_databases->note_durable(state);
     }
   }
 
-  // Frees the write buffers, the WAL, and deleted log entries. Any thread; it blocks.
+  // Flushes all memtables, which frees their memory and the WAL, and removes deleted log entries
+  // from the disk. It blocks. Any thread may call it.
   void flush_all() {
     std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
     database_.flush_if_room(all_families(database_, groups_, generations));
@@ -57,7 +58,8 @@ class StoreHousekeeping {
     give_back_free_memory();
   }
 
-  // After a burst of writes, RocksDB's write buffers and malloc would keep their memory forever.
+  // Frees memory and disk space after five calls without a log write in between. Otherwise
+  // memtables and malloc would keep their memory forever after a burst of writes.
   void free_at_rest(const StoreStats& stats) {
     constexpr int kQuietRounds = 5;
     constexpr std::uint64_t kWorthFreeingBytes = 8 << 20;
@@ -77,7 +79,7 @@ class StoreHousekeeping {
   const StoreGroups& groups_;
   const Post post_;
   std::uint64_t batches_seen_ = 0;
-  int quiet_rounds_ = 0;  // without a log write
+  int quiet_rounds_ = 0;  // consecutive calls of free_at_rest() that saw no new log write
 };
 
 }  // namespace seshat

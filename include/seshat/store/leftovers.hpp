@@ -25,7 +25,8 @@
 
 namespace seshat {
 
-// The paths of the empty write-ahead logs of a closed database. Delete them after it was opened.
+// Returns the paths of the empty write-ahead logs of a closed database. The caller should delete
+// them only after opening the database.
 [[nodiscard]] inline std::vector<std::string> find_empty_wals(rocksdb::Env& env,
                                                               const std::string& database) {
   std::vector<std::string> names;
@@ -46,11 +47,11 @@ inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& fam
   constexpr std::uint64_t kSmallBytes = 1 << 20;
   constexpr std::size_t kWorthMerging = 4;
   rocksdb::CompactionOptions options;
-  options.compression = rocksdb::kDisableCompressionOption;  // as the family says
+  options.compression = rocksdb::kDisableCompressionOption;  // use the family's compression
   rocksdb::ColumnFamilyMetaData tables;
   db.GetColumnFamilyMetaData(&family, &tables);
   for (const rocksdb::LevelMetaData& level : tables.levels) {
-    if (level.level == 0) continue;  // RocksDB limits the number of its tables
+    if (level.level == 0) continue;  // RocksDB itself limits the number of level-0 tables
     std::vector<std::vector<std::string>> runs(1);
     for (const rocksdb::SstFileMetaData& table : level.files) {
       if (table.size < kSmallBytes) {

@@ -65,19 +65,19 @@ struct LogKey {
   [[nodiscard]] rocksdb::Slice slice() const { return {bytes.data(), bytes.size()}; }
 };
 
-// The key of the row that starts with this entry.
+// Returns the key of the row that starts with the entry `first`.
 [[nodiscard]] LogKey log_key(Index first);
-// The first index of a row; nullopt: not a key of a log.
+// Returns the index of the first entry in the row `key`, or nullopt if `key` is not a log key.
 [[nodiscard]] std::optional<Index> log_index(rocksdb::Slice key);
 
-// How many entries at the front of `entries` (not empty) go into the next row.
+// Returns how many entries at the front of `entries` go into one row. `entries` must not be empty.
 [[nodiscard]] std::size_t log_row_length(std::span<const raft::Entry> entries);
 
-// Iterates over all rows, without filling the block cache.
+// Returns an iterator over the rows of `log` that does not fill the block cache.
 [[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_rows(rocksdb::DB& db,
                                                           rocksdb::ColumnFamilyHandle& log);
 
-// The last entry of the last row; 0: the log is empty.
+// Returns the index of the last entry in the last row of `log`, or 0 if there are no rows.
 [[nodiscard]] Result<Index> last_in_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
 
 [[nodiscard]] inline std::string name_of(Index entry) {
@@ -92,12 +92,12 @@ class LogReader {
     rows_->SeekForPrev(log_key(from).slice());
   }
 
-  // An error: the entry is missing, damaged or unreadable.
+  // Returns the next entry, or an error if it is missing, damaged or unreadable.
   [[nodiscard]] Result<raft::Entry> next();
 
  private:
   [[nodiscard]] Result<void> read_row();
-  // Entries that the next row also contains are valid only there.
+  // Moves the iterator to the next row, and drops the entries of `row_` that this row replaces.
   [[nodiscard]] Result<void> find_end() {
     rows_->Next();
     if (!rows_->status().ok()) return unreadable();
@@ -110,14 +110,14 @@ class LogReader {
     return Error{name_of(next_) + " can't be read: " + rows_->status().ToString()};
   }
 
-  std::unique_ptr<rocksdb::Iterator> rows_;  // at `row_`, or after it when its end is known
+  std::unique_ptr<rocksdb::Iterator> rows_;  // at `row_`, or at the next row after find_end()
   Index next_;
   std::vector<raft::Entry> row_;
   std::size_t at_ = 0;  // position of the next entry in `row_`
   bool knows_end_ = true;
 };
 
-// Fixed-width numbers, so that keys sort by index.
+// Pads the index with zeros to a fixed width, so that keys sort by index.
 inline LogKey log_key(Index first) {
   LogKey key;
   std::copy(kLogPrefix.begin(), kLogPrefix.end(), key.bytes.begin());
@@ -161,7 +161,7 @@ inline std::unique_ptr<rocksdb::Iterator> log_rows(rocksdb::DB& db,
   return std::unique_ptr<rocksdb::Iterator>(db.NewIterator(options, &log));
 }
 
-// The entries in the iterator's current row.
+// Decodes the entries in the iterator's current row.
 inline Result<std::vector<raft::Entry>> entries_at(const rocksdb::Iterator& at) {
   const std::optional<Index> first = log_index(at.key());
   if (!first) return Error{"the log contains a key that does not belong to a log entry"};
@@ -220,12 +220,12 @@ namespace seshat {
 class LogSize {
  public:
   LogSize() = default;
-  // An empty log whose first entry will follow `base`.
+  // Starts with an empty log whose first entry will follow `base`.
   explicit LogSize(Index base) : base_(base) {}
 
   [[nodiscard]] std::uint64_t size_bytes() const { return end_bytes() - start_bytes_; }
-  // The entry after which `keep_size_bytes` or slightly more remain; the base if the log is
-  // smaller.
+  // Returns the last entry to delete so that `keep_size_bytes` or slightly more remain. Returns the
+  // base if the log is already that small.
   [[nodiscard]] Index cut_point(std::uint64_t keep_size_bytes) const {
     if (size_bytes() <= keep_size_bytes) return base_;
     const std::uint64_t until_bytes = end_bytes() - keep_size_bytes;
@@ -234,12 +234,12 @@ class LogSize {
     });
     return before(static_cast<std::size_t>(beyond - steps_.begin())).last;
   }
-  // Size of the entries up to and including `last`.
+  // Returns the size of the entries up to and including `last`.
   [[nodiscard]] std::uint64_t size_until(Index last) const {
     return last <= base_ ? 0 : bytes_at(last) - start_bytes_;
   }
 
-  // Entries were appended up to and including `last`.
+  // Records that `size_bytes` of entries were appended, up to and including `last`.
   void add(Index last, std::uint64_t size_bytes) {
     const std::size_t count = steps_.size();
     const bool full =
@@ -251,13 +251,13 @@ class LogSize {
       steps_.back() = {last, end};
     }
   }
-  // Entries after `last` were removed.
+  // Records that the entries after `last` were removed.
   void truncate(Index last) {
     const std::uint64_t end = bytes_at(last);
     while (!steps_.empty() && before(steps_.size() - 1).last >= last) steps_.pop_back();
     if (!steps_.empty() && steps_.back().last > last) steps_.back() = {last, end};
   }
-  // Entries up to and including `base` were removed.
+  // Records that the entries up to and including `base` were removed.
   void cut(Index base) {
     start_bytes_ = bytes_at(base);
     while (!steps_.empty() && steps_.front().last <= base) steps_.pop_front();
@@ -275,7 +275,7 @@ class LogSize {
   [[nodiscard]] std::uint64_t end_bytes() const {
     return steps_.empty() ? start_bytes_ : steps_.back().end_bytes;
   }
-  // The end of the step before number `i`.
+  // Returns the step before step `i`; for the first step, the start of the log.
   [[nodiscard]] Step before(std::size_t i) const {
     return i == 0 ? Step{base_, start_bytes_} : steps_[i - 1];
   }
@@ -303,7 +303,7 @@ class StoreLog {
     std::vector<raft::Entry> entries;
   };
 
-  // The last deleted entry; zero before the first cut.
+  // The last entry that log compaction has deleted; all zero if there is none.
   struct Base {
     Index index;
     Term term;
@@ -318,24 +318,25 @@ class StoreLog {
         base_key_("base" + key_suffix),
         floor_(std::move(floor)) {}
 
-  // Finds the ends of the log. Call it first.
+  // Reads the log's first and last index from disk. Call it before any other function.
   [[nodiscard]] Result<void> load();
   [[nodiscard]] Index first_index() const { return base().index + 1; }
-  [[nodiscard]] Index last_index() const {  // first_index() - 1 if the log is empty
+  // Returns the index of the last entry, or first_index() - 1 if the log is empty.
+  [[nodiscard]] Index last_index() const {
     const std::lock_guard lock(mutex_);
     return last_index_;
   }
-  // Approximate size of all entries.
+  // Returns the approximate size of all entries.
   [[nodiscard]] std::uint64_t size_bytes() const {
     const std::lock_guard lock(mutex_);
     return size_.size_bytes();
   }
-  // Where to cut so that about `keep_size_bytes` remain.
+  // Returns the last entry to delete so that about `keep_size_bytes` remain.
   [[nodiscard]] Index cut_point(std::uint64_t keep_size_bytes) const {
     const std::lock_guard lock(mutex_);
     return size_.cut_point(keep_size_bytes);
   }
-  // Approximate size of the entries up to and including `last`.
+  // Returns the approximate size of the entries up to and including `last`.
   [[nodiscard]] std::uint64_t size_until(Index last) const {
     const std::lock_guard lock(mutex_);
     return size_.size_until(last);
@@ -344,40 +345,42 @@ class StoreLog {
   // Adds `write` to `batch`, and deletes the entries that it replaces. last_index() changes at
   // once, so the batch must be written.
   [[nodiscard]] rocksdb::Status add(const raft::Write& write, rocksdb::WriteBatch& batch);
-  // Adds to `batch` that all entries up to `to` are deleted. first_index() changes at once; disk
-  // space is freed after cut_is_durable(). False: there is nothing to cut.
+  // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
+  // first_index() changes at once; disk space is freed after cut_is_durable(). Returns false if
+  // there is nothing to delete.
   [[nodiscard]] Result<bool> cut(Index to, rocksdb::WriteBatch& batch);
-  // Adds to `batch` that the log is empty and continues after `base`.
+  // Adds writes to `batch` that empty the log and make it continue after `base`.
   [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
   // Allows reclaim() to remove the entries below `first` from disk.
   void cut_is_durable(Index first) { durable_base_ = first.value - 1; }
-  // The same after restart().
+  // Allows the rows below `first` to be removed from disk. Call it once restart() is durable.
   void restart_is_durable(Index first) {
     floor_->raise(store_detail::log_key(first).slice().ToString());
   }
   // Removes the deleted entries from disk. Blocks.
   void reclaim(std::uint64_t worth_compacting_bytes) {
-    // Not the row of the first entry: a write that is not durable yet may have replaced that.
+    // Keep the row with the base entry. The row with the first live entry is no safe boundary,
+    // because it may come from a write that is not durable yet.
     raise_floor_to_row_of(Index{durable_base_});
     store_detail::reclaim(db_, log_, floor_->key(), worth_compacting_bytes);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
-  // The state that Raft starts with: all entries after `applied`, and up to `tail_size_bytes` of
-  // earlier ones for followers that are slightly behind.
+  // Returns the log that Raft starts with: all entries after `applied`, and up to `tail_size_bytes`
+  // of earlier ones for followers that are slightly behind.
   [[nodiscard]] Result<raft::Restored> restore(Index applied, std::size_t tail_size_bytes) const;
-  // Entries from `fetch.from` on, within the limits of `fetch`, and the term of the entry before
-  // them. No entries if they have been deleted.
+  // Returns the entries from `fetch.from` on, within the limits of `fetch`, and the term of the
+  // entry before them. Returns no entries if they have been deleted.
   [[nodiscard]] Result<Fetched> read(const raft::Fetch& fetch) const {
     Result<Fetched> fetched = read_from(fetch);
-    // Entries may have been deleted during the read. Then it may be incomplete, or contain entries
-    // that a conflict had replaced and whose replacement is deleted.
+    // Discard the result if log compaction deleted these entries during the read. It could be
+    // incomplete, or contain stale entries that had been overwritten after a conflict.
     if (fetch.from < first_index()) return Fetched{};
     return fetched;
   }
 
  private:
-  static constexpr std::size_t kSizedParts = 64;  // to estimate the size of an existing log
+  static constexpr std::size_t kSizedParts = 64;  // number of key ranges that load_size() measures
 
   [[nodiscard]] Base base() const {
     const std::lock_guard lock(mutex_);
@@ -402,7 +405,8 @@ class StoreLog {
       if (is_new) term_starts_.push_back({entry.index, entry.term});
     }
   }
-  // For the writing thread. Reading a large entry would delay the next log write.
+  // Returns the term of entry `index`, from memory if possible: reading a large entry would delay
+  // the next log write. Only the writing thread may call it.
   [[nodiscard]] Result<Term> term_to_cut(Index index) {
     while (term_starts_.size() > 1 && term_starts_[1].index <= index) term_starts_.pop_front();
     const bool is_known = !term_starts_.empty() && term_starts_.front().index <= index;
@@ -410,8 +414,8 @@ class StoreLog {
   }
   [[nodiscard]] rocksdb::Status add(std::span<const raft::Entry> entries,
                                     rocksdb::WriteBatch& batch);
-  // The base may be in the middle of a row. Releases that do not know such rows would report
-  // missing entries, so the record has a newer version.
+  // Adds the record of the log's base to `batch`. The record has a newer format version, because
+  // the base may be in the middle of a row, which older releases would report as missing entries.
   [[nodiscard]] rocksdb::Status put_base(Base base, rocksdb::WriteBatch& batch) {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
@@ -435,7 +439,7 @@ class StoreLog {
   const std::string base_key_;
   std::shared_ptr<LogFloor> floor_;
   std::atomic<std::uint64_t> durable_base_{0};
-  // The first entry of each term, among those that add() has seen. For the writing thread.
+  // The first entry of each term that add() has seen. Only the writing thread uses it.
   std::deque<Base> term_starts_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
   Base base_;
@@ -457,11 +461,11 @@ inline Result<void> StoreLog::load() {
     if (Result<raft::Entry> first = reader(base_.index + 1).next(); !first) return first.error();
   }
   load_size();
-  raise_floor_to_row_of(base_.index + 1);  // the base was read from disk
+  raise_floor_to_row_of(base_.index + 1);  // the base came from disk, so it is durable
   return {};
 }
 
-// Estimated from table metadata, without reading entries.
+// Estimates the size of the log from table metadata, without reading entries.
 inline void StoreLog::load_size() {
   size_ = LogSize(base_.index);
   const std::uint64_t count = last_index_ - base_.index;
@@ -538,15 +542,17 @@ inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
   return true;
 }
 
-// That row may start with older entries. This reads it, which takes long if it is large.
+// Allows the removal of all rows before the one that contains entry `index`. This reads that row,
+// which is slow if the row is large.
 inline void StoreLog::raise_floor_to_row_of(Index index) {
   const auto at = store_detail::log_rows(db_, log_);
   at->SeekForPrev(store_detail::log_key(index).slice());
   if (at->Valid()) floor_->raise(at->key().ToString());
 }
 
-// Happens once for each installed snapshot, so a range tombstone does no harm. It covers all rows,
-// because one that starts before the base may extend beyond it.
+// Empties the log. This happens only once for each installed snapshot, so a range tombstone does no
+// harm. The tombstone covers all rows, because a row that starts before the base may extend beyond
+// it.
 inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) {
   rocksdb::Status status = put_base(base, batch);
   if (status.ok() && last_index_ > base.index) {
@@ -571,7 +577,7 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   return std::optional<raft::HardState>{*state};
 }
 
-// The first index of the tail that ends with `applied` and has about `size_bytes`.
+// Returns the index from which the entries up to `applied` take about `size_bytes`.
 inline Result<Index> StoreLog::tail_before(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;

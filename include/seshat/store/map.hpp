@@ -35,10 +35,11 @@
 
 namespace seshat {
 
-// The first two never wait for the disk, and return kNotInMemory instead.
+// Where a lookup may read. kMemory and kFileCache return kNotInMemory instead of waiting for the
+// disk.
 enum class ReadFrom : std::uint8_t {
-  kMemory,     // of this process
-  kFileCache,  // also that of the system; the database needs env_with_file_cache()
+  kMemory,     // only the memory of this process
+  kFileCache,  // process memory and the OS file cache; needs env_with_file_cache()
   kDisk,
 };
 
@@ -51,7 +52,7 @@ class StoreMap final : public OrderedMap {
   StoreMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadFrom from,
            OnDamage on_damage = nullptr)
       : db_(&db), family_(&family), from_(from), on_damage_(std::move(on_damage)) {
-    // States have no range deletions. This saves a check in every table.
+    // State machine data has no range deletions. Ignoring them saves a check in every table.
     options_.ignore_range_deletions = true;
     if (from == ReadFrom::kMemory) options_.read_tier = rocksdb::kBlockCacheTier;
   }
@@ -60,11 +61,11 @@ class StoreMap final : public OrderedMap {
     rocksdb::Status status;
     return get(key, value, status);
   }
-  // Also returns RocksDB's status.
+  // Looks up `key`, and stores RocksDB's status in `status`.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    // With kMemory, RocksDB 7.8.3 returns OK with an unchanged value instead of Incomplete if a table
-    // that may contain the key is not open. So an empty value is always read again from disk.
+    // With kMemory, RocksDB 7.8.3 returns OK with an unchanged value instead of Incomplete if a
+    // table that may contain the key is not open. So an empty value is always read again from disk.
     value.clear();
     const OnlyFileCache scope(from_ == ReadFrom::kFileCache);
     status = db_->Get(options_, family_, slice(key), &value);
@@ -73,13 +74,13 @@ class StoreMap final : public OrderedMap {
     return lookup_of(status);
   }
 
-  // A RocksDB snapshot of the current state, released with the pointer.
+  // Returns a RocksDB snapshot of the current state. Destroying the last pointer releases it.
   [[nodiscard]] std::shared_ptr<const rocksdb::Snapshot> snapshot() const {
     return {db_->GetSnapshot(),
             [db = db_](const rocksdb::Snapshot* of) { db->ReleaseSnapshot(of); }};
   }
-  // Reads at most kMaxAtOnce keys from the snapshot; `lookups` and `values` need room for each.
-  // After a few megabytes, the remaining keys get kNotInMemory.
+  // get_some() reads up to kMaxAtOnce keys from `snapshot`. `lookups` and `values` need one element
+  // for each key. After 4 MB of values, the remaining keys get kNotInMemory.
   static constexpr std::size_t kMaxAtOnce = 32;
   void get_some(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
                 Lookup* lookups, rocksdb::PinnableSlice* values) const {
@@ -96,7 +97,7 @@ class StoreMap final : public OrderedMap {
     }
   }
 
-  // This map as it is in `snapshot`, which must outlive the result.
+  // Returns a view of this map as of `snapshot`, which must outlive the view.
   [[nodiscard]] StoreMap at(const rocksdb::Snapshot& snapshot) const {
     StoreMap map = *this;
     map.options_.snapshot = &snapshot;
@@ -105,7 +106,8 @@ class StoreMap final : public OrderedMap {
 
   [[nodiscard]] bool reads_memory() const { return from_ != ReadFrom::kDisk; }
 
-  // One iterator reads all parts, so they belong to the same moment.
+  // Visits the rows in [from, to). It uses a single iterator, so the scan sees one point in time
+  // even if `visit` skips ahead.
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const VisitOrSkip& visit) const override {
     return scan_bounded(from, to, visit, nullptr);
@@ -165,7 +167,8 @@ class BufferedMap final : public OrderedMap {
     rocksdb::Status status;
     return get(key, value, status);
   }
-  // Also returns RocksDB's status, if it was asked.
+  // Looks up `key` in the buffer, the cache and then RocksDB. Sets `status` only if it reads
+  // RocksDB.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
     if (const std::optional<Lookup> found = buffer_.get(key, value)) return *found;
@@ -180,7 +183,7 @@ class BufferedMap final : public OrderedMap {
                                const VisitRow& visit) const override {
     return below_.reads_memory() ? get_all_in_memory(keys, visit) : get_all_of_disk(keys, visit);
   }
-  // Sees only what is written to RocksDB; see Store::scan_disk().
+  // Visits the rows in [from, to) in RocksDB, ignoring buffered changes; see Store::scan_disk().
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const VisitOrSkip& visit) const override {
     return below_.scan_parts(from, to, visit);
@@ -191,7 +194,7 @@ class BufferedMap final : public OrderedMap {
   }
 
  private:
-  // Larger reads, or reads that changes keep interrupting, are left to a thread that may wait.
+  // Limits of get_all_in_memory(). Beyond them, the read is left to a thread that may block.
   static constexpr std::size_t kMaxInMemoryBytes = 1 << 20;
   static constexpr int kMaxTries = 3;
 
@@ -205,7 +208,8 @@ class BufferedMap final : public OrderedMap {
   StoreMap below_;
 };
 
-// Reads keys one by one. If nothing was merged in between, the result is consistent.
+// Reads the keys one by one, and retries if changes were applied in between, so that the result is
+// consistent.
 inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
                                              const VisitRow& visit) const {
   std::vector<std::pair<Lookup, std::string>> rows(keys.size());
@@ -229,8 +233,8 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
   return Lookup::kNotInMemory;
 }
 
-// Reads the buffer at one moment, and everything else from a RocksDB snapshot of that moment. Each
-// different key is copied from the buffer once.
+// Reads `keys` at one point in time: from the buffer, or else from a matching RocksDB snapshot. A
+// key that occurs several times is copied from the buffer only once.
 inline Lookup BufferedMap::get_all_of_disk(std::span<const std::string> keys,
                                            const VisitRow& visit) const {
   std::vector<std::string_view> different(keys.begin(), keys.end());
@@ -267,7 +271,7 @@ inline Lookup BufferedMap::get_all_of_disk(std::span<const std::string> keys,
       const std::size_t at = found.lookup ? next : next++;
       Lookup lookup = found.lookup ? *found.lookup : lookups[at];
       std::string_view value = found.lookup ? found.value : values[at].ToStringView();
-      std::string left_over;  // by get_some()
+      std::string left_over;  // holds a value that get_some() skipped at its size limit
       if (lookup == Lookup::kNotInMemory) {
         lookup = below_.at(*snapshot).get(key, left_over);
         value = left_over;
@@ -286,8 +290,8 @@ inline Lookup BufferedMap::get_all_of_disk(std::span<const std::string> keys,
 // batch see its own changes.
 class StoreBatch final : public Batch {
  public:
-  // `before`: the state so far, with `buffer` as its top layer. `changes` must be empty; its memory
-  // is reused. After `max_read_bytes`, everything counts as missed.
+  // Starts a batch on top of the state `before`, whose top layer is `buffer`. `changes` must be
+  // empty; its memory is reused. After `max_read_bytes` were read, lookups return kNotInMemory.
   StoreBatch(StoreBuffer& buffer, const BufferedMap& before, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : buffer_(buffer), before_(before), changes_(changes), left_bytes_(max_read_bytes) {}
@@ -295,7 +299,7 @@ class StoreBatch final : public Batch {
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
 
-  // From now on, what `before` does not have in memory is read from `disk`. `on_first` is called
+  // Makes lookups read from `disk` if `before` does not have a row in memory. `on_first` is called
   // before the first such read.
   void fall_back_to(const BufferedMap& disk, std::function<void()> on_first) {
     disk_ = &disk;
@@ -305,9 +309,10 @@ class StoreBatch final : public Batch {
   // returns false if it never will.
   void allow_scans(std::function<bool()> write_out) { write_out_ = std::move(write_out); }
 
-  // The cause of the last read that returned kFailed; ok if there was none.
+  // Returns the status of the last lookup that returned kFailed, or OK if there was none.
   [[nodiscard]] const rocksdb::Status& failure() const { return failure_; }
-  // Discard the batch: too much was read, or a read needed the disk and `before` only reads memory.
+  // Returns whether a lookup returned kNotInMemory, because it needed the disk or exceeded the read
+  // limit. The caller must then discard the batch.
   [[nodiscard]] bool missed() const { return missed_; }
   // Makes the changes visible as the state after entry `last`.
   void commit(Index last) { buffer_.merge(changes_, last); }
@@ -355,7 +360,7 @@ class StoreBatch final : public Batch {
   mutable std::function<void()> on_first_;
   RowTable& changes_;
   std::function<bool()> write_out_;
-  mutable std::unique_ptr<BatchScans> scans_;  // from the first scan on
+  mutable std::unique_ptr<BatchScans> scans_;  // created by the first scan
   mutable std::uint64_t left_bytes_;
   mutable rocksdb::Status failure_;
   mutable bool missed_ = false;

@@ -9,8 +9,8 @@
 //   system_raft_state   its term and vote                 data_raft_state
 //   system_data         data of its state machine         data_kv
 //
-// With many shards, each of them has two more: shard_2_log and shard_2_kv for group 2. Their terms
-// and votes are in data_raft_state.
+// With many shards, each of them has two more: group_2_log and group_2_rows for group 2. Their
+// terms and votes are in data_raft_state.
 //
 // Threads: none inside.
 #ifndef SESHAT_STORE_OPTIONS_HPP
@@ -51,38 +51,40 @@ namespace seshat {
 struct StoreOptions {
   std::string data_dir;  // created if absent; for one node only
   NodeId node_id;
-  // Only look at an existing directory: no file in it changes. `node_id` is not checked.
+  // Opens an existing directory without changing any file. `node_id` is not checked.
   bool read_only = false;
-  std::vector<GroupId> groups;  // to open at once; see Storage::open_groups
-  Origin origin;                // recorded in a new directory
-  std::uint32_t shards = 0;     // the same
+  std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
+  Origin origin;                // how the node entered its cluster; stored in a new directory
+  std::uint32_t shards = 0;     // initial number of shards; stored in a new directory
   // Memory of the whole process above which the caches shrink. 0: no limit.
   std::size_t memory_size_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // divided among the shards
   std::size_t block_cache_size_bytes = 256u << 20;
-  std::uint64_t min_free_disk_mb = 512;  // disk_low() below this
-  // Half of them are tables that stay open. The others are for logs, compactions and snapshots.
+  std::uint64_t min_free_disk_mb = 512;  // with less free space, disk_low() is true
+  // The store's budget of file descriptors. Half is for tables that stay open, and the rest for
+  // logs, compactions and snapshots.
   std::size_t max_open_files = 1024;
-  // End the node if data is damaged, because other nodes have the same data and can serve it.
+  // Whether the node shuts down when it finds corrupt data. Set it if other nodes can serve the
+  // data.
   bool ends_on_damage = true;
 
   // How long applied changes are collected before they are written (store/writer.hpp). After a
   // crash, the changes of that time are applied again.
   std::uint64_t write_behind_ms = 3000;
 
-  // For each column family; all families together may use half as much again.
+  // The memtable size of one column family. All families together may use 1.5 times as much.
   std::size_t write_buffer_size_bytes = 64u << 20;
-  // For applied changes that are not written yet, including the batch being written. Divided among
-  // the shards.
+  // Memory for applied changes that are not in RocksDB yet, including the batch being written. It
+  // is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
-  // Up to this size, new tables are merged early, even if nobody reads them.
+  // While the data is at most this large, level-0 tables are merged early, even without reads.
   std::uint64_t small_data_size_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
   std::size_t reader_threads = 2;
 
-  // For tests that simulate a disk.
+  // The RocksDB environment. Tests set it to simulate a disk.
   rocksdb::Env* env = nullptr;  // null: the real disk
 };
 
@@ -102,13 +104,13 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
     "default",         "system_raft_log", "system_raft_state", "system_data", "data_raft_log",
     "data_raft_state", "data_kv"};
 
-// Every data directory has the families of these groups.
+// Returns whether the column families of `group` exist in every data directory.
 [[nodiscard]] inline bool has_fixed_families(GroupId group) { return group <= kFirstDataGroup; }
 [[nodiscard]] inline std::string log_family_name(GroupId group) {
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_log";
   return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
-// Of its first generation.
+// Returns the name of the column family with the first generation of the data of `group`.
 [[nodiscard]] inline std::string rows_family_name(GroupId group) {
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_rows";
   return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
@@ -128,7 +130,8 @@ class Silence final : public rocksdb::Logger {
 // read. With this one, a data directory can move between all builds, in both directions.
 inline constexpr std::uint32_t kTableFormatVersion = 5;
 
-// Calls `open` with the pointer that this version of RocksDB expects in DB::Open and its siblings.
+// Calls `open` with the output parameter that DB::Open expects: a unique_ptr<DB>* since RocksDB 10,
+// a DB** before. Stores the opened database in `db`.
 template <class Open>
 [[nodiscard]] rocksdb::Status open_into(std::unique_ptr<rocksdb::DB>& db, Open open) {
 #if ROCKSDB_MAJOR >= 10
@@ -141,7 +144,8 @@ template <class Open>
 #endif
 }
 
-// LZ4 if this RocksDB supports it, else none. Either can read uncompressed data.
+// Returns LZ4 if this build of RocksDB supports it, or else no compression. Every build can read
+// uncompressed data.
 [[nodiscard]] inline rocksdb::CompressionType compression() {
   const auto supported = rocksdb::GetSupportedCompressions();
   const bool has_lz4 =
@@ -149,24 +153,25 @@ template <class Open>
   return has_lz4 ? rocksdb::kLZ4Compression : rocksdb::kNoCompression;
 }
 
-// RocksDB reserves slightly more than a write buffer for each new WAL. If less space is left, it
-// would reserve all of it and fill the disk. Checked once at the start; min_free_disk_mb covers
-// disks that fill up later.
+// The free disk space that is required to enable fallocate. RocksDB preallocates slightly more than
+// a write buffer for each new WAL, which could fill a nearly full disk. This is checked once at
+// startup; min_free_disk_mb covers disks that fill up later.
 inline constexpr std::uint64_t kRoomToReserveBytes = 512u << 20;
 
 inline constexpr std::int64_t kDeletedPerSecondBytes = 100 << 20;
 
-// Deletes large files in pieces. A file system mounted with "discard" blocks all writes while it
-// frees space: deleting 40 MB at once delayed every sync by 30 ms.
+// Returns a file manager that deletes large files gradually. A file system mounted with "discard"
+// blocks all writes while it frees space: deleting 40 MB at once delayed every sync by 30 ms.
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> slow_deletion(rocksdb::Env& env) {
   constexpr std::uint64_t kPieceBytes = 1 << 20;
-  constexpr double kNoTrashLimit = 1e9;  // a multiple of the database size
+  constexpr double kNoTrashLimit = 1e9;  // allowed ratio of trash to database size
   return std::shared_ptr<rocksdb::SstFileManager>(
       rocksdb::NewSstFileManager(&env, std::make_shared<Silence>(), "", kDeletedPerSecondBytes,
                                  true, nullptr, kNoTrashLimit, kPieceBytes));
 }
 
-// Call it regularly. Deletes at full speed while disk space is short or many files wait for deletion.
+// Sets the rate of file deletion: unlimited while disk space is short or many files wait for
+// deletion, and throttled otherwise. Call it regularly.
 inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& space) {
   const std::uint64_t most_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
   const bool hurries = space.is_nearly_low() || files.GetTotalTrashSize() > most_bytes;
@@ -190,21 +195,21 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
   // flushed, so all are flushed at 48 MB. This limits disk space and recovery time.
   db.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
       options.write_buffer_size_bytes + options.write_buffer_size_bytes / 2);
-  // A different limit on each node. All nodes write the same data, and a flush delays syncs: if
-  // they flush at different times, the others form a majority.
+  // The WAL limit depends on the node id, so that nodes flush at different times. A flush delays
+  // the syncs of one node, while the others still form a majority.
   db.max_total_wal_size = options.write_buffer_size_bytes / 4 * 3 -
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
-  // The writer's batches do not block log writes, except when a memtable or the WAL is full. In
-  // return, a RocksDB snapshot may contain part of a batch that is being written. Checkpoints are
-  // not affected, because they flush and wait for running batches.
+  // With unordered_write, StoreWriter's batches do not block log writes, unless a memtable or the
+  // WAL is full. In return, a RocksDB snapshot may contain part of a batch that is being written.
+  // Checkpoints are not affected, because they flush and wait for running batches.
   db.unordered_write = true;
-  db.max_manifest_file_size = 16 << 20;  // it grows with each flush, by default to 1 GB
+  db.max_manifest_file_size = 16 << 20;  // each flush grows the manifest; the default is 1 GB
   db.compaction_readahead_size = 256 << 10;
   // Flushes write continuously, so that their final fsync does not delay SyncWAL.
   db.bytes_per_sync = 1 << 20;
-  // By default enough for 32 GB of data without reopening files. Limited, because running out of
-  // file descriptors would make writes fail. Each shard of the cache keeps at least one file open.
+  // Limit the open tables, because running out of file descriptors would make writes fail. The
+  // default suffices for 32 GB of data. Each shard of the table cache keeps at least one file open.
   db.max_open_files = static_cast<int>(options.max_open_files / 2);
   db.table_cache_numshardbits = db.max_open_files >= 256 ? 4 : 0;
   // Obsolete files are deleted in the background, not by a reading thread.
@@ -224,8 +229,8 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
   return db;
 }
 
-// Filters and indexes may displace nearly all data blocks. A lookup needs several filters, but
-// only one data block, and the row cache has the rows that are used often.
+// Creates the block cache. Filters and indexes may displace nearly all data blocks: a lookup needs
+// several filters but only one data block, and the row cache already has the hot rows.
 [[nodiscard]] inline std::shared_ptr<rocksdb::Cache> block_cache(const StoreOptions& options) {
   rocksdb::LRUCacheOptions cache;
   cache.capacity = options.block_cache_size_bytes;
@@ -254,7 +259,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
     cf.disable_auto_compactions = true;  // store/compactor.hpp starts them
     // Level 0 is rewritten soon, so compressing it does not pay.
     cf.compression_per_level = {rocksdb::kNoCompression, cf.compression};
-    // For lookups of absent keys: a SET checks whether its key exists.
+    // A Bloom filter speeds up lookups of absent keys: a SET checks whether its key exists.
     table.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
     table.whole_key_filtering = true;
     // Partitioned indexes and filters, so that a small cache can keep the parts in use.
@@ -264,8 +269,8 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
     table.partition_filters = true;
     // Prefix compression of the index, so that more of it fits into the cache.
     table.index_block_restart_interval = 8;
-    // About 8 bits for each row of 100 bytes. A larger filter would take longer to clear whenever a
-    // WAL is full, and writes wait for that.
+    // The memtable's Bloom filter gets about 8 bits for each row of 100 bytes. A larger filter
+    // would take longer to clear whenever a WAL is full, and writes wait for that.
     cf.memtable_prefix_bloom_size_ratio = 0.01;
     cf.memtable_whole_key_filtering = true;
   }
@@ -273,8 +278,9 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
   return cf;
 }
 
-// For the log (kDataLog) or the rows (kDataKv) of one of many shards. Memory is taken in small
-// blocks, because RocksDB counts whole blocks against the limit for all families.
+// Returns the column family options for the log (kDataLog) or the rows (kDataKv) of an additional
+// shard. Its memtables allocate small blocks, because RocksDB counts whole blocks against the limit
+// for all families.
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions shard_family_options(
     Family family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
   options.write_buffer_size_bytes /= 4;
@@ -283,7 +289,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
   return cf;
 }
 
-// Those of a daemon.
+// Returns the store options for a server that runs with `config`.
 inline StoreOptions store_options(const Config& config) {
   StoreOptions options;
   options.data_dir = config.node.data_dir;

@@ -35,7 +35,8 @@ inline constexpr std::size_t kSweptRows = 2000;
 
 class PageSweeper {
  public:
-  // Notes the garbage rows among `rows`, which are written to `generation` before the next sweep().
+  // Remembers the garbage rows (markers of deleted collections) among `rows`. The caller must write
+  // `rows` to `generation` before the next sweep().
   void note(const StoreGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.family().GetID();
     if (std::exchange(family_, family) != family) {
@@ -52,7 +53,8 @@ class PageSweeper {
   }
   [[nodiscard]] bool has_work() const { return !garbage_.empty() || !search_from_.empty(); }
 
-  // Removes some pages. It reads RocksDB without the buffer in front of it, which may have newer rows.
+  // Removes one batch of pages of deleted collections. It reads RocksDB directly and ignores the
+  // newer rows in the write-behind buffer.
   [[nodiscard]] rocksdb::Status sweep(StoreDatabase& database, const StoreGeneration& generation) {
     note(generation, {});
     const StoreMap map(database.db(), generation.family(), ReadFrom::kDisk);
@@ -88,7 +90,7 @@ class PageSweeper {
     auto& [row, swept_until] = *garbage_.begin();
     std::string unused;
     found = {{}, true};
-    Lookup lookup = map.get(row, unused);  // a move may have erased it
+    Lookup lookup = map.get(row, unused);  // a move to another shard may have erased the row
     if (lookup == Lookup::kFound) lookup = collections::sweep(map, row, most, found, swept_until);
     if (!found.rows.empty()) swept_until = found.rows.back();
     if (found.is_complete) garbage_.erase(garbage_.begin());
@@ -96,8 +98,9 @@ class PageSweeper {
   }
 
   std::optional<std::uint32_t> family_;
-  std::map<std::string, std::string> garbage_;  // each with the last page that was removed for it
-  std::string search_from_;                     // empty: all garbage rows are known
+  std::map<std::string, std::string> garbage_;  // key of a garbage row -> last page removed
+  // The key at which the search for garbage rows continues; empty if all of them are known.
+  std::string search_from_;
 };
 
 }  // namespace seshat

@@ -41,7 +41,7 @@ class StoreQueue {
   };
   struct Install {
     StoreGroup* group;
-    std::shared_ptr<const StoreGeneration> generation;  // the state of a snapshot
+    std::shared_ptr<const StoreGeneration> generation;  // the data of the received snapshot
   };
   struct Cut {
     StoreGroup* group;
@@ -68,7 +68,8 @@ class StoreQueue {
       for (const LogWrite& work : writes) total += work.write.size_bytes();
       return total;
     }
-    // The last write of each group, which includes the earlier ones.
+    // Returns the id of each group's last write in this round. Acknowledging it covers the earlier
+    // writes too.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_writes() const {
       std::map<GroupId, std::uint64_t> last;
       for (const LogWrite& work : writes) last[work.group->id] = work.write.id;
@@ -81,7 +82,7 @@ class StoreQueue {
     writes_.push_back(std::move(write));
     wake_for_writes(lock);
   }
-  // While true, log writes do not wake the storage thread.
+  // Sets whether log writes are held back. Held writes do not wake the storage thread.
   void hold_writes(bool holds) {
     std::unique_lock lock(mutex_);
     holds_writes_ = holds;
@@ -100,15 +101,15 @@ class StoreQueue {
   void wake_storage() {
     update([&] { look_again_ = true; });
   }
-  // take() still hands out what was added before, and then returns false.
+  // Stops the queue. take() still returns the work that was added before, and then returns false.
   void stop() {
     update([&] { stopping_ = true; });
   }
-  // After the storage thread has ended: releases the snapshots that still wait here.
+  // Releases the snapshots that are still queued. Call it after the storage thread has ended.
   void forget_installs() { installs_.clear(); }
 
-  // Waits for work, but not longer than until `due`; then `round` may be empty. False: the queue
-  // was stopped and is empty.
+  // Waits for work and moves it into `round`. It returns by `due` at the latest, possibly with an
+  // empty round. Returns false if the queue is stopped and empty.
   [[nodiscard]] bool take(Round& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);
@@ -132,14 +133,14 @@ class StoreQueue {
     }
     return true;
   }
-  // Whether nothing waits for the next round.
+  // Returns whether the queue is empty and has not been stopped.
   [[nodiscard]] bool has_time() {
     const std::lock_guard lock(mutex_);
     return is_empty() && !stopping_;
   }
 
  private:
-  static constexpr std::size_t kMaxWritesBytes = 8 << 20;  // of log writes in one round
+  static constexpr std::size_t kMaxWritesBytes = 8 << 20;  // limit for the log writes of one round
 
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>
@@ -155,7 +156,7 @@ class StoreQueue {
     lock.unlock();
     wakeup_.wake();
   }
-  // With the mutex
+  // Returns whether no work is queued. The caller holds mutex_.
   [[nodiscard]] bool is_empty() const {
     return writes_.empty() && installs_.empty() && cuts_.empty() && !identity_;
   }

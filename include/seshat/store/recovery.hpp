@@ -38,9 +38,11 @@ namespace seshat {
 
 class Recovery {
  public:
-  // `options`: with `data_dir`, and the disk of a test. The rest is set here.
+  // Describes a stopped node's data directory without changing it. `options` needs only `data_dir`,
+  // and `env` in tests.
   [[nodiscard]] static Result<StoppedNode> examine(StoreOptions options);
-  // The same with StoppedNode::losses. With many shards, it applies their logs in memory.
+  // Works like examine(), and also computes what a recovery would lose (StoppedNode::losses). With
+  // many shards, it applies their logs in memory.
   [[nodiscard]] static Result<StoppedNode> plan(StoreOptions options);
   [[nodiscard]] static Result<StoppedNode> recover(const StoreOptions& options);
   [[nodiscard]] static Result<StoppedNode> recover_shards(StoreOptions options);
@@ -52,7 +54,8 @@ class Recovery {
     return options;
   }
 
-  // `reads_applied`: also the last applied entries of many shards, which show their transactions.
+  // Opens the database and loads all groups. With `reads_applied` and several shards, it also loads
+  // their recently applied entries, which show their multi-shard transactions.
   [[nodiscard]] Result<void> load(bool reads_applied = false) {
     constexpr std::size_t kTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
@@ -90,7 +93,7 @@ class Recovery {
   [[nodiscard]] Result<RecoveryPlan> make_plan();
   [[nodiscard]] StoppedNode contents() const;
   [[nodiscard]] bool is_only_voter() const;
-  // The newest stamp in the log, or else of the applied data.
+  // Returns the newest leader timestamp in the group's log or applied state.
   [[nodiscard]] static std::uint64_t last_write_ms(const Survivor::Group& data) {
     std::uint64_t last_ms = data.state.time_ms;
     for (const raft::Entry& entry : data.log.entries) {
@@ -114,7 +117,8 @@ class Recovery {
   NodeIdentity& identity_ = survivor_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
-  // The directory `sql`, and the names in it that count while a new copy is installed.
+  // The directory `sql`, and the names of the record and of PostgreSQL's data directory in it. The
+  // names differ from these defaults if the node stopped while it installed a new copy.
   std::optional<postgres::Directory> sql_;
   std::string sql_record_ = "copy";
   std::string sql_files_ = "data";
@@ -126,8 +130,8 @@ class Recovery {
 
 namespace recovery_detail {
 
-// As Raft sees it: the newest configuration in the log counts, committed or not. Empty: none was
-// recorded, so the founders are the voters.
+// Returns the newest configuration in the log, committed or not, as Raft does. The result is empty
+// if none was recorded; the founders are then the voters.
 [[nodiscard]] inline raft::Configuration newest_configuration(const raft::Restored& restored) {
   for (std::size_t i = restored.entries.size(); i-- > 0;) {
     if (restored.entries[i].configuration) return *restored.entries[i].configuration;
@@ -206,7 +210,8 @@ inline StoppedNode Recovery::contents() const {
     if (data.has_replica() && (info.has_keys() || info.kind == GroupKind::kSql))
       node.groups.push_back({info.id, info.kind, data.last_term(), data.last_index(), written_ms});
     node.last_term = std::max(node.last_term, data.last_term());
-    if (info.kind != GroupKind::kData) {  // SQL counts for the rank, but has no keys
+    // The SQL group has no keys, but its log counts in the sums by which survivors are compared.
+    if (info.kind != GroupKind::kData) {
       for (Index* sum : {&node.last, &node.applied, &node.committed})
         sum->value += data.last_index().value;
       continue;
@@ -228,7 +233,9 @@ inline StoppedNode Recovery::contents() const {
   return node;
 }
 
-// Another survivor, even a learner, may have applied entries that this node lacks.
+// Returns whether this node is the only survivor of a group with these `members`: it is a voter,
+// and all others, including at least one voter, were asked to leave. Learners must be gone too,
+// because they may have applied entries that this node lacks.
 inline bool Recovery::is_stuck(const raft::Configuration& members) const {
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
@@ -281,12 +288,14 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Snapshots are removed first, because they contain the old members. They can always be built
-// again, so a crash after that does no harm.
+// Makes this node the only member of a new cluster. Snapshots are removed before the plan is
+// written, because they contain the old members. They can be built again, so a crash in between
+// does no harm.
 inline Result<void> Recovery::found_cluster() {
   const Result<RecoveryPlan> plan = make_plan();
   if (!plan) return plan.error();
-  if (!plan->sql_copy.empty()) {  // after a crash, the next plan replaces it again
+  // This step is safe to repeat: after a crash, the next recovery overwrites the record again.
+  if (!plan->sql_copy.empty()) {
     if (Result<void> saved =
             sql_->write(sql_record_, plan->sql_copy, postgres::Directory::Sync::kYes);
         !saved)

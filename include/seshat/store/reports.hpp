@@ -29,7 +29,7 @@ namespace seshat {
 // Passes events to the store's owner: one at a time, and none after a failure.
 class StoreReports {
  public:
-  // Events go to `events` from now on. A failure that has already happened is reported at once.
+  // Starts passing events to `events`. A failure that has already happened is reported at once.
   void start(StoreEvents& events) {
     const std::lock_guard lock(mutex_);
     events_ = &events;
@@ -43,11 +43,12 @@ class StoreReports {
     const std::lock_guard lock(mutex_);
     if (!failed()) event(*events_);
   }
-  // Outside the lock, because the owner may process the events in this call
-  // (StoreEvents::on_batch_end).
+  // Tells the owner that a batch of events is complete. It does not take the lock, because the
+  // owner may process the events during this call.
   void end_batch(bool has_time) { events_->on_batch_end(has_time); }
 
-  // Reports the first failure. False: there was an earlier one.
+  // Marks the store as failed and reports `what`. Returns false, and does nothing, if the store has
+  // already failed.
   bool fail(std::string what) {
     const std::lock_guard lock(mutex_);
     if (failed()) return false;
@@ -68,7 +69,7 @@ class StoreReports {
 // The statistics that several threads update.
 class StoreCounters {
  public:
-  // Calls change(StoreStats&) under the lock, so it must be short.
+  // Calls change(StoreStats&) under the lock, so `change` must be quick.
   template <class Change>
   void update(const Change& change) {
     const std::lock_guard lock(mutex_);
@@ -90,11 +91,12 @@ class StoreCounters {
 // Measures disk and memory once a second.
 class StoreMeter {
  public:
-  // `database` is open.
+  // `database` must be open.
   StoreMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
       : database_(database), groups_(groups), counters_(counters) {}
 
-  // One thread.
+  // Measures disk and memory use, and stores the results in the counters. Only one thread may call
+  // it.
   void measure() {
     StoreMeasurements measured = counters_.read();
     database_.space().measure();

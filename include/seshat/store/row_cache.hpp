@@ -39,7 +39,7 @@ namespace seshat {
 //   row:  key size (4 bytes) | value size (4 bytes) | key | value
 class CachedRows {
  public:
-  // Approximate.
+  // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
   [[nodiscard]] bool contains(std::uint64_t hash, std::string_view key) const {
@@ -73,7 +73,7 @@ class CachedRows {
     const std::size_t slot = rows_.empty() ? 0 : slot_of(hash, key);
     if (rows_.empty() || rows_[slot] == nullptr) return;
     release(rows_[slot]);
-    // A search ends at an empty slot, so the rows after this one may have to move.
+    // Linear probing stops at an empty slot, so reinsert the rows that follow the erased one.
     for (std::size_t at = next(slot); rows_[at] != nullptr; at = next(at)) {
       place(std::move(rows_[at]));
     }
@@ -85,7 +85,8 @@ class CachedRows {
     std::uint32_t key;
     std::uint32_t value;
   };
-  static constexpr std::size_t kOverheadBytes = 44;  // the sizes, two slots, and malloc's own
+  // Memory for each row besides its key and value: Sizes, two slots, and malloc's overhead.
+  static constexpr std::size_t kOverheadBytes = 44;
 
   [[nodiscard]] static std::size_t allocated_bytes(std::string_view key, std::string_view value) {
     return RowTable::rounded_size(key.size() + value.size());
@@ -105,7 +106,7 @@ class CachedRows {
     return static_cast<std::uint8_t>(hash >> 56);
   }
   [[nodiscard]] std::size_t next(std::size_t slot) const { return (slot + 1) & (rows_.size() - 1); }
-  // The slot of `key`, or the empty slot where it belongs.
+  // Returns the slot of `key`, or the empty slot where it belongs.
   [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
     std::size_t at = hash & (rows_.size() - 1);
     while (rows_[at] != nullptr && (tags_[at] != tag_of(hash) || key_of(rows_[at].get()) != key)) {
@@ -140,15 +141,15 @@ class CachedRows {
 
 class RowCache {
  public:
-  // 0: caches nothing. Other rows never displace the one with `kept_key`. Rows whose keys begin with one of
-  // the bytes of `skipped_prefixes` are never cached.
+  // Creates a cache of about `limit_bytes`; 0 disables it. Other rows never evict the row
+  // `kept_key`. A row is never cached if the first byte of its key is in `skipped_prefixes`.
   explicit RowCache(std::size_t limit_bytes, std::string_view kept_key = {},
                     std::string skipped_prefixes = {})
       : kept_key_(kept_key),
         skipped_prefixes_(std::move(skipped_prefixes)),
         share_bytes_(limit_bytes / kShards) {}
 
-  // False: the row is not cached.
+  // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
     if (share_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
@@ -161,27 +162,29 @@ class RowCache {
     return true;
   }
 
-  // Whether a row that was read without the disk is worth keeping. Once the cache is full, only one
-  // in eight is. A row that is used often still gets in, and random reads displace less.
+  // Returns whether to cache a row that was read without disk access. Once the cache is full, it
+  // admits one in eight at random: a hot row still gets in, and random reads evict less.
   [[nodiscard]] bool admits_cheap_row() const {
     thread_local std::minstd_rand random;
     return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }
-  // Call it before a read from RocksDB whose result will be passed to keep().
+  // Returns the version to pass to keep(). Call it before reading the row from RocksDB.
   [[nodiscard]] std::uint64_t version() const { return version_; }
-  // Adds a row that was read from RocksDB; the read started at `version`.
+  // Caches a row that was read from RocksDB, unless a write has happened since `version`.
   void keep(std::string_view key, std::string_view value, std::uint64_t version) {
     if (!fits(key.size() + value.size()) || is_skipped(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
     CachedRows forgotten;
     const std::lock_guard lock(shard.mutex);
-    // Checked again under the lock, because wrote() does not update the cache while the limit is 0.
+    // Check the size again under the lock: the limit may have dropped to 0, and then wrote() would
+    // not keep this row up to date.
     const bool still_fits = fits(key.size() + value.size());
     if (still_fits && version_ == version) put(shard, hash, key, value, forgotten);
   }
-  // `rows` were written to RocksDB. Until this returns, readers must find them in the write buffer.
-  // A read that started earlier adds nothing after the version changes, or its row is replaced here.
+  // Updates the cache after `rows` were written to RocksDB. Until it returns, readers must find
+  // them in the write-behind buffer. A concurrent read can't leave a stale row: either keep() sees
+  // the new version, or this call replaces the row.
   void wrote(const RowTable& rows) {
     ++version_;
     if (share_bytes_ == 0) return;
@@ -203,13 +206,14 @@ class RowCache {
     }
   }
 
-  // May be lower or higher than before.
+  // Sets the memory limit, and evicts rows if the limit has dropped.
   void set_limit_bytes(std::size_t limit_bytes) {
-    // wrote() updates nothing at the limit 0, so all rows must be gone before it rises again.
+    // Serialize resizes: at limit 0, wrote() skips its updates, so all rows must be evicted before
+    // the limit rises again.
     const std::lock_guard one_at_a_time(resizing_);
     if (share_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards) shrink(share_bytes_);
   }
-  // Approximate.
+  // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const {
     std::size_t size_bytes = 0;
     for (const Shard& shard : shards_) {
@@ -220,9 +224,9 @@ class RowCache {
   }
 
  private:
-  // Many shards, so that growing or dropping one table never blocks for long.
+  // The cache has many shards, so that growing or dropping one table never blocks for long.
   static constexpr std::size_t kShards = 256;
-  // A larger row is cached only once it has been read. It would displace many others.
+  // Rows above this size enter the cache only by a read, not by a write: they evict many others.
   static constexpr std::size_t kMaxUnreadBytes = 16 << 10;
 
   struct Shard {
@@ -231,13 +235,14 @@ class RowCache {
     CachedRows old;
   };
 
-  // Uses other bits of the hash than those that select a slot or form the tag.
+  // Returns the cache shard for `hash`. It uses other bits of the hash than the slot and the tag.
   [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShards]; }
   [[nodiscard]] bool fits(std::size_t size_bytes) const { return size_bytes <= share_bytes_ / 8; }
   [[nodiscard]] bool is_skipped(std::string_view key) const {
     return !key.empty() && skipped_prefixes_.find(key.front()) != std::string::npos;
   }
-  // The shard's lock is held. Rows to drop are moved to `forgotten`, to be freed after unlocking.
+  // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `forgotten`, so
+  // that the caller can free them after unlocking.
   void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
            CachedRows& forgotten) {
     if (2 * shard.young.size_bytes() >= share_bytes_) {
@@ -250,7 +255,7 @@ class RowCache {
     }
     shard.young.put(hash, key, value);
   }
-  // Drops tables until no shard has more than this.
+  // Evicts whole tables until no shard uses more than `share_bytes`.
   void shrink(std::size_t share_bytes) {
     for (Shard& shard : shards_) {
       CachedRows young, old;  // freed after unlocking
@@ -269,9 +274,9 @@ class RowCache {
   const std::string kept_key_;
   const std::string skipped_prefixes_;
   std::mutex resizing_;
-  std::atomic<std::size_t> share_bytes_;  // for one shard
+  std::atomic<std::size_t> share_bytes_;  // memory limit of one cache shard
   std::atomic<std::uint64_t> version_{0};
-  std::atomic<bool> is_full_{false};  // it has dropped rows to make room
+  std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
   std::array<Shard, kShards> shards_;
 };
 

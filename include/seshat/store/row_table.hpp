@@ -35,7 +35,7 @@ class RowTable {
     [[nodiscard]] std::string_view value() const {
       return std::string_view(bytes_).substr(key_size_);
     }
-    // The row marks its key as deleted.
+    // Returns whether the row is a tombstone, which marks its key as deleted.
     [[nodiscard]] bool erased() const { return erased_; }
     [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
     void set(std::string_view value) {
@@ -52,7 +52,8 @@ class RowTable {
 
    private:
     friend class RowTable;
-    // The limit for the memory of a write counts only the present size of its rows.
+    // Frees the spare capacity left by a much larger old value. The memory limit of a write counts
+    // only the current size of its rows.
     void free_old_value() {
       if (!erased_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
     }
@@ -73,14 +74,15 @@ class RowTable {
   [[nodiscard]] const Row* end() const { return rows_.data() + size_; }
 
   [[nodiscard]] static std::uint64_t hash_of(std::string_view key) { return KeyedHash()(key); }
-  // Null: no row for this key. Valid until the table changes.
+  // Returns the row for `key`, or null. The pointer is valid until the table changes.
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
     if (size_ == 0) return nullptr;
     const std::uint64_t slot = slots_[slot_of(hash, key)];
     return slot == 0 ? nullptr : &rows_[(slot & kRowMask) - 1];
   }
-  // nullopt: no row for this key. True: `value` is set. False: the key is marked as deleted.
+  // Looks up `key`. Returns true and sets `value` if the key has a value, false if it is marked as
+  // deleted, and nullopt if the table has no row for it.
   [[nodiscard]] std::optional<bool> get(std::uint64_t hash, std::string_view key,
                                         std::string& value) const {
     const Row* row = find(hash, key);
@@ -88,15 +90,16 @@ class RowTable {
     if (!row->erased()) value.assign(row->value());
     return !row->erased();
   }
-  // Returns how much memory to allocate for a row. Pages have a thousand different sizes, and glibc's
-  // malloc searches its free blocks above 1 KB size by size. Rounding leaves only a few sizes.
+  // Returns how much memory to allocate for a row. Large sizes are rounded up, because glibc's
+  // malloc searches its free blocks above 1 KB size by size, and the pages of collections would
+  // otherwise have a thousand different sizes.
   [[nodiscard]] static constexpr std::size_t rounded_size(std::size_t size_bytes) {
     return size_bytes < 1000 ? size_bytes : size_bytes | 255;
   }
 
   // Approximate memory of a row in addition to its bytes.
   static constexpr std::size_t kRowOverheadBytes = 96;
-  // The row for this key. A missing one is created, marked as deleted.
+  // Returns the row for `key`. If there is none, creates one that is marked as deleted.
   [[nodiscard]] Row& at(std::string_view key) { return at(hash_of(key), key); }
   [[nodiscard]] Row& at(std::uint64_t hash, std::string_view key) {
     bool is_new = false;
@@ -104,8 +107,7 @@ class RowTable {
     if (is_new) row.set_key(key);
     return row;
   }
-  // Sets the value of this key.
-  // Allocates memory at most once.
+  // Sets the value of `key` and returns its row. Allocates the row's memory at most once.
   Row& put(std::string_view key, std::string_view value) {
     bool is_new = false;
     Row& row = row_of(hash_of(key), key, is_new);
@@ -116,8 +118,8 @@ class RowTable {
     row.set(value);
     return row;
   }
-  // Replaces the row with the same key by `row`, which receives the old contents, if any.
-  // Swaps their memory: nothing is copied, and the old memory serves the next row.
+  // Swaps `row` into the table without copying, and returns the stored row. `row` receives the old
+  // row with that key, if any, so its memory can be reused. Sets `*made` to whether the key is new.
   Row& replace(Row& row, bool* made = nullptr) {
     bool is_new = false;
     Row& mine = row_of(hash_of(row.key()), row.key(), is_new);
@@ -128,9 +130,9 @@ class RowTable {
   }
   [[nodiscard]] Row* begin() { return rows_.data(); }
   [[nodiscard]] Row* end() { return rows_.data() + size_; }
-  // The number of rows that fit without allocation.
+  // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
-  // Frees all memory if there was room for more than `kept_rows`.
+  // Removes all rows. Keeps the memory of small rows, unless the capacity exceeds `kept_rows`.
   void clear(std::size_t kept_rows = kKeptRows) {
     if (size_ == 0) return;
     if (capacity() > kept_rows) {
@@ -147,13 +149,13 @@ class RowTable {
 
  private:
   static constexpr std::size_t kMinSlots = 16;
-  // The memory that clear() keeps: the number of rows, and bytes for each.
+  // Limits of the memory that clear() keeps: the number of rows, and the bytes of each row.
   static constexpr std::size_t kKeptRows = 512;
   static constexpr std::size_t kKeptRowBytes = 1024;
   static constexpr std::uint64_t kRowMask = 0xffff'ffff;
 
-  // The row for `key`. If `made` is set, the row is new and the caller must call set_key(), because
-  // the memory contains an older row.
+  // Returns the row for `key`, and adds one if needed. For a new row it sets `made`; the caller
+  // must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& row_of(std::uint64_t hash, std::string_view key, bool& made) {
     if (2 * (size_ + 1) > slots_.size()) grow();
     std::uint64_t& slot = slots_[slot_of(hash, key)];
@@ -164,7 +166,7 @@ class RowTable {
     slot = (hash & ~kRowMask) | size_;
     return rows_[size_ - 1];
   }
-  // The slot of `key`, or the empty slot where it belongs. There always is an empty slot.
+  // Returns the slot of `key`, or the empty slot where it belongs. The table is never full.
   [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
     const std::size_t mask = slots_.size() - 1;
     for (std::size_t at = hash & mask;; at = (at + 1) & mask) {
@@ -186,7 +188,8 @@ class RowTable {
   }
 
   std::vector<Row> rows_;             // only the first size_ are in use
-  std::vector<std::uint64_t> slots_;  // half of the hash, then row number + 1; 0: empty
+  // Each slot holds the upper 32 bits of the hash, then the row's position + 1. An empty slot is 0.
+  std::vector<std::uint64_t> slots_;
   std::size_t size_ = 0;
 };
 

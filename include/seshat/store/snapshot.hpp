@@ -91,7 +91,7 @@ class RowSum {
   std::string row_;
 };
 
-// The position of `state` as a raft::Snapshot.
+// Returns the log position and configuration of `state` as a raft::Snapshot.
 [[nodiscard]] inline raft::Snapshot snapshot_of(const MachineState& state) {
   return {state.applied_index, state.applied_term, state.configuration, state.configuration_index};
 }
@@ -125,18 +125,20 @@ class OpenCheckpoint {
  private:
   OpenCheckpoint() = default;
 
-  // A log that was copied while it was written may have a gap, which RocksDB would skip.
+  // Stops the replay at a gap in the WAL, which RocksDB would skip. A checkpoint's WAL may have a
+  // gap if it was copied during a write.
   WalContinuity continuity_{WalContinuity::Mode::kReplay};
   std::unique_ptr<rocksdb::DB> db_;
   std::vector<rocksdb::ColumnFamilyHandle*> handles_;
 };
 
-// The files of one snapshot, as long as they are in use.
+// A complete snapshot on disk. Its files exist at least as long as this object.
 struct KeptSnapshot {
   KeptSnapshot(rocksdb::Env& on, std::string at) : env(on), path(std::move(at)) {}
   KeptSnapshot(const KeptSnapshot&) = delete;
   KeptSnapshot& operator=(const KeptSnapshot&) = delete;
-  // Renamed first, so that a partly deleted snapshot is never mistaken for a complete one.
+  // Deletes the files if `delete_files` is set. It renames the directory first, so that a partly
+  // deleted snapshot is never mistaken for a complete one.
   ~KeptSnapshot() {
     if (!delete_files) return;
     const std::size_t slash = path.rfind('/');
@@ -151,7 +153,7 @@ struct KeptSnapshot {
   std::string path;
   std::string family;
   SnapshotMetadata metadata;
-  std::atomic<bool> delete_files{false};  // when this object is destroyed
+  std::atomic<bool> delete_files{false};  // whether the destructor deletes the snapshot
 };
 
 class CheckpointReader final : public SnapshotReader {
@@ -164,7 +166,8 @@ class CheckpointReader final : public SnapshotReader {
                                           std::size_t max_size_bytes) override;
 
  private:
-  // Counts each row once: after a broken connection, some are read again.
+  // Adds a row to the checksum, unless it was added before: after a broken connection, some rows
+  // are read again.
   void sum_up(std::string_view key, std::string_view value) {
     if (!sums_ || (sum_.row_count() > 0 && key <= summed_key_)) return;
     sum_.add(key, value);
@@ -176,9 +179,9 @@ class CheckpointReader final : public SnapshotReader {
 
   std::shared_ptr<const KeptSnapshot> kept_;
   std::unique_ptr<OpenCheckpoint> checkpoint_;
-  std::unique_ptr<rocksdb::Iterator> at_;  // the row after last_key_
+  std::unique_ptr<rocksdb::Iterator> at_;  // positioned at the row after last_key_
   std::string last_key_;
-  // Sum of all rows up to summed_key_, if reading started at the first row.
+  // Checksum of all rows up to summed_key_. It is valid only if the reader has skipped no rows.
   RowSum sum_;
   std::string summed_key_;
   bool sums_ = true;
@@ -193,7 +196,7 @@ class SnapshotDirectory {
   // Removes incomplete snapshots after a crash, and finds the complete ones.
   [[nodiscard]] Result<void> open();
 
-  // Makes the database's log durable; false: it failed.
+  // A function that syncs RocksDB's WAL, and returns false if that fails.
   using Sync = std::function<bool()>;
   // Builds a snapshot of `generation`, the current state of `group` in `db`. If the newest snapshot
   // is at the same entry, returns that one. Ends early with an Error when `stop` becomes true.
@@ -212,8 +215,8 @@ class SnapshotDirectory {
   // destroyed.
   [[nodiscard]] std::shared_ptr<const store_detail::KeptSnapshot> take(GroupId group, Index index);
 
-  // Begins to receive a snapshot. An error: it can't be written, or the last attempt has shown that the
-  // disk is too small.
+  // Begins to receive a snapshot. Returns an error if it can't be written, or if the last attempt
+  // has shown that the disk is too small.
   [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> receive(
       const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
       DiskSpace& space);
@@ -222,19 +225,20 @@ class SnapshotDirectory {
     const std::lock_guard lock(mutex_);
     return is_building_ || !kept_.empty();
   }
-  // A new empty directory, which the next open() deletes.
+  // Creates an empty temporary directory and returns its path. The next open() deletes it.
   [[nodiscard]] Result<std::string> make_directory(const char* purpose);
 
  private:
   using Kept = std::shared_ptr<store_detail::KeptSnapshot>;
   using Id = std::pair<GroupId, Index>;
 
-  // "1-00000000000000012345"
+  // Returns the directory name of a snapshot, such as "1-00000000000000012345" (group and index).
   [[nodiscard]] static std::string name_of(Id id) {
     const std::string index = std::to_string(id.second.value);
     return std::to_string(id.first.value) + "-" + std::string(20 - index.size(), '0') + index;
   }
-  // Also with a number appended.
+  // Returns whether `name` is the directory name of snapshot `id`, with or without a suffix like
+  // "-2".
   [[nodiscard]] static bool is_name_of(Id id, std::string_view name) {
     const std::string plain = name_of(id);
     if (!name.starts_with(plain)) return false;
@@ -251,7 +255,8 @@ class SnapshotDirectory {
     }
     return path;
   }
-  // Null: not a snapshot, or unreadable. It is then deleted, because a new one can be built.
+  // Loads the metadata of the snapshot at `path`. Returns null if it is unreadable or not a
+  // snapshot; the caller then deletes it, because a new one can be built.
   [[nodiscard]] Kept load(const std::string& path) const {
     auto kept = std::make_shared<store_detail::KeptSnapshot>(env_, path);
     std::string record;
@@ -289,7 +294,8 @@ class SnapshotDirectory {
   const std::string path_;
   std::atomic<std::uint64_t> next_number_{1};
   std::atomic<bool> is_building_{false};
-  // For each group: the disk space that 1,024 bytes of its last snapshot took, if that did not fit.
+  // For each group, the disk bytes per KB of rows, measured when a received snapshot last ran out
+  // of disk space; 0 if that has not happened.
   std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_kb_{};
   mutable std::mutex mutex_;  // guards the members below
   std::map<Id, Kept> kept_;
@@ -303,13 +309,14 @@ class SnapshotDirectory {
 //                          │
 //                   ingest() moves them into a new column family
 //
-// One call at a time.
+// Threads: only one call may run at a time.
 class IncomingSnapshot final : public SnapshotWriter {
  public:
-  // Is called before more rows are written, with the bytes of all rows so far, and of their tables.
+  // A function that returns an error if the disk has no room for more rows. It is called before
+  // each write, with the size of the rows so far and their size on disk.
   using CheckRoom = std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
 
-  // `directory` is empty. It is deleted with this object.
+  // Prepares to receive into `directory`, which must be empty. The destructor deletes it.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
                    const rocksdb::ColumnFamilyOptions& family, CheckRoom check_room)
       : env_(env),
@@ -349,7 +356,7 @@ class IncomingSnapshot final : public SnapshotWriter {
     }
     return status.ok() ? table_->Put(StoreMap::slice(key), StoreMap::slice(value)) : status;
   }
-  // Also syncs it.
+  // Finishes and syncs the current table file.
   [[nodiscard]] rocksdb::Status end_table() {
     finished_bytes_ += table_->FileSize();
     rocksdb::Status status = table_->Finish();
@@ -374,7 +381,7 @@ class IncomingSnapshot final : public SnapshotWriter {
 
   rocksdb::Env& env_;
   CheckRoom check_room_;
-  std::uint64_t finished_bytes_ = 0;  // of complete tables
+  std::uint64_t finished_bytes_ = 0;  // total size of the finished table files
   std::string directory_;
   SnapshotMetadata metadata_;
   rocksdb::Options options_;
@@ -382,7 +389,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   std::vector<std::string> tables_;
   store_detail::RowSum sum_;
   std::string last_key_;
-  std::string state_;  // the record of the snapshot's position
+  std::string state_;  // the encoded MachineState, which has the snapshot's log position
   bool finished_ = false;
 };
 
@@ -406,14 +413,14 @@ inline rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path) {
   return status.ok() ? env.DeleteDir(path) : status;
 }
 
-// Reads do not fill the block cache, and few files are open at a time.
+// Opens the checkpoint at `path` read-only, without a block cache and with few open files.
 inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env& env,
                                                                     const std::string& path,
                                                                     const std::string& family) {
   rocksdb::DBOptions options;
   options.env = &env;
   options.info_log = std::make_shared<Silence>();
-  options.max_open_files = 20;  // the minimum
+  options.max_open_files = 20;  // the lowest value that RocksDB accepts
   options.table_cache_numshardbits = 0;
   options.stats_dump_period_sec = 0;
   options.stats_persist_period_sec = 0;
@@ -553,7 +560,7 @@ inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksd
   return {};
 }
 
-// Syncs all contents before the final rename.
+// Writes the snapshot's metadata, syncs it, and then renames `directory` to its final name.
 inline Result<void> SnapshotDirectory::store_as_complete(const std::string& directory,
                                                          const Kept& kept) {
   using store_detail::sync_directory;
@@ -600,8 +607,9 @@ inline std::shared_ptr<const store_detail::KeptSnapshot> SnapshotDirectory::take
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
-// A snapshot leaves a part of the reserve free, so that the node keeps running. Its size
-// on disk depends on compression, so the first attempt always begins.
+// Begins to receive a snapshot, which must leave part of the disk reserve free so that the node
+// keeps running. Its compressed size is unknown in advance, so the first attempt is never refused
+// for lack of space.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
@@ -654,8 +662,8 @@ inline Result<void> IncomingSnapshot::finish() {
   return {};
 }
 
-// The family is empty, so the rows need no new sequence numbers, and the log's numbers continue
-// without a gap. The durable mark relies on that.
+// Moves the table files into `family`. The family is empty, so the rows need no new sequence
+// numbers, and those of the WAL continue without a gap. The durable mark relies on that.
 inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
                                                 rocksdb::ColumnFamilyHandle& family) {
   rocksdb::IngestExternalFileOptions options;

@@ -11,11 +11,11 @@
 
 namespace seshat {
 
-// Measured once a second.
+// The disk use, memory use and RocksDB counters of a store, measured once a second.
 struct StoreMeasurements {
-  std::uint64_t size_bytes = 0;       // tables on disk, and data in memory that will become tables
-  std::uint64_t free_disk_bytes = 0;  // of the file system
-  // Of the states; estimates (store/dead_bytes.hpp)
+  std::uint64_t size_bytes = 0;       // total size of RocksDB's tables and memtables
+  std::uint64_t free_disk_bytes = 0;  // free space of the file system
+  // Estimated live and dead bytes of the state machines' data (store/dead_bytes.hpp)
   std::uint64_t live_bytes = 0;
   std::uint64_t dead_bytes = 0;
   // Memory in use
@@ -23,7 +23,7 @@ struct StoreMeasurements {
   std::uint64_t block_cache_bytes = 0;
   std::uint64_t write_buffers_bytes = 0;
   std::uint64_t write_behind_bytes = 0;
-  // Of RocksDB
+  // Counters of RocksDB
   std::uint64_t compactions = 0;
   std::uint64_t stalled_us = 0;    // how long writes had to wait for compactions
   std::uint64_t skipped_rows = 0;  // deleted or overwritten rows that scans have stepped over
@@ -33,17 +33,17 @@ struct StoreMeasurements {
 
 struct StoreStats : StoreMeasurements {
   std::uint64_t unsynced_age_ms = 0;  // age of the oldest write that is not durable
-  std::uint64_t batches = 0;          // of log writes
-  std::uint64_t syncs = 0;            // of these batches
+  std::uint64_t batches = 0;          // batches of log writes
+  std::uint64_t syncs = 0;            // syncs of RocksDB's WAL
   std::uint64_t written_rows = 0;     // changed rows written to RocksDB
   std::uint64_t delayed_us = 0;       // how long applying had to wait for compactions
   std::uint64_t log_cuts = 0;
-  std::uint64_t reclaims = 0;  // passes that deleted log entries
+  std::uint64_t reclaims = 0;  // passes that removed deleted log entries from disk
   std::uint64_t snapshots_built = 0;
-  std::uint64_t snapshots_received = 0;  // completely received
+  std::uint64_t snapshots_received = 0;  // counts only complete transfers
   std::uint64_t snapshots_installed = 0;
-  std::uint64_t last_build_ms = 0;  // duration of the last build
-  // Durations: of each fsync of the log, of each batch of entries, of each snapshot.
+  std::uint64_t last_build_ms = 0;  // how long the last snapshot took to build
+  // How long it took to sync the log, to apply a batch of entries, and to build a snapshot.
   Histogram sync_times;
   Histogram apply_times;
   Histogram build_times;

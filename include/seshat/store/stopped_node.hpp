@@ -32,45 +32,47 @@ struct StoppedNode {
   NodeIdentity identity;
   // The members, as far as this node has learned of them.
   ClusterMembership membership;
-  // It needs no other node to serve, so there is nothing to recover.
+  // Whether the node can serve without any other node, so that there is nothing to recover.
   bool is_only_voter = false;
-  // It had no vote, so it may lack more than a voter.
+  // Whether the node was a learner, which may lack more entries than a voter.
   bool was_learner = false;
 
-  // All other members of these were asked to leave.
+  // The shards whose other members were all asked to leave the cluster.
   std::vector<GroupId> stuck_shards = {};
   bool has_lost_nodes = false;  // some members were asked to leave, and still have replicas
 
-  // The log of the data. With many shards: the sums of their indexes, and the highest term.
-  Index applied;    // up to here, its effects are in the data on disk
-  Index committed;  // at least up to here
+  // Positions in the data group's log. With many shards, each index is the sum over all shards, and
+  // the term is the highest one.
+  Index applied;    // last entry whose effects are in the data on disk
+  Index committed;  // last entry that is known to be committed
   Index last;
   Term last_term;
-  std::uint64_t key_count = 0;      // in the data on disk
+  std::uint64_t key_count = 0;      // number of keys in the data on disk
   std::uint64_t last_write_ms = 0;  // milliseconds since 1970, by a leader's clock; 0: unknown
 
-  // The end of each log, for comparison with other survivors.
+  // The end of one group's log, for comparison with other surviving nodes.
   struct Group {
     GroupId id;
     GroupKind kind = GroupKind::kData;
     Term term;
     Index last;
-    std::uint64_t last_write_ms = 0;  // of keys; 0: unknown
+    std::uint64_t last_write_ms = 0;  // time of the last write to a key; 0: unknown
   };
   std::vector<Group> groups = {};
 
-  // Not from examine_stopped_node(); see RecoveryPlan.
+  // What a recovery would lose. Only RecoveryMode::kPlan sets this field and the next one.
   RecoveryLosses losses = {};
-  std::vector<GroupId> behind_map = {};  // only those of `stuck_shards`
+  std::vector<GroupId> behind_map = {};  // those `stuck_shards` that missed the end of a move
 
-  // False: it never received anything from a leader.
+  // Returns whether the node has ever received an entry of a data shard from a leader.
   [[nodiscard]] bool has_data() const {
     const auto sql = std::ranges::find(groups, GroupKind::kSql, &Group::kind);
     return last != (sql == groups.end() ? Index{} : sql->last);
   }
 };
 
-// An error says what is wrong with the directory and what to do.
+// Describes the data directory of a stopped node, without changing it. An error says what is wrong
+// with the directory and what to do.
 template <class = void>
 [[nodiscard]] Result<StoppedNode> examine_stopped_node(const std::string& data_dir);
 
@@ -82,13 +84,13 @@ enum class RecoveryMode : std::uint8_t {
   kShards,
 };
 
-// Can be repeated after a crash at any moment. Returns the new state. Changes nothing if
-// `is_only_voter`.
+// Recovers the node in `data_dir` as `mode` specifies, and returns its new state. It is safe to
+// repeat after a crash at any moment. Changes nothing if the node is already the only voter.
 template <class = void>
 [[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir,
                                                        RecoveryMode mode);
 
-// Follows the path of a directory without data.
+// The error message for a directory without data. The caller puts the path in front of it.
 inline constexpr std::string_view kNothingToRecover =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";

@@ -32,19 +32,23 @@ namespace seshat {
 class StoreEvents {
  public:
   virtual ~StoreEvents() = default;
-  // All writes of `group` up to and including this one are on disk.
+  // Reports that all writes of `group` up to and including `write_id` are on disk.
   virtual void on_synced(GroupId group, std::uint64_t write_id) = 0;
-  // All entries up to `last` are applied. There is one Outcome for each entry given to apply().
+  // Reports that all entries up to `last` are applied, with one Outcome for each. They may be only
+  // a prefix of the entries given to apply().
   virtual void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) = 0;
+  // Delivers the log entries that fetch() has read for `peer`, and the term of the entry before
+  // them.
   virtual void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
                           std::vector<raft::Entry> entries) = 0;
-  // Called for each cut_log() when the cut is durable. The log now begins at `first_index`.
+  // Reports that a cut_log() is durable. The log now begins at `first_index`.
   virtual void on_log_cut(GroupId /*group*/, Index /*first_index*/) {}
-  // The snapshot is installed and durable, and the log is empty. Applying continues from `state`.
+  // Reports that a snapshot is installed and durable, and the log is empty. Applying continues from
+  // `state`.
   virtual void on_installed(GroupId /*group*/, const MachineState& /*state*/) {}
-  // Called once. The node must end: the store writes, syncs and reports nothing more.
+  // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string what) = 0;
-  // Called after one or more calls of on_synced and on_applied, on the same thread and without
+  // Marks the end of a series of on_synced and on_applied calls. It runs on their thread without
   // locks, so the implementation may process these events here and call the store. It may take a
   // few milliseconds if `has_time`; otherwise log writes are waiting.
   virtual void on_batch_end(bool /*has_time*/) {}
@@ -54,59 +58,60 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
  public:
   // ---- identity
   [[nodiscard]] virtual const NodeIdentity& identity() const = 0;
-  // Whether no group has a log, a vote or applied entries: the node is new, or its data was lost.
+  // Returns whether no group has a log, a vote or applied entries: the node is new or lost its
+  // data.
   [[nodiscard]] virtual bool is_new() const = 0;
-  // Call it before start(). Durable when it returns.
+  // Records durably whether this node founds or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const Origin& origin) = 0;
-  // Call these after start(). They are durable no later than the next write of a log.
+  // The next four functions change fields of identity(). Call them after start(). The change is
+  // durable no later than the next log write.
   virtual void set_founded(Origin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   virtual void set_removed() = 0;
   virtual void set_recovers(std::vector<GroupId> shards) = 0;
-  // Whether damaged data ends the node, because other nodes have a copy.
+  // Sets whether damaged data stops the node. That is useful if other nodes have a copy.
   virtual void set_ends_on_damage(bool ends) = 0;
-  // Prevents all later starts with this data, which is wrong for the reason `why`. That is durable
-  // when this function returns. Returns the reason, and what to do.
+  // Marks the data as unusable, so that all later starts with it fail. The mark is durable on
+  // return. Returns the reason `why`, followed by advice for the operator.
   [[nodiscard]] virtual std::string reject_data(const std::string& why) = 0;
 
   // ---- starting and stopping
-  // Opens those of the groups that are not open, and creates them if necessary. It blocks on the
-  // disk then. Any thread, also after start().
+  // Opens or creates the `groups` that are not open yet, which blocks on the disk. Any thread may
+  // call it, also after start().
   [[nodiscard]] virtual Result<void> open_groups(const std::vector<GroupInfo>& groups) = 0;
-  // Call it once for an open group. Restores `machine`, which applies the group's entries from now on, and
-  // returns the state for raft::Raft.
+  // Restores `machine`, which applies the group's entries from now on, and returns the state for
+  // raft::Raft. Call it once for each open group.
   [[nodiscard]] virtual Result<raft::Restored> restore(GroupId group, StateMachine& machine) = 0;
   virtual void start(StoreEvents& events) = 0;
   // Completes and reports all queued work. No callback follows.
   virtual void stop() = 0;
 
-  // While true, append() does not start a sync, so that the writes of all groups share one.
+  // Keeps append() from starting a sync while `holds` is true, so that all groups share one.
   virtual void hold_appends(bool /*holds*/) {}
 
   // ---- reading applied data
-  // Never waits for the disk: lookups return kNotInMemory instead.
+  // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
-  // Runs `work` on a thread that may wait for the disk.
+  // Runs `work` with the group's applied data, on a thread that may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskRead how,
                               std::function<void(const OrderedMap&)> work) = 0;
-  // Calls `done`, on any thread, with a map of the group's data that no longer changes. It includes
-  // all entries that are applied now. nullptr: the storage has failed, or can't do this.
-  // Use and destroy the map on a thread that may wait for the disk, and before the storage is
-  // destroyed.
   using Frozen = std::function<void(std::shared_ptr<const OrderedMap>)>;
+  // Calls `done`, on any thread, with an immutable view of all that the group has applied. Passes
+  // nullptr if the storage has failed or has no such views. Use and destroy the view on a thread
+  // that may wait for the disk, and before the storage is destroyed.
   virtual void freeze(GroupId /*group*/, const Frozen& done) { done(nullptr); }
 
-  // Frees the disk space of everything that is deleted now, and then calls `done` on any thread.
   using Compacted = std::function<void(Result<void>)>;
+  // Frees the disk space of all data deleted so far, and then calls `done` on any thread.
   virtual void compact(const Compacted& done) { done({}); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
-  // Of the applied data of a group, approximately.
+  // Returns the approximate size of the group's applied data.
   [[nodiscard]] virtual std::uint64_t size_bytes(GroupId /*group*/) const { return 0; }
 };
 
-// Opens the data directory of the daemon. A template, so that another translation unit can compile
-// it: the body is in store.hpp.
+// Opens the data directory that `config` names, or returns the Error of Store::open(). It is a
+// template so that another translation unit can compile its body, which is in store.hpp.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Storage>> open_storage(const Config& config);
 

@@ -49,13 +49,14 @@
 
 namespace seshat {
 
-// Sees each record during recovery and stops at the first one that does not follow its predecessor.
+// A WAL filter that stops RocksDB's recovery at the first gap in the sequence numbers.
 class WalContinuity final : public rocksdb::WalFilter {
  public:
   enum class Mode : std::uint8_t { kReplay, kLookOnly };
 
   explicit WalContinuity(Mode mode) : mode_(mode) {}
-  // The first record must follow what the tables contain.
+  // Requires that there is no gap between `in_tables`, the last sequence number in the tables, and
+  // the first WAL record.
   void follow(std::uint64_t in_tables) { latest_first_ = in_tables + 1; }
 
   const char* Name() const override { return "seshat.WalContinuity"; }
@@ -63,10 +64,10 @@ class WalContinuity final : public rocksdb::WalFilter {
                                      const rocksdb::WriteBatch& batch, rocksdb::WriteBatch*,
                                      bool*) override;
 
-  // The first sequence number seen, and the one after the last; 0 if there was no record.
+  // These return the first sequence number seen and the one after the last; 0 without any record.
   [[nodiscard]] std::uint64_t first_sequence() const { return first_sequence_; }
   [[nodiscard]] std::uint64_t next_sequence() const { return next_sequence_; }
-  // The file with the last good record, or the file that starts with a record that does not follow.
+  // Returns the WAL file that contains the last good record.
   [[nodiscard]] const std::string& file() const { return file_; }
   [[nodiscard]] bool has_gap() const { return has_gap_; }
 
@@ -80,8 +81,8 @@ class WalContinuity final : public rocksdb::WalFilter {
 };
 
 struct WalFinding {
-  std::uint64_t sequence = 0;   // complete up to here
-  std::uint64_t in_tables = 0;  // of that, contained in tables
+  std::uint64_t sequence = 0;   // sequence number up to which no change is missing
+  std::uint64_t in_tables = 0;  // last sequence number that is contained in tables
   std::string file;  // the log file where the complete part ends; empty if there is no log
 };
 
@@ -107,7 +108,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
                                   : WalProcessingOption::kContinueProcessing;
 }
 
-// Examines the database at `path` without changing it.
+// Finds out how far the WAL of the database at `path` is complete, without changing anything.
 [[nodiscard]] inline Result<WalFinding> examine_wal(
     const rocksdb::DBOptions& options, const std::string& path,
     const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
@@ -157,7 +158,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
-// Hundreds of combined log writes form one record, which must also fit.
+// How far the WAL is zero-filled ahead. A record that combines hundreds of log writes must fit.
 inline constexpr std::size_t kRoomSizeBytes = 256 * 1024;
 inline constexpr std::size_t kLargestSizeBytes = 128 * 1024;
 inline constexpr std::size_t kBulkSizeBytes = 48 * 1024;
@@ -184,12 +185,12 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     if (!room.ok()) return room;
     return noted(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
-  // RocksDB would reserve 70 MB for each log. Whenever it changed logs, a full disk would seem to
-  // have room.
+  // Limits preallocation to kReservedSizeBytes. RocksDB would reserve 70 MB for each WAL file, so a
+  // full disk would seem to have room whenever it switched files.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(std::min(size_bytes, kReservedSizeBytes));
   }
-  // Cuts off the unused room.
+  // Truncates the unused zeros and closes the file.
   Status Close(const Options& options, Debug* debug) override {
     if (room_end_ > size_) {
       Status cut = Truncate(size_, options, debug);
@@ -207,11 +208,11 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     if (size_ <= room_end_ || is_bulk || full_) return Status::OK();
     const std::uint64_t end = (size_ / kRoomSizeBytes + 1) * kRoomSizeBytes;
     while (from < end) {
-      // Ends at a block boundary, because RocksDB reports a truncated record header as damage.
+      // End the zeros at a block boundary: RocksDB reports a truncated record header as damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
       const std::uint64_t to = (from / kZeros.size() + 1) * kZeros.size();
       const Status made = ahead_->Write(from, {kZeros.data(), to - from}, options, debug);
-      // The record itself may still fit.
+      // A full disk is not an error here, because the record itself may still fit.
       full_ = made.IsNoSpace();
       if (full_) break;
       if (!made.ok()) return noted(made);
@@ -219,17 +220,17 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     }
     return Status::OK();
   }
-  // After a failed write, the log is left unchanged.
+  // Returns the status `written`. After a failed write, it keeps Close() from truncating the file.
   Status noted(Status written) {
     if (!written.ok()) room_end_ = 0;
     return written;
   }
 
-  const std::unique_ptr<rocksdb::FSRandomRWFile> ahead_;  // the same file
-  std::uint64_t size_ = 0;                                // written by RocksDB
+  const std::unique_ptr<rocksdb::FSRandomRWFile> ahead_;  // second handle, for writing zeros
+  std::uint64_t size_ = 0;                                // bytes appended by RocksDB
   std::uint64_t room_end_ = 0;
-  std::size_t mean_bytes_ = 0;  // of recent appends
-  bool full_ = false;           // the disk was full; writes no more zeros
+  std::size_t mean_bytes_ = 0;  // moving average of the size of appends
+  bool full_ = false;           // the disk was full, so no more zeros are written
 };
 
 class WalRoom final : public rocksdb::FileSystemWrapper {
@@ -253,7 +254,7 @@ class WalRoom final : public rocksdb::FileSystemWrapper {
 
 }  // namespace wal_detail
 
-// An Env that extends the logs of `env`, which must outlive it.
+// Returns an Env that zero-fills WAL files ahead of their writes. `env` must outlive it.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_wal_room(rocksdb::Env& env) {
   return rocksdb::NewCompositeEnv(std::make_shared<wal_detail::WalRoom>(env.GetFileSystem()));
 }
@@ -299,16 +300,17 @@ class DurableMark {
     return mark;
   }
 
-  // The current value.
+  // Returns the mark: the last RocksDB sequence number that is known to be durable.
   [[nodiscard]] std::uint64_t sequence() const { return sequence_; }
 
-  // Everything up to `sequence` is durable. The new value survives a kill at once, and a power
-  // failure after the next sync(). Lower values are ignored.
+  // Records that everything up to `sequence` is durable. The new mark survives a process kill at
+  // once, and a power failure after the next sync(). Lower values are ignored.
   [[nodiscard]] Result<void> advance(std::uint64_t sequence) {
     if (sequence <= sequence_) return {};
     return write(sequence);
   }
-  // Every release reads the mark first, and explains that it does not know its version.
+  // Raises the file's format version, so that releases without sharding refuse this directory.
+  // Every release reads the mark first, and reports an unknown version with a clear error.
   [[nodiscard]] Result<void> exclude_releases_without_shards() {
     version_ = kVersion;
     if (Result<void> written = write(sequence_); !written) return written;
@@ -353,7 +355,8 @@ class DurableMark {
     append_little_endian(bytes, fnv1a(bytes), 8);
     return bytes;
   }
-  // Created under a temporary name, so that the file is never incomplete under its own.
+  // Creates the file with the mark 0. It writes a temporary file and renames it, so that `path` is
+  // never incomplete.
   [[nodiscard]] static rocksdb::Status make(rocksdb::Env& env, const std::string& path) {
     const std::string new_path = path + ".new";
     std::string content = encode(0);
@@ -387,7 +390,7 @@ class DurableMark {
         !slots[0].valid || (slots[1].valid && slots[1].sequence > slots[0].sequence);
     sequence_ = slots[second ? 1 : 0].sequence;
     next_slot_ = second ? 0 : 1;
-    // The value may only be in the page cache, if a process was killed before its sync().
+    // Sync the mark: it may be only in the page cache if the last process was killed before sync().
     if (const rocksdb::Status status = file_->Sync(); !status.ok()) return failed("sync", status);
     return {};
   }
@@ -413,7 +416,7 @@ class DurableMark {
   std::unique_ptr<rocksdb::RandomRWFile> file_;
   std::uint64_t sequence_ = 0;
   std::uint32_t version_ = 1;
-  std::size_t next_slot_ = 0;  // the only one that a power failure can damage
+  std::size_t next_slot_ = 0;  // the slot to write; a power failure can damage only this slot
   bool dirty_ = false;
 };
 

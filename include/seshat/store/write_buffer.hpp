@@ -33,17 +33,19 @@ namespace seshat {
 
 class StoreBuffer {
  public:
-  // Any thread. nullopt: the key is not here; ask the layers below.
+  // Looks up `key` among the buffered changes. Returns nullopt if there is no change for it; the
+  // caller then reads the row cache or RocksDB. Any thread may call it.
   [[nodiscard]] std::optional<Lookup> get(std::string_view key, std::string& value) const {
     const std::lock_guard lock(mutex_);
     return find(key, value);
   }
-  // Looks up many keys at one moment. False: written() was called since times_written() was
-  // `written`, so a snapshot of the layers below may be too old; try again.
+  // The result of get_all() for one key. `lookup` is nullopt if the key is not in the buffer.
   struct Found {
     std::optional<Lookup> lookup;
     std::string value;
   };
+  // Looks up all `keys` atomically. Returns false if times_written() differs from the given count.
+  // The caller's RocksDB snapshot may then be too old, so it must try again.
   [[nodiscard]] bool get_all(std::span<const std::string_view> keys, std::uint64_t written,
                              std::vector<Found>& found) const {
     found.resize(keys.size());
@@ -52,7 +54,7 @@ class StoreBuffer {
     for (std::size_t i = 0; i < keys.size(); ++i) found[i].lookup = find(keys[i], found[i].value);
     return true;
   }
-  // The number of calls of written() and merge().
+  // These return how often written() and merge() have been called.
   [[nodiscard]] std::uint64_t times_written() const { return times_written_; }
   [[nodiscard]] std::uint64_t times_merged() const { return times_merged_; }
 
@@ -62,8 +64,8 @@ class StoreBuffer {
     Index last;
   };
 
-  // The thread that applies. Makes the changes of a batch of entries up to `last` visible together,
-  // and empties `changes`.
+  // Makes `changes`, the effects of the entries up to `last`, visible atomically, and empties
+  // `changes`. Only the thread that applies entries may call it.
   void merge(RowTable& changes, Index last) {
     const std::lock_guard lock(mutex_);
     ++times_merged_;
@@ -73,17 +75,17 @@ class StoreBuffer {
       bool made = false;
       const RowTable::Row& now = active_.replace(row, &made);
       size_bytes += now.size_bytes() + (made ? RowTable::kRowOverheadBytes : 0);
-      if (!made) size_bytes -= row.size_bytes();  // the erased row now has the old contents
+      if (!made) size_bytes -= row.size_bytes();  // after the swap, `row` has the old contents
     }
     active_bytes_ = size_bytes;
     changes.clear();
   }
-  // Any thread. Approximate size of the changes since the last freeze.
+  // Returns the approximate size of the changes since the last freeze. Any thread may call it.
   [[nodiscard]] std::size_t size_bytes() const { return active_bytes_; }
-  // Any thread. Includes the changes that are being written.
+  // Returns size_bytes() plus the size of the changes being written. Any thread may call it.
   [[nodiscard]] std::size_t memory_bytes() const { return active_bytes_ + frozen_bytes_; }
-  // Any thread. Returns the changes since the last freeze, to be written to RocksDB. nullopt: there
-  // are none, or the previous ones are still being written.
+  // Returns the changes since the last freeze, to be written to RocksDB. Returns nullopt if there
+  // are none, or if the previous ones are still being written. Any thread may call it.
   [[nodiscard]] std::optional<Frozen> freeze() {
     const std::lock_guard lock(mutex_);
     if (writing_ || active_.empty()) return std::nullopt;
@@ -92,9 +94,9 @@ class StoreBuffer {
     writing_ = true;
     return Frozen{&frozen_, last_};
   }
-  // Any thread. The changes from freeze() are now in RocksDB and readable there.
-  // Memory of written rows is reused for the next changes, so that writing many keys needs no
-  // allocation for each. It is freed when writes stop or become few.
+  // Drops the changes that freeze() returned. Call it, on any thread, once they are readable in
+  // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. It
+  // is freed when writes stop or become few.
   void written() {
     RowTable done, spare;  // freed after unlocking
     {
@@ -111,7 +113,7 @@ class StoreBuffer {
   }
 
  private:
-  // The lock is held.
+  // Looks up `key` in the active table, then in the frozen one. The caller holds mutex_.
   [[nodiscard]] std::optional<Lookup> find(std::string_view key, std::string& value) const {
     const std::uint64_t hash = RowTable::hash_of(key);
     std::optional<bool> found = active_.get(hash, key, value);
@@ -127,7 +129,7 @@ class StoreBuffer {
   bool writing_ = false;  // frozen_ is not in RocksDB yet
   std::atomic<std::size_t> active_bytes_{0};
   std::atomic<std::size_t> frozen_bytes_{0};
-  // Updated under the lock, so that a reader who sees a change also sees its count.
+  // These counters change under the lock, so a reader that sees a change also sees its count.
   std::atomic<std::uint64_t> times_written_{0};
   std::atomic<std::uint64_t> times_merged_{0};
 };

@@ -52,17 +52,18 @@ class StoreWriter {
   };
   struct Callbacks {
     std::function<void()> wake;  // makes the storage thread call begin_due()
-    // `written` of some group has advanced.
+    // Called after a batch of `rows` rows was written and StoreGroup::written has advanced.
     std::function<void(std::size_t rows)> on_written;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
   static constexpr std::chrono::hours kNever{24};
-  // This many changes of a group are written without waiting for the interval. Any thread.
+  // Sets the size at which a group's buffered changes are written without waiting for the interval.
+  // Any thread may call it.
   void set_limit_bytes(std::size_t limit_bytes) { limit_bytes_ = limit_bytes; }
-  // The limit_bytes at which unwritten changes take at most `size_bytes` of memory, including the
-  // batch that is being written.
+  // Returns the value for set_limit_bytes() that keeps unwritten changes within `size_bytes` of
+  // memory, including the batch that is being written.
   [[nodiscard]] static constexpr std::size_t limit_for(std::size_t size_bytes) {
-    return size_bytes / (3 * kMaxFillFactor);  // the active buffer, the frozen one, and its batch
+    return size_bytes / (3 * kMaxFillFactor);  // 3 copies: active table, frozen table, WriteBatch
   }
 
   void start(Options options, Callbacks callbacks) {
@@ -70,10 +71,10 @@ class StoreWriter {
     callbacks_ = std::move(callbacks);
     pool_.start(1, "seshat-writer");
   }
-  // Completes writes that have started.
+  // Stops the writer thread after it has completed the writes that have started.
   void stop() { pool_.stop(); }
 
-  // Call it after `group` has applied entries.
+  // Schedules a write of the changes of `group`. Call it after the group has applied entries.
   void note_applied(StoreGroup& group) {
     if (group.unwritten_since_ns == 0) {
       group.unwritten_since_ns = now_ns();
@@ -81,17 +82,17 @@ class StoreWriter {
     }
     if (group.data.now()->buffer().size_bytes() >= limit_bytes_) request_write(group);
   }
-  // Any thread. Makes the applied changes of `group` due now.
+  // Requests that the applied changes of `group` are written now. Any thread may call it.
   void request_write(StoreGroup& group) {
     if (!group.write_asked.exchange(true)) callbacks_.wake();
   }
-  // Whether applying must wait, because too many changes are not written yet: the disk is slower
-  // than the clients.
+  // Returns whether `group` has so many unwritten changes that applying must wait. This happens if
+  // the disk is slower than the clients.
   [[nodiscard]] bool is_full(const StoreGroup& group) const {
     return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * limit_bytes_;
   }
-  // If the buffer is full, waits until its changes are being written. note_applied() has asked for
-  // that. If large writes arrive faster than RocksDB flushes them, it also waits for a flush.
+  // Waits until the buffer of `group` is no longer full; note_applied() has already requested a
+  // write. If large writes arrive faster than RocksDB flushes them, it also waits for a flush.
   void wait_for_room(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_buffers(group.changed_bytes) && write_out(group)) {
       database.flush_if_room({&group.data.now()->family()});
@@ -107,18 +108,19 @@ class StoreWriter {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [&] { return !group.writing || gave_up_; });
   }
-  // Waits until everything that `group` has applied so far is written. False: the writer gave up.
+  // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
+  // give_up() ended the wait.
   [[nodiscard]] bool write_out(StoreGroup& group);
-  // The same, and then calls `look` while nothing of `group` is being written. A RocksDB snapshot
-  // that is taken at another moment may contain a part of a batch (unordered_write).
+  // Works like write_out(group), and then calls `look` while no batch of `group` is being written.
+  // A RocksDB snapshot taken at any other time may contain part of a batch (unordered_write).
   [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& look);
   // Waits until the pages of the group's deleted collections are removed, after write_out().
   void wait_for_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    constexpr std::chrono::seconds kTimeout{10};  // clients may keep deleting
+    constexpr std::chrono::seconds kTimeout{10};  // sweeping may never end if clients keep deleting
     changed_.wait_for(lock, kTimeout, [&] { return !group.is_sweeping || gave_up_; });
   }
-  // After installing a snapshot: nothing up to `index` needs to be written.
+  // Records that the state of `group` up to `index` is in RocksDB, as after installing a snapshot.
   void set_written(StoreGroup& group, Index index);
   // Ends all waits, because the store has failed or is stopping.
   void give_up() {
@@ -131,9 +133,9 @@ class StoreWriter {
   // Writes on this thread everything that `group` has applied.
   [[nodiscard]] rocksdb::Status write_now(StoreDatabase& database, StoreGroup& group);
 
-  // How long until changes that have waited for `waited` are due; negative: overdue. Each node
-  // writes once every interval, at its own offset on the `wall` clock. All nodes have the same
-  // changes to write; while one is busy with them, the others can still form a majority.
+  // Returns the time until changes of age `waited` must be written; negative if they are overdue.
+  // Each node writes once every interval, at its own offset on the `wall` clock. So while one node
+  // is busy writing, the others can still form a majority.
   [[nodiscard]] static std::chrono::nanoseconds time_left(std::chrono::nanoseconds waited,
                                                           std::chrono::nanoseconds interval,
                                                           std::chrono::nanoseconds wall,
@@ -148,7 +150,7 @@ class StoreWriter {
  private:
   // The buffer may grow to this many times limit_bytes while the previous batch is written.
   static constexpr std::size_t kMaxFillFactor = 4;
-  static constexpr std::size_t kRowOverheadBytes = 16;  // of a row in a batch, at most
+  static constexpr std::size_t kRowOverheadBytes = 16;  // maximum for one row in a WriteBatch
 
   [[nodiscard]] static std::int64_t now_ns() {
     return std::chrono::nanoseconds(Clock::now().time_since_epoch()).count();
@@ -159,8 +161,8 @@ class StoreWriter {
              const StoreBuffer::Frozen& frozen);
   // Removes pages of deleted collections, a few at a time, between the writes.
   void sweep(StoreDatabase& database, StoreGroup& group);
-  // The first bytes of a key as a number that sorts like the key. They include the slot and the
-  // hash (kv/state_machine.hpp), so they nearly always decide the order.
+  // Returns the first 8 bytes of `key` as a number that sorts like the key. They include the slot
+  // and the hash (kv/state_machine.hpp), so they nearly always decide the order.
   [[nodiscard]] static std::uint64_t sort_prefix(std::string_view key) {
     if (key.size() >= 8) return read_big_endian(key.substr(0, 8));
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
@@ -176,7 +178,8 @@ class StoreWriter {
   std::mutex mutex_;  // guards the members below, and `writing` and `is_sweeping` of each group
   std::condition_variable changed_;
   bool gave_up_ = false;
-  std::size_t waiting_looks_ = 0;  // until they are done, no batch begins; see write_out()
+  // The number of write_out() calls that wait to run their callback. No batch starts until it is 0.
+  std::size_t waiting_looks_ = 0;
   WorkPool pool_;
 };
 
@@ -184,8 +187,8 @@ class StoreWriter {
 // Bodies
 // =================================================================================================
 
-// The system group changes rarely and is read before a log is replayed, so its changes are due at
-// once.
+// Starts the writes that are due. Changes of the system group are due at once, because they are
+// rare, and its state is read before a log is replayed.
 inline StoreWriter::Clock::time_point StoreWriter::begin_due(StoreDatabase& database,
                                                              StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
@@ -209,8 +212,9 @@ inline StoreWriter::Clock::time_point StoreWriter::begin_due(StoreDatabase& data
   return next;
 }
 
-// Does nothing while the previous batch is being written, or write_out() waits for a moment without
-// one; afterwards, the storage thread calls begin_due() again.
+// Freezes the buffer of `group` and posts its write to the writer thread. Does nothing while the
+// previous batch is being written or a callback of write_out() is waiting; the storage thread calls
+// begin_due() again afterwards.
 inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   {
     const std::lock_guard lock(mutex_);
@@ -235,7 +239,7 @@ inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
 inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
                                const std::shared_ptr<const StoreGeneration>& generation,
                                const StoreBuffer::Frozen& frozen) {
-  // These come before put(), which returns the rows to the buffer.
+  // Use `frozen.rows` before put(), which hands their memory back to the buffer.
   const std::size_t rows_count = frozen.rows->size();
   if (group.id != kSystemGroup) group.sweeper.note(*generation, *frozen.rows);
   const rocksdb::Status status = put(database, *generation, frozen);
@@ -264,7 +268,7 @@ inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
   });
 }
 
-// In key order, because RocksDB inserts each key next to the previous one.
+// Writes the rows in key order, which is faster: RocksDB inserts each key next to the previous one.
 inline rocksdb::Status StoreWriter::put(StoreDatabase& database, const StoreGeneration& generation,
                                         const StoreBuffer::Frozen& frozen) {
   const RowTable& rows = *frozen.rows;
