@@ -36,7 +36,7 @@ using Parameters = std::map<std::string, std::string>;
 
 class Body {
  public:
-  // Big-endian.
+  // Appends `value` as a big-endian integer of `size_bytes` bytes.
   Body& number(std::uint64_t value, std::size_t size_bytes) {
     while (size_bytes-- > 0) bytes_ += static_cast<char>(value >> (8 * size_bytes));
     return *this;
@@ -45,7 +45,7 @@ class Body {
     bytes_ += bytes;
     return *this;
   }
-  // Ends with a zero byte, so it is cut at the first one.
+  // Appends `text` and a terminating zero byte. If `text` contains a zero byte, it is cut there.
   Body& text(std::string_view text) { return bytes(text.substr(0, text.find('\0'))).number(0, 1); }
 
   [[nodiscard]] std::string packet() const {
@@ -65,12 +65,12 @@ class Body {
   return body.number(0, 1).packet();
 }
 
-// `key`: the body of the BackendKeyData of a session.
+// Returns a CancelRequest. `key` is the body of the session's BackendKeyData.
 [[nodiscard]] inline std::string cancel(std::string_view key) {
   return Body().number(kCancelCode, 4).bytes(key).packet();
 }
 
-// An ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `code` is an SQLSTATE.
+// Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `code` is an SQLSTATE.
 [[nodiscard]] inline std::string error(std::string_view severity, std::string_view code,
                                        std::string_view text) {
   Body body;
@@ -80,7 +80,7 @@ class Body {
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// After the first field that is missing, all fields are empty or 0.
+// Reads the fields of a message body. Once a field is missing, all later ones are empty or 0.
 class Reader {
  public:
   explicit Reader(std::string_view body) : rest_(body) {}
@@ -110,7 +110,8 @@ class Reader {
   bool failed_ = false;
 };
 
-// A field of an error or a notice: 'C' is the SQLSTATE, 'M' the message. Empty: there is none.
+// Returns a field of an error or a notice, or "" if it is missing. `name` is 'C' for the SQLSTATE,
+// and 'M' for the message.
 [[nodiscard]] inline std::string_view field_of(std::string_view body, char name) {
   Reader in(body);
   for (std::string_view field = in.text(); !field.empty(); field = in.text()) {
@@ -124,8 +125,8 @@ struct FirstPacket {
 
   Kind kind = Kind::kIncomplete;
   std::size_t size_bytes = 0;
-  std::uint32_t version = 0;    // of a kStartup
-  Parameters parameters = {};   // the same; of two with one name, the last counts
+  std::uint32_t version = 0;    // the protocol version of a kStartup
+  Parameters parameters = {};   // the parameters of a kStartup; the last duplicate wins
   std::string cancel_key = {};  // the body of the BackendKeyData of a session
 };
 
@@ -152,10 +153,10 @@ struct FirstPacket {
 // Finds the messages in a stream that arrives in parts of any size.
 class Scanner {
  public:
-  // Of each body, this many bytes are kept.
+  // The scanner keeps only the first `kept_bytes` of each message body.
   explicit Scanner(std::size_t kept_bytes) : kept_bytes_(kept_bytes) {}
 
-  // Consumes `input` up to the end of the next message. Returns whether that is complete.
+  // Consumes `input` up to the end of the next message. Returns whether the message is complete.
   [[nodiscard]] bool next(std::string_view& input) {
     if (head_.size() == kHeadBytes && left_bytes_ == 0) head_.clear();
     if (head_.size() < kHeadBytes) {
@@ -170,11 +171,11 @@ class Scanner {
     return left_bytes_ == 0;
   }
 
-  // Of the message that next() has completed.
+  // These three functions describe the message that next() has completed.
   [[nodiscard]] char type() const { return head_.empty() ? '\0' : head_.front(); }
   [[nodiscard]] std::string_view body() const { return body_; }
   [[nodiscard]] bool is_cut() const { return size_bytes() > body_.size(); }
-  // Whether another message could be sent now.
+  // Returns whether the stream is at a message boundary, where another message could be inserted.
   [[nodiscard]] bool is_between_messages() const {
     return head_.empty() || (head_.size() == kHeadBytes && left_bytes_ == 0);
   }

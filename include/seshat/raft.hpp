@@ -76,6 +76,7 @@ namespace seshat::raft {
 
 // ---- The paper's numbers, as types that cannot be mixed up --------------------------------------
 
+// A 64-bit number. Numbers with different tags are different types.
 template <class Tag>
 struct Number {
   std::uint64_t value = 0;
@@ -93,7 +94,7 @@ struct Number {
 using Term = Number<struct TermTag>;    // 0: before the first election
 using Index = Number<struct IndexTag>;  // 0: before the first entry
 using NodeId = Number<struct NodeTag>;  // 0: nobody
-// For owners of many groups. The core is one group and does not know its id.
+// The id of a Raft group, for programs that run several. Class Raft does not use it.
 using GroupId = Number<struct GroupTag>;
 
 // ---- What is stored and sent --------------------------------------------------------------------
@@ -112,19 +113,22 @@ struct Configuration {
   std::vector<NodeId> outgoing;
   std::vector<NodeId> learners;
 
+  // Returns whether a change of voters is in progress (C_old,new, §6).
   [[nodiscard]] bool is_joint() const { return !outgoing.empty(); }
+  // Returns whether `id` is one of the new or the outgoing voters.
   [[nodiscard]] bool is_voter(NodeId id) const {
     return std::find(voters.begin(), voters.end(), id) != voters.end() ||
            std::find(outgoing.begin(), outgoing.end(), id) != outgoing.end();
   }
-  [[nodiscard]] bool has(NodeId id) const {  // as a voter or a learner
+  // Returns whether `id` is a voter or a learner.
+  [[nodiscard]] bool has(NodeId id) const {
     return is_voter(id) || std::find(learners.begin(), learners.end(), id) != learners.end();
   }
 
   friend bool operator==(const Configuration&, const Configuration&) = default;
 };
 
-// How many of `voters` nodes form a majority.
+// Returns how many of `voters` nodes form a majority.
 [[nodiscard]] constexpr std::size_t majority_of(std::size_t voters) { return voters / 2 + 1; }
 
 struct Entry {
@@ -132,9 +136,10 @@ struct Entry {
   Index index;
   EntryType type = EntryType::kNormal;
   Payload data;
-  std::shared_ptr<const Configuration> configuration = nullptr;  // for kConfigChange
+  // The new members, if `type` is kConfigChange.
+  std::shared_ptr<const Configuration> configuration = nullptr;
 
-  // Approximate cost in memory and on the wire; the limits in Config count it.
+  // Returns the entry's approximate size in memory and on the wire. The limits in Config use it.
   [[nodiscard]] std::size_t size_bytes() const { return 64 + (data ? data->size() : 0); }
 };
 
@@ -142,8 +147,9 @@ struct Entry {
 struct Snapshot {
   Index last_included_index;
   Term last_included_term;
-  Configuration configuration;  // in force at last_included_index
-  Index configuration_index;    // of the entry that set it; 0: none, Config::voters applies
+  Configuration configuration;  // the members at last_included_index
+  // The index of the entry that set `configuration`. 0: there is none, and Config::voters applies.
+  Index configuration_index;
 
   friend bool operator==(const Snapshot&, const Snapshot&) = default;
 };
@@ -162,7 +168,9 @@ struct HardState {
   Term term;
   NodeId vote;
   Index commit;
-  Position catch_up_to = {};  // set while this node has forgotten entries; see has_forgotten()
+  // The log position that a node that lost entries must reach before it votes again. Zero on other
+  // nodes. See Raft::has_forgotten().
+  Position catch_up_to = {};
 
   friend bool operator==(const HardState&, const HardState&) = default;
 };
@@ -172,7 +180,9 @@ struct RequestVote {
   Index last_log_index;
   Term last_log_term;
   bool pre_vote = false;
-  bool transfer = false;  // after TimeoutNow: overrides the withholding of votes (thesis 4.2.3)
+  // Whether TimeoutNow caused this election. Nodes then vote even if they have just heard from a
+  // leader (thesis 4.2.3).
+  bool transfer = false;
 };
 
 struct RequestVoteReply {
@@ -189,26 +199,27 @@ struct AppendEntries {
   // Followers may delete their log up to here: no member that the leader can reach needs it.
   Index compactable_index;
   std::vector<Entry> entries;
-  bool asks_for_times = false;  // for tracing; the core does not use it
-  // Not 0: the receiver has forgotten entries, and must not vote until it has this one.
+  bool asks_for_times = false;  // requests FollowerTimes in the reply; Raft itself ignores it
+  // If not 0, the receiver has lost entries, and must not vote until its log reaches this index.
   Index catch_up_index = {};
 };
 
-// How long a follower needed, measured by its own clock. For tracing: the core only passes it on.
+// The time that a follower took to process an AppendEntries, by its own clock. Only tracing uses
+// it.
 struct FollowerTimes {
-  std::uint32_t held_us = 0;  // from receiving the entries until the reply; 0: not known
-  std::uint32_t sync_us = 0;  // of that, until the entries were on disk
+  std::uint32_t held_us = 0;  // time from receiving the entries until the reply; 0: unknown
+  std::uint32_t sync_us = 0;  // time from receiving the entries until they were on disk
 };
 
 struct AppendEntriesReply {
   bool success = false;
-  Index match_index;              // on success: our log ON DISK agrees with the leader's up to here
-  std::uint64_t round = 0;        // the latest round received in this term
-  std::uint32_t withhold_ms = 0;  // how long this node withholds votes after that round
-  Index rejected_index;           // on refusal: the prev_log_index that did not match,
-  Index conflict_index;           // the first index of the conflicting term,
-  Term conflict_term;             // and that term; 0: the log ends before conflict_index
-  FollowerTimes times = {};       // if they were asked for
+  Index match_index;              // on success: last index ON DISK that matches the leader
+  std::uint64_t round = 0;        // the latest heartbeat round received in this term
+  std::uint32_t withhold_ms = 0;  // how long the follower refuses to vote after receiving `round`
+  Index rejected_index;           // on refusal: the prev_log_index that did not match
+  Index conflict_index;           // on refusal: the first index of conflict_term, or last index + 1
+  Term conflict_term;             // on refusal: the term at rejected_index; 0: the log is too short
+  FollowerTimes times = {};       // set if the request had `asks_for_times`
   bool is_empty = false;          // on refusal: this replica needs a snapshot
 };
 
@@ -236,7 +247,7 @@ struct Config {
   // The founding members. What the log or a snapshot says about membership takes precedence. Empty
   // on a node that joins later.
   std::vector<NodeId> voters;
-  std::uint64_t seed = 1;   // of the election timeouts; different on each node
+  std::uint64_t seed = 1;   // random seed for election timeouts; must differ between nodes
   bool lease_reads = true;  // false: each read asks a majority (ReadIndex, thesis 6.4)
 
   std::uint64_t tick_interval_ms = 25;
@@ -244,16 +255,18 @@ struct Config {
   // After a second without writes, send heartbeats less often, so that an idle machine can sleep.
   // It also aligns the heartbeats of all groups of a node; see heartbeat_due_ms().
   bool slow_idle_heartbeats = false;
-  // See take_turns(). False: only random timers avoid split votes, as in the paper.
+  // Whether one of two simultaneous pre-candidates yields to the other. If false, only random
+  // timeouts avoid split votes, as in the paper (§5.2).
   bool takes_turns = true;
   std::uint64_t election_timeout_min_ms = 500;
   std::uint64_t election_timeout_max_ms = 1000;  // at least two ticks above the minimum
+  // How long a node refuses to vote after it has heard from a leader (thesis 4.2.3).
   std::uint64_t vote_withhold_ms = 300;
   std::uint64_t lease_ms = 250;  // at most 0.85 of vote_withhold_ms, to allow for clock drift
 
-  std::size_t max_append_size_bytes = 512 * 1024;      // entries in one AppendEntries
-  std::size_t max_inflight_size_bytes = 4 << 20;       // sent and not acknowledged, for each peer
-  std::size_t max_apply_size_bytes = 4 << 20;          // in one batch of committed entries
+  std::size_t max_append_size_bytes = 512 * 1024;      // limit for entries in one AppendEntries
+  std::size_t max_inflight_size_bytes = 4 << 20;       // limit for unacknowledged entries per peer
+  std::size_t max_apply_size_bytes = 4 << 20;          // limit for one batch of committed entries
   std::size_t applied_tail_size_bytes = 16 << 20;      // applied entries kept for slow followers
   std::size_t max_log_memory_size_bytes = 512u << 20;  // proposals are refused above this
   // Keep the log for members that were heard from within this time, so that a node that restarts
@@ -265,27 +278,28 @@ struct Config {
 // up to base_index are on disk but not in memory.
 struct Restored {
   HardState hard_state;
-  Index first_index{1};  // of the log on disk; earlier entries were deleted
+  Index first_index{1};  // first index of the log on disk; earlier entries were deleted
   Index base_index;
   Term base_term;
-  std::vector<Entry> entries;  // base_index + 1, base_index + 2, ...
-  Index applied_index;         // of the state machine; from base_index to the last entry
+  std::vector<Entry> entries;  // the log from base_index + 1 on
+  Index applied_index;         // the last applied entry; between base_index and the log's end
   // The configuration that the state machine has applied last. Index 0: none was recorded, and
   // Config::voters applies.
   Configuration configuration;
   Index configuration_index;
-  bool is_empty = false;  // see Raft::is_empty()
+  bool is_empty = false;  // the replica's data was deleted; see Raft::is_empty()
 };
 
 // ---- Outputs ------------------------------------------------------------------------------------
 
-// Write this atomically, and call synced(id) when it is on disk. `entries` replaces the log from
-// entries.front().index on: delete older entries from that index on.
+// A change to the persistent state. Write it atomically, and call synced(id) when it is on disk.
+// `entries` replaces all stored entries from entries.front().index on.
 struct Write {
   std::uint64_t id = 0;
   std::optional<HardState> hard_state;
   std::vector<Entry> entries;
 
+  // Returns the approximate total size of `entries`.
   [[nodiscard]] std::size_t size_bytes() const {
     std::size_t total = 0;
     for (const Entry& entry : entries) total += entry.size_bytes();
@@ -293,21 +307,24 @@ struct Write {
   }
 };
 
+// The answer to Raft::read().
 struct ReadResult {
   std::uint64_t id = 0;
   bool ok = false;          // false: leadership was lost first, and nothing was read
   Index index;              // answer the read when the state machine has applied this index
-  std::uint64_t round = 0;  // that a majority has answered; 0: the leader had a lease
+  std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0: a lease did
 };
 
-// A follower needs entries that are no longer in memory: read them from disk, then call fetched().
+// A request for log entries that a follower needs and that are no longer in memory. Read them from
+// disk, then call fetched().
 struct Fetch {
   NodeId peer;
   Index from;
   std::size_t max_size_bytes = 0;
-  Index to;  // at most up to here; these entries are applied and can't change
+  Index to;  // the last index to read; entries up to it are applied and can't change
 };
 
+// The work that Raft asks its owner to do. The top of this file says how to handle it.
 struct Ready {
   std::vector<Message> messages;
   std::optional<Write> write;
@@ -321,7 +338,7 @@ struct Ready {
 
 enum class Role : std::uint8_t { kFollower, kPreCandidate, kCandidate, kLeader };
 
-// Returns the name for log lines and INFO.
+// Returns the name of `role`, for log lines and INFO.
 [[nodiscard]] inline std::string_view role_name(Role role) {
   switch (role) {
     case Role::kFollower:
@@ -342,9 +359,10 @@ enum class ProposeStatus : std::uint8_t {
   kTransferring,  // not appended: leadership is being transferred
   kChanging,   // not appended: another membership change, or this term's no-op, must commit first
   kUnchanged,  // not appended: these already are the members
-  kLogFull,    // not appended: max_log_memory_size_bytes wait for the disk or for followers
+  kLogFull,    // not appended: the log in memory exceeds max_log_memory_size_bytes
 };
 
+// The result of a proposal. If it was accepted, `term` and `index` identify its log entry.
 struct Proposed {
   ProposeStatus status = ProposeStatus::kNotLeader;
   Term term;
@@ -357,11 +375,11 @@ struct PeerStatus {
   Index next_index;
   Index match_index;
   bool needs_snapshot = false;
-  bool reachable = false;  // it answered within an election timeout
+  bool reachable = false;  // the peer answered within an election timeout
 };
 
-// nullopt if the state is consistent, else a description of the problem (a gap in the log, a
-// decreasing term, an applied index beyond the log).
+// Checks the state that was read from disk. Returns nullopt if it is consistent, and otherwise the
+// problem: a gap in the log, a decreasing term, or an applied index outside the log.
 [[nodiscard]] inline std::optional<std::string> check_restored(const Restored& restored) {
   Term term = restored.base_term;
   Index index = restored.base_index;
@@ -390,6 +408,7 @@ struct PeerStatus {
   std::abort();
 }
 
+// Asserts an invariant, in release builds too: prints `what` and aborts unless `holds` is true.
 inline void require(bool holds, const char* what) {
   if (!holds) broken_invariant(what);
 }
@@ -398,42 +417,52 @@ inline void require(bool holds, const char* what) {
 
 // ---- The in-memory part of the log --------------------------------------------------------------
 
+// The newest entries of the log, which Raft keeps in memory.
+//
 //   on disk only        │ base_index │ entries in memory ...          │
 //   1, 2, 3, ...        │ (its term  │ base_index + 1 ... last_index()│
 //                       │ is known)  │                                │
 class Log {
  public:
+  // Creates a log whose `entries` follow `base_index`. Aborts if their indexes have a gap.
   Log(Index base_index, Term base_term, std::vector<Entry> entries);
 
+  // Returns the index before the first entry in memory.
   [[nodiscard]] Index base_index() const { return base_index_; }
+  // Returns the index of the last entry, or base_index() if no entry is in memory.
   [[nodiscard]] Index last_index() const { return base_index_ + entries_.size(); }
+  // Returns the term at last_index().
   [[nodiscard]] Term last_term() const { return term_at(last_index()); }
+  // Returns the approximate size of the entries in memory.
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
-  // Whether the term of `index` is known here: base_index <= index <= last_index.
+  // Returns whether the term of entry `index` is in memory.
   [[nodiscard]] bool knows(Index index) const {
     return index >= base_index_ && index <= last_index();
   }
+  // Returns the term of entry `index`. Aborts unless knows(index).
   [[nodiscard]] Term term_at(Index index) const {
     require(knows(index), "the term of a log entry was read that is not in memory");
     return index == base_index_ ? base_term_ : at(index).term;
   }
+  // Returns an entry. Requires base_index() < index <= last_index(), and does not check it.
   [[nodiscard]] const Entry& at(Index index) const;
 
+  // Appends `entry`. Aborts unless its index is last_index() + 1.
   void append(Entry entry);
-  // Removes the entry `from` and everything after it.
+  // Removes the entry `from` and all later ones (§5.3). Aborts unless from > base_index().
   void truncate(Index from);
-  // Removes applied entries from the front until at most `keep_size_bytes` remain.
+  // Removes the oldest entries until at most `keep_size_bytes` remain, but none after `applied`.
   void trim(Index applied, std::size_t keep_size_bytes);
-  // Removes all entries. The next one follows this position.
+  // Removes all entries. The next entry will have the index base_index + 1.
   void reset(Index base_index, Term base_term) {
     base_index_ = base_index;
     base_term_ = base_term;
     entries_.clear();
     size_bytes_ = 0;
   }
-  // Copies entries `from` to `to` (inclusive): at least one, and no more than fit into
-  // `max_size_bytes`.
+  // Returns the entries `from` to `to` (inclusive), which must be in memory. Stops before
+  // `max_size_bytes` is exceeded, but returns at least one entry.
   [[nodiscard]] std::vector<Entry> slice(Index from, Index to, std::size_t max_size_bytes) const;
 
  private:
@@ -445,189 +474,268 @@ class Log {
 
 // ---- Raft ---------------------------------------------------------------------------------------
 
+// One member of a Raft group. Its "owner" is the code that calls it and does its I/O. `now_ms` is
+// always the time of a monotonic clock, in milliseconds.
 class Raft {
   static constexpr std::size_t kMaxHeldMessages = 256;
   static constexpr std::uint64_t kIdleAfterMs = 1000;
   // The owner may combine writes up to this size; a single write can be larger.
   static constexpr std::size_t kWrittenTogetherBytes = 8 << 20;
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
-  static constexpr std::uint64_t kMaxBacklogMs = 3000;  // see expect_busy_disk()
+  // The longest delay that a series of small writes may add before the disk counts as stalled.
+  static constexpr std::uint64_t kMaxBacklogMs = 3000;
 
  public:
-  // `restored` is the state on disk. A restarted node may have forgotten a promise to a leader's
-  // lease, so it withholds votes for vote_withhold_ms from now on.
+  // ---- The calls that every user needs ----------------------------------------------------------
+
+  // Creates a follower from `restored`, the state on disk (Figure 2); pass {} for a new node. May
+  // abort on a state that check_restored() rejects. The node refuses to vote for the first
+  // vote_withhold_ms, because a leader's lease may rely on a promise from before the restart.
   Raft(Config config, Restored restored, std::uint64_t now_ms);
 
-  // ---- inputs
-  // Call it at least every max_tick_ms(). A call that is more than tick_interval_ms late counts as
-  // late by tick_interval_ms.
+  // Advances the timers, which start elections and send heartbeats (§5.2). Call it every
+  // tick_interval_ms, or at least every max_tick_ms(). A longer delay adds at most one
+  // tick_interval_ms to the timers.
   void tick(std::uint64_t now_ms);
+
+  // Processes a message from another node (Figure 2). Messages may be lost, duplicated or
+  // reordered. Ignores a message that is addressed to another node.
   void step(std::uint64_t now_ms, const Message& message);
+
+  // Appends `data` to the leader's log (§5.3), and returns the entry's term and index. The proposal
+  // has succeeded when an entry with both appears in Ready::committed. Fails with kNotLeader,
+  // kTransferring or kLogFull, and then appends nothing.
   [[nodiscard]] Proposed propose(std::uint64_t now_ms, Payload data);
-  // Requests a linearizable read. The answer appears in Ready::reads under `id`. False: not the
-  // leader.
+
+  // Requests a linearizable read (§8; thesis 6.4). The answer appears in Ready::reads under `id`,
+  // which the caller chooses. Returns false if this node is not the leader.
   [[nodiscard]] bool read(std::uint64_t now_ms, std::uint64_t id);
-  // The fast path: with a valid lease, the index that must be applied before reading; otherwise
-  // nullopt.
-  [[nodiscard]] std::optional<Index> lease_read(std::uint64_t now_ms);
-  // All writes up to and including `write_id` are on disk.
+
+  // Returns whether take_ready() has work for the owner. Check it after every input.
+  [[nodiscard]] bool has_ready() const;
+
+  // Returns the messages to send, the state to write and the entries to apply, each only once. The
+  // next batch of committed entries comes only after applied() has confirmed the previous one.
+  [[nodiscard]] Ready take_ready(std::uint64_t now_ms);
+
+  // Reports that all writes up to and including `write_id` are on disk. This releases the messages
+  // that depend on them (Figure 2). Aborts if take_ready() has not returned that write yet.
   void synced(std::uint64_t now_ms, std::uint64_t write_id);
-  // The disk has a write of this size to process, so other writes may take longer for a while. Call
-  // it for the writes of other groups that use the same disk.
-  void expect_busy_disk(std::size_t size_bytes);
-  // Makes an idle leader write its term and vote again, so that it notices a stalled disk.
-  void probe_disk() {
-    if (role_ == Role::kLeader && pending_writes_.empty()) save_hard_state();
-  }
-  // The state machine has applied all entries up to `index`.
+
+  // Reports that the state machine has applied all entries up to `index` (Figure 2: lastApplied).
+  // Aborts if `index` decreases, or has not been in Ready::committed yet.
   void applied(std::uint64_t now_ms, Index index);
-  // The owner dropped committed entries without applying them: return them in Ready::committed
-  // again.
-  void hand_out_again();
-  // Answers a Fetch with the entries from Fetch::from on and the term of the entry before them. No
-  // entries: they could not be read, and the next heartbeat tries again.
+
+  // Answers a Fetch with the entries from Fetch::from on and the term of the entry before them.
+  // Pass no entries if they could not be read; Raft asks again after the next heartbeat.
   void fetched(std::uint64_t now_ms, NodeId peer, Term prev_log_term, std::vector<Entry> entries);
-  // The connection to a peer broke. If that peer was the leader, this node may start a pre-vote as
-  // soon as it no longer withholds votes, without waiting for the election timeout.
-  void unreachable(std::uint64_t now_ms, NodeId peer);
-  // Changes the members of the group (§6): in one step if the voters stay the same, else through a
-  // joint configuration. The change is complete when configuration() is not joint and
-  // configuration_index() has committed. Also records the founding members, if they were never
-  // recorded (index 0).
+
+  // Returns whether this node considers itself the leader. A newer leader may exist, so use read()
+  // before serving a read (§8).
+  [[nodiscard]] bool is_leader() const { return role_ == Role::kLeader; }
+
+  // Returns the leader to which clients should be redirected (§8), or 0 if none is known.
+  [[nodiscard]] NodeId leader() const { return leader_; }
+
+  // ---- Advanced: membership (§6) ----------------------------------------------------------------
+
+  // Proposes new members (§6): in one step if the voters stay the same, else through a joint
+  // configuration. The change is complete when configuration() is not joint and
+  // configuration_index() has committed. Passing the founding members records them in the log, if
+  // it has no configuration yet. Fails as propose() does, with kChanging, or with kUnchanged (also
+  // if `voters` is empty).
   [[nodiscard]] Proposed change_members(std::uint64_t now_ms, std::vector<NodeId> voters,
                                         std::vector<NodeId> learners);
-  // For a group without founding members: makes this node its only voter. Only one node may ever
-  // call it, and again after each restart. Does nothing once members are known.
-  void found_alone() {
-    if (configuration_index() != Index{} || !configuration().voters.empty()) return;
-    configurations_.back().configuration.voters = {config_.id};
+  // Returns the newest membership in the log. It is in effect even before it commits (§6).
+  [[nodiscard]] const Configuration& configuration() const {
+    return configurations_.back().configuration;
   }
-  // Sets Config::voters later, for a node that learns after its start that it is a founder. All
-  // founders must use the same list. The log must be empty.
+  // Returns the index of the entry that set configuration(), or 0 for the founding members.
+  [[nodiscard]] Index configuration_index() const { return configurations_.back().index; }
+  // Sets Config::voters, for a node that learns after its start that it is a founder. All founders
+  // must use the same list. Aborts if the log is not empty.
   void bootstrap(std::vector<NodeId> voters) {
     require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
     std::sort(voters.begin(), voters.end());
     config_.voters = configurations_.back().configuration.voters = std::move(voters);
     follow_configuration();
   }
-  // For a group whose majority is lost for good: makes this node its only voter. Entries that it
+  // Founds a group with this node as its only voter. Does nothing once members are known. Only one
+  // node of the group may ever call it, and that node calls it again after each restart.
+  void found_alone() {
+    if (configuration_index() != Index{} || !configuration().voters.empty()) return;
+    configurations_.back().configuration.voters = {config_.id};
+  }
+
+  // ---- Advanced: log compaction and snapshots (§7) ----------------------------------------------
+
+  // Returns the index up to which the log on disk may be deleted (§7). These entries are applied,
+  // and no member that answered within keep_log_for_ms needs them.
+  [[nodiscard]] Index compactable_index() const;
+  // Reports that old entries were deleted, so that the log on disk begins at `first_index` (§7).
+  void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
+  // Reports that this leader is sending `peer` a snapshot up to `last_included_index` (§7), so that
+  // the log after it is kept. Does nothing if the peer needs no snapshot.
+  void sending_snapshot(NodeId peer, Index last_included_index);
+  // Reports to the leader that `peer` has installed a snapshot up to the index `installed` (§7).
+  // Pass 0 if the transfer failed or was refused. A peer that still needs a snapshot appears in
+  // Ready::snapshots again.
+  void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed);
+  // Returns whether this node should install `snapshot`: its log lacks the snapshot's last entry
+  // (Figure 13, step 6), or its data was deleted. Returns false on a leader and while installing.
+  [[nodiscard]] bool needs(const Snapshot& snapshot) const;
+  // Begins to install a completely received snapshot (Figure 13). Returns false if it is no longer
+  // needed. Otherwise the owner must replace the log and the state machine on disk, and call
+  // installed(); nothing is appended or applied until then. Call take_ready() first: this function
+  // aborts if entries still wait for Ready::write.
+  [[nodiscard]] bool begin_install(std::uint64_t now_ms, const Snapshot& snapshot);
+  // Reports that the snapshot of begin_install() or begin_drop() is on disk (Figure 13). Aborts if
+  // neither was called, or if entries are still being applied.
+  void installed(std::uint64_t now_ms);
+  // Returns whether Raft is waiting for installed().
+  [[nodiscard]] bool is_installing() const { return installing_.has_value(); }
+
+  // ---- Advanced: leases (thesis 6.4.1) ----------------------------------------------------------
+
+  // Starts a linearizable read without going through Ready (thesis 6.4.1). Returns the index that
+  // must be applied before reading. Returns nullopt if there is no lease; call read() then.
+  [[nodiscard]] std::optional<Index> lease_read(std::uint64_t now_ms);
+  // Returns whether this node leads and may serve reads without asking a majority (thesis 6.4.1).
+  [[nodiscard]] bool has_lease(std::uint64_t now_ms) const;
+  // Returns when the lease ends, on the clock of `now_ms`, or 0 if there is none.
+  [[nodiscard]] std::uint64_t lease_until_ms() const { return lease_until_ms_; }
+  // Returns whether this node refuses to vote, because a leader's lease may rely on it
+  // (thesis 4.2.3). Elections for a leadership transfer are exempt.
+  [[nodiscard]] bool withholds_votes(std::uint64_t now_ms) const;
+
+  // ---- Advanced: leadership transfer and failure detection --------------------------------------
+
+  // Starts to transfer leadership to `to`, by default to the most advanced voter (thesis 3.10).
+  // Gives up after election_timeout_max_ms. If `is_patient`, the leader waits up to half of that
+  // time for its entries to be applied, so that their clients get replies. Does nothing if this
+  // node does not lead, if a transfer is in progress, or if `to` is not another voter.
+  void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool is_patient = false);
+  // Returns whether a leadership transfer is in progress. Proposals are refused during it.
+  [[nodiscard]] bool transferring() const { return transfer_.has_value(); }
+  // Reports that the connection to `peer` broke. A leader will resend the unacknowledged entries. A
+  // follower that lost its leader starts a pre-vote soon after it stops withholding votes, without
+  // waiting for the election timeout.
+  void unreachable(std::uint64_t now_ms, NodeId peer);
+  // Returns whether this node stepped down because no majority answered (thesis 6.2), and has known
+  // no leader since.
+  [[nodiscard]] bool lost_quorum() const { return lost_quorum_; }
+  // Returns whether a write has waited for the disk for more than election_timeout_max_ms; large
+  // writes get more time. A leader then transfers its leadership, and a follower does not campaign.
+  [[nodiscard]] bool disk_stalled() const;
+  // Reports a write of `size_bytes` by another group on the same disk. disk_stalled() then allows
+  // this group's writes more time.
+  void expect_busy_disk(std::size_t size_bytes);
+  // Makes an idle leader write its term and vote again, so that it notices a stalled disk.
+  void probe_disk() {
+    if (role_ == Role::kLeader && pending_writes_.empty()) save_hard_state();
+  }
+
+  // ---- Advanced: lost and deleted data (not in the paper) ---------------------------------------
+
+  // Allows or forbids this node to vote and campaign. Forbid it on a node without data until a
+  // leader has admitted the node: it may have voted before its data was lost.
+  void set_may_vote(bool may_vote) { may_vote_ = may_vote; }
+  // Returns whether this node may vote: set_may_vote() allows it, and no data is known to be
+  // missing.
+  [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten() && !is_empty_; }
+  // Returns whether this node has lost entries that it had acknowledged, and has not caught up yet.
+  // The leader detects the loss. This state survives a restart.
+  [[nodiscard]] bool has_forgotten() const { return catch_up_to_ != Position{}; }
+  // Returns the members that have lost acknowledged entries and have not caught up yet. A follower
+  // knows this only about itself.
+  [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
+  // Begins to delete the data of a node that a committed change has removed from the group. The
+  // owner must replace the log and the state machine by an empty state at the returned position,
+  // keep term and vote, and call installed(). Returns nullopt if the node leads, has no data, or
+  // has unfinished work; call take_ready() first.
+  [[nodiscard]] std::optional<Snapshot> begin_drop(std::uint64_t now_ms);
+  // Returns whether this replica's data was deleted with begin_drop(). An empty replica accepts no
+  // entries and does not vote until it gets a snapshot.
+  [[nodiscard]] bool is_empty() const { return is_empty_; }
+  // Makes this node the only voter of a group whose majority is lost for good. Entries that it
   // lacks are lost, even committed ones. The owner must keep the other members away forever.
   void recover_alone(std::uint64_t now_ms) {
     constexpr std::uint64_t kMostMissedTerms = 1'000'000;
     become_follower(now_ms, Term{current_term_.value + kMostMissedTerms}, {});
     append_configuration({{config_.id}, {}, {}});
   }
-  // The log on disk now begins at `first_index`.
-  void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
-  // Leader: a snapshot up to `last_included_index` is being sent to `peer`.
-  void sending_snapshot(NodeId peer, Index last_included_index);
-  // Leader: `peer` has installed a snapshot up to `installed`; 0: the transfer failed or was
-  // refused. If the peer still needs a snapshot, it will be listed in Ready::snapshots again.
-  void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed);
-  // Follower: a complete snapshot has arrived. Take everything from Ready first. True: the owner
-  // must now replace the log and the state machine on disk and call installed(); nothing is
-  // appended or applied until then. False: the snapshot is no longer needed.
-  [[nodiscard]] bool begin_install(std::uint64_t now_ms, const Snapshot& snapshot);
-  void installed(std::uint64_t now_ms);
-  // For a node that a committed change has removed from the group. Take everything from Ready first.
-  // The owner must then replace the log and the state machine by an empty state at the returned
-  // position, and call installed(). Term and vote stay on disk. nullopt: not now.
-  [[nodiscard]] std::optional<Snapshot> begin_drop(std::uint64_t now_ms);
-  // Transfers leadership to `to`, or by default to the most advanced voter. Does nothing on a
-  // follower, or if `to` is not another voter. `is_patient`: it first waits a moment until its
-  // entries are applied, so that their clients get answers.
-  void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool is_patient = false);
-  // Sends `peer` the commit index now instead of with the next heartbeat, because a client of that
-  // node waits for it.
-  void send_commit_index(NodeId peer);
-  // Leader: while true, new proposals are neither sent nor written to disk, so that more of them
-  // share a message and a write. Ignored during a leadership transfer.
+
+  // ---- Advanced: batching, latency and memory ---------------------------------------------------
+
+  // Holds back a leader's new entries while `hold` is true, so that more of them share a message
+  // and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
   void hold_proposals(bool hold) { holds_proposals_ = hold; }
-  // A node without data must not vote until a leader has admitted it: it may have voted before its
-  // data was lost.
-  void set_may_vote(bool may_vote) { may_vote_ = may_vote; }
-  // Leader: propose() would return kLogFull.
-  [[nodiscard]] bool log_is_full() const { return is_leader() && log_memory_is_full(); }
-
-  // ---- outputs
-  [[nodiscard]] bool has_ready() const;
-  [[nodiscard]] Ready take_ready(std::uint64_t now_ms);
-
-  // ---- state
-  // The newest membership in the log, committed or not: a change takes effect as soon as it is in
-  // the log (§6).
-  [[nodiscard]] const Configuration& configuration() const {
-    return configurations_.back().configuration;
-  }
-  [[nodiscard]] Index configuration_index() const { return configurations_.back().index; }
-  // Whether installing the snapshot would advance this node.
-  [[nodiscard]] bool needs(const Snapshot& snapshot) const;
-  [[nodiscard]] bool is_installing() const { return installing_.has_value(); }
-  // The log may be deleted up to here: it is applied, and no reachable member needs it.
-  [[nodiscard]] Index compactable_index() const;
-  [[nodiscard]] Role role() const { return role_; }
-  [[nodiscard]] bool is_leader() const { return role_ == Role::kLeader; }
-  [[nodiscard]] NodeId id() const { return config_.id; }
-  [[nodiscard]] NodeId leader() const { return leader_; }  // 0: unknown
-  [[nodiscard]] Term current_term() const { return current_term_; }
-  [[nodiscard]] NodeId voted_for() const { return voted_for_; }
-  [[nodiscard]] Index commit_index() const { return commit_index_; }
-  [[nodiscard]] Index last_applied() const { return last_applied_; }
-  [[nodiscard]] Index durable_index() const { return durable_index_; }
-  // Entries up to here were handed out in Ready::write.
-  [[nodiscard]] Index handed_out_index() const { return write_from_ - 1; }
-  // Of the log on disk.
-  [[nodiscard]] Index first_index() const { return first_index_; }
-  [[nodiscard]] const Log& log() const { return log_; }
-  [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten() && !is_empty_; }
-  // This replica has no data. It takes no entries and does not vote until it gets a snapshot.
-  [[nodiscard]] bool is_empty() const { return is_empty_; }
-  // A leader has found that this node lacks entries that it had acknowledged, and the node has not
-  // caught up yet. A restart does not change this.
-  [[nodiscard]] bool has_forgotten() const { return catch_up_to_ != Position{}; }
-  // Whether the disk has the current term, vote and has_forgotten().
-  [[nodiscard]] bool is_hard_state_durable() const { return synced_write_id_ >= hard_state_write_; }
-  // The members that are in this state, as far as this node knows. Only a leader knows of others.
-  [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
-  // Whether commit_index() covers everything that was committed before this term, and everything
-  // that the leader has reported committed since. False until the leader has committed an entry of
-  // its term.
-  [[nodiscard]] bool is_current() const;
-  // The highest commit index that a leader has reported; may be beyond the end of our log.
-  [[nodiscard]] Index leader_commit_index() const { return leader_commit_index_; }
-  // Follower: the latest heartbeat round received in this term.
-  [[nodiscard]] std::uint64_t round_received() const { return round_received_; }
-  // Leader: the latest heartbeat round sent in this term; 0: none yet.
-  [[nodiscard]] std::uint64_t round_sent() const { return round_; }
-  [[nodiscard]] bool has_lease(std::uint64_t now_ms) const;
-  [[nodiscard]] std::uint64_t lease_until_ms() const { return lease_until_ms_; }
-  // While true, this node gives nobody its vote, because a leader's lease may rely on it.
-  [[nodiscard]] bool withholds_votes(std::uint64_t now_ms) const;
-  // The election timer. At its end, a follower starts an election, and a leader steps down. A
-  // leader's timer starts again whenever a majority has answered.
-  [[nodiscard]] std::uint64_t election_timeout_ms() const { return election_timeout_ms_; }
-  [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
-    return timer_ms(now_ms) - election_since_ms_;
-  }
-  // The longest time between two ticks that the current state allows.
+  // Sends `peer` the commit index now instead of with the next heartbeat, for a client that waits
+  // there. Does nothing if this node does not lead, or has already sent that index.
+  void send_commit_index(NodeId peer);
+  // Makes Ready::committed repeat the entries after last_applied(). Call it after dropping
+  // committed entries without applying them.
+  void hand_out_again();
+  // Returns how long the owner may wait between the last tick() and the next. This is
+  // tick_interval_ms, unless slow_idle_heartbeats is set and the group is idle.
   [[nodiscard]] std::uint64_t max_tick_ms() const;
-  [[nodiscard]] bool transferring() const { return transfer_.has_value(); }
-  // This node was the leader and stepped down because no majority answered. False again under a new
-  // leader.
-  [[nodiscard]] bool lost_quorum() const { return lost_quorum_; }
-  // A write has been waiting for the disk for too long. A leader then hands over its leadership,
-  // and a follower does not campaign.
-  [[nodiscard]] bool disk_stalled() const;
-  // Since when this node knows no leader; only meaningful while leader() is 0.
-  [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
-  [[nodiscard]] std::vector<PeerStatus> peers() const;
-  [[nodiscard]] const Config& config() const { return config_; }
-  // Changes these two settings of Config, for an owner whose groups share memory.
+  // Sets max_log_memory_size_bytes and applied_tail_size_bytes of Config, and frees applied entries
+  // above the new limits. An owner of several groups uses it to divide its memory.
   void limit_log(std::size_t max_size_bytes, std::size_t applied_tail_size_bytes) {
     config_.max_log_memory_size_bytes = max_size_bytes;
     config_.applied_tail_size_bytes = applied_tail_size_bytes;
     trim_log();
   }
+  // Returns whether this node leads and its log in memory is too large to accept proposals.
+  [[nodiscard]] bool log_is_full() const { return is_leader() && log_memory_is_full(); }
+
+  // ---- Advanced: inspecting the state -----------------------------------------------------------
+
+  // Returns this node's id.
+  [[nodiscard]] NodeId id() const { return config_.id; }
+  // Returns the settings in effect. For the members, see configuration().
+  [[nodiscard]] const Config& config() const { return config_; }
+  // Returns this node's role (§5.1; thesis 9.6 for the pre-candidate).
+  [[nodiscard]] Role role() const { return role_; }
+  // Returns the latest term that this node has seen (Figure 2: currentTerm).
+  [[nodiscard]] Term current_term() const { return current_term_; }
+  // Returns the node that has our vote in this term, or 0 (Figure 2: votedFor).
+  [[nodiscard]] NodeId voted_for() const { return voted_for_; }
+  // Returns whether the current term, vote and HardState::catch_up_to are on disk.
+  [[nodiscard]] bool is_hard_state_durable() const { return synced_write_id_ >= hard_state_write_; }
+  // Returns the part of the log that is in memory.
+  [[nodiscard]] const Log& log() const { return log_; }
+  // Returns the first index of the log on disk. Earlier entries were compacted (§7).
+  [[nodiscard]] Index first_index() const { return first_index_; }
+  // Returns the index of the last entry that take_ready() has returned for writing.
+  [[nodiscard]] Index handed_out_index() const { return write_from_ - 1; }
+  // Returns the index up to which this node's log is on disk.
+  [[nodiscard]] Index durable_index() const { return durable_index_; }
+  // Returns the highest index known to be committed (Figure 2: commitIndex).
+  [[nodiscard]] Index commit_index() const { return commit_index_; }
+  // Returns the highest index that the state machine has applied (Figure 2: lastApplied).
+  [[nodiscard]] Index last_applied() const { return last_applied_; }
+  // Returns the highest commit index received from a leader. It may be beyond the end of our log.
+  [[nodiscard]] Index leader_commit_index() const { return leader_commit_index_; }
+  // Returns whether commit_index() is up to date: it has reached an entry of this term (§8) and
+  // leader_commit_index(). Returns false without a leader, and while installing a snapshot.
+  [[nodiscard]] bool is_current() const;
+  // Returns the other members and their replication progress, which only a leader keeps current.
+  [[nodiscard]] std::vector<PeerStatus> peers() const;
+  // Returns the number of the latest heartbeat round that this leader has sent in its term.
+  [[nodiscard]] std::uint64_t round_sent() const { return round_; }
+  // Returns the number of the latest heartbeat round received in this term, or 0.
+  [[nodiscard]] std::uint64_t round_received() const { return round_received_; }
+  // Returns the current, randomized election timeout (§5.2). When it expires, a follower starts a
+  // pre-vote, and a leader steps down (thesis 6.2).
+  [[nodiscard]] std::uint64_t election_timeout_ms() const { return election_timeout_ms_; }
+  // Returns how much of the election timeout has passed. A follower restarts the timer when it
+  // hears from its leader, and a leader when a majority has answered.
+  [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
+    return timer_ms(now_ms) - election_since_ms_;
+  }
+  // Returns the `now_ms` since which this node has known no leader. Valid only while leader() is 0.
+  [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
 
  private:
   struct Inflight {
@@ -637,32 +745,33 @@ class Raft {
   struct Peer {
     NodeId id;
     Index next_index;          // the next entry to send
-    Index match_index;         // known to be on its disk up to here
-    Term prev_term;            // of the entry at next_index - 1, if that had to be fetched; else 0
+    Index match_index;         // the last entry known to be on the peer's disk
+    Term prev_term;            // term at next_index - 1, in case that is not in memory; 0: unknown
     bool replicating = false;  // true: pipelined; false: probing, one AppendEntries at a time
     bool probe_pending = false;     // a probe with entries is unanswered
-    std::uint64_t probe_round = 0;  // the first round after probing began
-    Index fetch_from;               // a Fetch of fetch_from to fetch_to is under way; 0: none
+    std::uint64_t probe_round = 0;  // the first heartbeat round after probing began
+    Index fetch_from;               // first index of the Fetch in flight; 0: none
     Index fetch_to;
     std::deque<Inflight> inflight;
     std::size_t inflight_size_bytes = 0;
     std::uint64_t acked_round = 0;
-    std::uint64_t withhold_ms = 0;  // from its last acknowledgement
-    Index commit_index_sent;        // the latest commit index sent to it
+    std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
+    Index commit_index_sent;        // the latest commit index sent to the peer
     bool vote_granted = false;
-    std::uint64_t heard_ms = 0;  // in ticked_ms_
+    std::uint64_t heard_ms = 0;  // ticked_ms_ when the peer's last message arrived
     bool needs_snapshot = false;
-    Index snapshot_index;  // the minimum index of the snapshot it needs
-    // For the case that it forgets entries
-    Term match_term;                // of the entry at match_index; 0: not known
+    Index snapshot_index;  // the lowest index at which the peer's snapshot may end
+    // State for detecting and repairing a peer that has lost acknowledged entries
+    Term match_term;                // term of the entry at match_index; 0: unknown
     std::uint64_t match_round = 0;  // the latest round sent when match_index last rose
-    std::uint64_t first_round = 0;  // replies to earlier rounds may come from the lost disk
-    Index catch_up_index;           // it counts for no commit until it has this entry; 0: it counts
+    std::uint64_t first_round = 0;  // replies to earlier rounds predate the loss, and are ignored
+    Index catch_up_index;           // index the peer must reach to count for commits again; 0: none
   };
   struct ConfigurationAt {
     Index index;
     Configuration configuration;
   };
+  // A heartbeat round: one heartbeat to every peer.
   struct Round {
     std::uint64_t number;
     std::uint64_t sent_ms;
@@ -670,16 +779,17 @@ class Raft {
   struct PendingWrite {
     std::uint64_t id;
     Index last_index;        // this write makes the log durable up to here; lowered by truncation
-    std::uint64_t since_ms;  // in ticked_ms_
+    std::uint64_t since_ms;  // ticked_ms_ when take_ready() returned the write
     std::size_t size_bytes;
   };
+  // A message that may be sent only when write `write_id` is on disk.
   struct Held {
     std::uint64_t write_id;
     Message message;
   };
   struct WaitingRead {
     std::uint64_t id;
-    std::uint64_t round;  // 0: not assigned to a round yet
+    std::uint64_t round;  // the heartbeat round that will confirm the read; 0: none yet
     Index index;
   };
   struct Transfer {
@@ -736,7 +846,7 @@ class Raft {
     const Configuration& now = configuration();
     return !now.is_joint() && now.voters.size() == 1 && now.voters.front() == config_.id;
   }
-  [[nodiscard]] std::uint64_t heartbeat_due_ms() const;  // in ticked_ms_
+  [[nodiscard]] std::uint64_t heartbeat_due_ms() const;
   [[nodiscard]] bool is_idle() const;
   void adopt(Index index, Configuration configuration);
   void follow_configuration();
@@ -799,7 +909,7 @@ class Raft {
 
   void save_hard_state() { hard_state_write_ = next_write_id_; }
   [[nodiscard]] bool hard_state_pending() const { return hard_state_write_ == next_write_id_; }
-  // The last entry that may be sent to peers and written to disk now; see hold_proposals().
+  // Returns the last index that may be sent to peers and written to disk now; see hold_proposals().
   [[nodiscard]] Index released_index() const {
     const bool held =
         holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
@@ -838,70 +948,73 @@ class Raft {
   Term current_term_;
   NodeId voted_for_;
   Log log_;
-  Position catch_up_to_;  // see HardState
+  Position catch_up_to_;  // the log position to reach before voting again, after losing entries
 
   // The configuration in force at the first entry in memory, then each later one in the log. The
   // last one is current; the others are needed if it is truncated.
   std::deque<ConfigurationAt> configurations_;
-  Index first_index_;  // of the log on disk
+  Index first_index_;  // first index of the log on disk
 
   // Volatile state
   Role role_ = Role::kFollower;
   NodeId leader_;
   Index commit_index_;
   Index last_applied_;
-  Index apply_handed_;    // handed out in Ready::committed, perhaps not applied yet
+  Index apply_handed_;    // the last index returned in Ready::committed, perhaps not applied yet
   Index durable_index_;   // our log is on disk up to here
   Index verified_index_;  // our log agrees with the log of this term's leader up to here
   bool may_vote_ = true;
   bool lost_quorum_ = false;
   std::optional<Snapshot> installing_;
   bool is_empty_ = false;
-  bool is_dropping_ = false;        // installing_ is the empty state
-  Index leader_compactable_index_;  // received from leaders
-  Index leader_commit_index_;       // received from leaders; may be beyond the end of our log
+  bool is_dropping_ = false;        // installing_ comes from begin_drop(), not from a leader
+  Index leader_compactable_index_;  // the highest compactable index received from a leader
+  Index leader_commit_index_;       // the highest commit index received; may exceed our log
   std::uint64_t leaderless_since_ms_ = 0;
 
   // Time
   std::uint64_t last_tick_ms_;
-  std::uint64_t ticked_ms_ = 0;          // time since the start, without pauses
-  std::uint64_t election_since_ms_ = 0;  // by timer_ms(); leader: last answer of a majority
+  // The clock of the timeouts at the last tick: time since the start, without pauses of the
+  // process.
+  std::uint64_t ticked_ms_ = 0;
+  // timer_ms() when the election timer was restarted. A leader restarts it when a majority answers.
+  std::uint64_t election_since_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
-  std::uint64_t heartbeat_sent_ms_ = 0;  // by timer_ms()
+  std::uint64_t heartbeat_sent_ms_ = 0;  // timer_ms() at the last heartbeat
   std::uint64_t withhold_until_ms_;
   bool leader_stream_broken_ = false;
-  std::uint64_t next_tick_ms_ = config_.tick_interval_ms;  // set by the last tick
-  std::uint64_t last_active_ms_ = 0;  // in ticked_ms_: the last append or read round
+  std::uint64_t next_tick_ms_ = config_.tick_interval_ms;  // max_tick_ms() at the last tick
+  std::uint64_t last_active_ms_ = 0;  // ticked_ms_ at the last append, or read without a lease
   std::uint64_t early_vote_at_ms_ = 0;
-  Term yielded_term_;  // see take_turns()
+  Term yielded_term_;  // the last term for which this node yielded to another pre-candidate
   std::uint64_t round_received_ = 0;
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
-  std::uint64_t synced_ms_ = 0;         // in ticked_ms_: when a write last completed
-  std::uint64_t disk_busy_ms_ = 0;      // in ticked_ms_: until then, a slow disk is not stalled
-  std::uint64_t hard_state_write_ = 0;  // the write that contains the current term and vote
-  Index write_from_;                    // entries from here on are not handed out yet
+  std::uint64_t synced_ms_ = 0;         // ticked_ms_ when a write last completed
+  std::uint64_t disk_busy_ms_ = 0;      // the disk is not considered stalled before this ticked_ms_
+  std::uint64_t hard_state_write_ = 0;  // id of the write with the current term and vote
+  Index write_from_;                    // the first index not yet returned in Ready::write
   bool holds_proposals_ = false;
   std::deque<PendingWrite> pending_writes_;
   std::vector<Held> held_;
 
   // Leaders and candidates
   std::vector<Peer> peers_;
-  Index term_start_index_;  // of this leader's no-op
+  Index term_start_index_;  // index of the no-op that began this leader's term
   std::uint64_t round_ = 0;
   std::deque<Round> rounds_;
   std::uint64_t quorum_round_sent_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
-  std::uint64_t lease_used_ms_ = 0;  // by ticked_ms_
+  std::uint64_t lease_used_ms_ = 0;  // ticked_ms_ at the last successful lease_read()
   bool lease_forfeited_ = false;     // TimeoutNow was sent in this term
   bool transfer_failed_ = false;     // a transfer in this term timed out
   std::deque<WaitingRead> waiting_reads_;
   std::optional<Transfer> transfer_;
   std::vector<std::uint64_t> majority_scratch_;
 
-  // Outputs, until take_ready()
+  // Outputs that wait for take_ready()
   std::vector<Message> outbox_;
   std::vector<ReadResult> read_results_;
   std::vector<Fetch> fetches_;
@@ -1032,8 +1145,8 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   return ready;
 }
 
-// Once an entry of this term has committed, all earlier committed entries are known to be
-// committed.
+// Returns whether the commit index is up to date. That takes a committed entry of this term, which
+// proves that all earlier entries are committed (§8).
 inline bool Raft::is_current() const {
   return leader_ != NodeId{} && !installing_ && commit_index_ >= leader_commit_index_ &&
          log_.term_at(commit_index_) == current_term_;
@@ -1054,7 +1167,7 @@ void Raft::send(NodeId to, Term term, Body body) {
   outbox_.push_back(Message{config_.id, to, term, std::move(body)});
 }
 
-// For messages that promise the current term or vote: sent when those are on disk.
+// Sends a message as soon as the current term and vote are on disk (Figure 2).
 template <class Body>
 void Raft::send_when_saved(NodeId to, Body body) {
   if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
@@ -1077,16 +1190,16 @@ inline void Raft::tick(std::uint64_t now_ms) {
   next_tick_ms_ = max_tick_ms();
 }
 
-// The time that timeouts count. After a pause of the process, messages from the leader may still be
-// unread, so a very late tick counts as only slightly late.
+// Returns the time on the clock that timeouts use. A very late tick counts as only slightly late,
+// because after a pause of the process, messages from the leader may still be unread.
 inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
   const std::uint64_t since_tick_ms = now_ms > last_tick_ms_ ? now_ms - last_tick_ms_ : 0;
   return ticked_ms_ + std::min(since_tick_ms, next_tick_ms_ + config_.tick_interval_ms);
 }
 
-// Ticks are rare while nothing is written and leadership is settled. A tick that comes late can't
-// end an election timeout: one heartbeat interval remains for unread messages. The owner may also
-// tick on every heartbeat it receives, so that its timer rarely has to fire.
+// Returns the time until the next tick is due. An idle group with a leader needs few ticks. The
+// tick is due one heartbeat interval before the election timeout, which leaves time to read waiting
+// messages. The owner may also tick on each heartbeat, so that its timer rarely fires.
 inline std::uint64_t Raft::max_tick_ms() const {
   const bool calm = leader_ != NodeId{} && !leader_stream_broken_ && !transfer_ && is_idle();
   if (!calm) return config_.tick_interval_ms;
@@ -1099,10 +1212,12 @@ inline std::uint64_t Raft::max_tick_ms() const {
   return std::min(next_ms, due_ms > ticked_ms_ ? due_ms - ticked_ms_ : 1);
 }
 
-// Heartbeats while idle are frequent enough that votes stay withheld from one to the next, and that
-// two fit into an election timeout. The lease is renewed only if it is used; otherwise it may
-// expire, and the next read starts a round. All groups of a node send heartbeats at the same
-// multiples of its clock, so that they share one wake-up and one frame.
+// Returns the value of ticked_ms_ at which the next heartbeat is due.
+//
+// An idle leader sends heartbeats just often enough that followers keep withholding their votes,
+// and that two fit into an election timeout. An unused lease may expire; the next read then starts
+// a round. All groups of a node send heartbeats at the same multiples of its clock, so that they
+// share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_ms() const {
   const bool uses_lease = ticked_ms_ - lease_used_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
@@ -1122,7 +1237,7 @@ inline bool Raft::is_idle() const {
 }
 
 inline void Raft::tick_follower(std::uint64_t now_ms) {
-  if (is_only_voter()) {  // it needs no answers
+  if (is_only_voter()) {  // the only voter needs no other votes
     if (role_ == Role::kFollower && may_campaign(now_ms)) become_candidate(now_ms, false);
     return;
   }
@@ -1154,9 +1269,10 @@ inline bool Raft::election_timed_out() const {
   return ticked_ms_ >= election_since_ms_ + election_timeout_ms_;
 }
 
-// Counted in ticks, because after a pause of the process the disk's completion may still be unread.
-// Large writes take even a good disk longer than an election timeout, so the limit grows with their
-// size. They also delay the next writes: a store still has to apply and compact them.
+// Returns whether the oldest pending write is overdue. Its age is counted in ticks, because after a
+// pause of the process its completion may still be unread. The limit grows with the size of the
+// writes: large ones take longer than an election timeout even on a good disk. They also delay
+// later writes, because the store has to apply and compact them.
 inline bool Raft::disk_stalled() const {
   if (pending_writes_.empty() || ticked_ms_ < disk_busy_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
@@ -1169,7 +1285,8 @@ inline bool Raft::disk_stalled() const {
   return ticked_ms_ - std::max(since_ms, synced_ms_) > size_bytes / kSlowDiskBytesPerMs;
 }
 
-// At least two ticks apart: candidates that tick at the same moments would split the vote forever.
+// Restarts the election timer with a random timeout (§5.2). The range spans at least two ticks;
+// otherwise candidates that tick at the same moments would split the vote forever.
 inline void Raft::reset_election_timer(std::uint64_t now_ms) {
   election_since_ms_ = timer_ms(now_ms);
   const std::uint64_t spread_ms =
@@ -1180,8 +1297,8 @@ inline void Raft::reset_election_timer(std::uint64_t now_ms) {
 
 // ---- Messages -----------------------------------------------------------------------------------
 
-// Requests are accepted from any sender, because this node may not know all members yet (§6; thesis
-// 4.1). Replies are accepted only from peers that were asked.
+// Passes a message to its handler. Requests are accepted from any sender, because this node may not
+// know all members yet (§6; thesis 4.1). Replies are accepted only from members.
 inline void Raft::step(std::uint64_t now_ms, const Message& message) {
   if (message.to != config_.id || message.from == config_.id || message.from == NodeId{}) return;
   const bool is_answer = std::holds_alternative<RequestVoteReply>(message.body) ||
@@ -1193,8 +1310,8 @@ inline void Raft::step(std::uint64_t now_ms, const Message& message) {
   std::visit([&](const auto& body) { handle(now_ms, message, body); }, message.body);
 }
 
-// §5.1: a higher term makes this node a follower; a lower term is rejected. False: ignore the
-// message.
+// Compares the message's term with ours (§5.1): a higher term makes this node a follower, and a
+// lower term is rejected. Returns false if the message must be ignored.
 inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   const auto* vote = std::get_if<RequestVote>(&message.body);
   const auto* vote_reply = std::get_if<RequestVoteReply>(&message.body);
@@ -1202,19 +1319,19 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
     answer_stale(message);
     return false;
   }
-  if (vote != nullptr && vote->pre_vote) return true;  // it asks about a term and does not start it
+  if (vote != nullptr && vote->pre_vote) return true;  // a pre-vote does not change the term
   if (vote != nullptr && !vote->transfer && withholds_votes(now_ms)) return false;
   if (message.term == current_term_) return true;
   if (vote_reply != nullptr && vote_reply->pre_vote && vote_reply->granted) return true;
-  if (std::holds_alternative<TimeoutNow>(message.body)) return false;  // it belongs to another term
+  if (std::holds_alternative<TimeoutNow>(message.body)) return false;  // not from our leader
   const bool from_leader = std::holds_alternative<AppendEntries>(message.body) ||
                            std::holds_alternative<InstallSnapshot>(message.body);
   become_follower(now_ms, message.term, from_leader ? message.from : NodeId{});
   return true;
 }
 
-// Tells a sender with an older term about ours, so that a leader steps down and a candidate catches
-// up. The reply carries nothing but the term: the sender may lead this very term by now.
+// Replies to a request of an older term, so that its sender learns the current term (§5.1). The
+// reply carries nothing else, because the sender may have become this term's leader by now.
 inline void Raft::answer_stale(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
@@ -1303,13 +1420,14 @@ inline void Raft::forget_leadership() {
 
 // ---- Elections ----------------------------------------------------------------------------------
 
-// §5.4.1: the log with the later last term is more up to date; with equal terms, the longer log.
+// Returns whether the candidate's log is at least as up to date as ours (§5.4.1). The later last
+// term wins; with equal terms, the longer log wins.
 inline bool Raft::log_is_up_to_date(const RequestVote& request) const {
   if (request.last_log_term != log_.last_term()) return request.last_log_term > log_.last_term();
   return request.last_log_index >= log_.last_index();
 }
 
-// Votes are withheld while a leader may hold a lease that relies on this node.
+// Returns whether this node must refuse to vote, because a leader's lease may rely on it.
 inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
   // No other leader's lease relies on the only voter, once that configuration has committed. Before
   // that, the leader that removed the other voters may still lead.
@@ -1324,12 +1442,14 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
   return could_lead() && !withholds_votes(now_ms);
 }
 
-// A node whose disk is stuck could never save its own vote, so it does not stand for election.
+// Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
+// it could never save its own vote.
 inline bool Raft::could_lead() const {
   return may_vote() && may_be_voter() && !disk_stalled() && !installing_;
 }
 
-// A removed node still stands for election while the entry that removed it may be uncommitted: its
+// Returns whether this node is a voter in the last committed configuration or in a later one. A
+// removed node still stands for election while the entry that removed it may be uncommitted: its
 // log may be the only one that is long enough to win and to commit that entry (thesis 4.2.2).
 inline bool Raft::may_be_voter() const {
   for (std::size_t i = configurations_.size(); i-- > 0;) {
@@ -1352,8 +1472,9 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
   }
 }
 
-// Two pre-candidates that support each other would split the vote. So the one with the longer log
-// goes first or, if the logs are equal, the one with the lower id.
+// Decides whether this node yields to `rival`, which has asked for a pre-vote. Two pre-candidates
+// that support each other would split the vote. So the one with the more up-to-date log campaigns
+// first or, if the logs are equal, the one with the lower id.
 inline void Raft::take_turns(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
                              bool is_granted) {
   if (is_granted) early_vote_at_ms_ = now_ms + config_.heartbeat_interval_ms;
@@ -1362,10 +1483,10 @@ inline void Raft::take_turns(std::uint64_t now_ms, NodeId rival, const RequestVo
   const bool is_equal =
       request.last_log_index == own.last_log_index && request.last_log_term == own.last_log_term;
   const bool is_second = is_granted && (!is_equal || rival < config_.id);
-  // Only once for each term, because the rival may be unable to win.
+  // Yield only once per term, because the rival may be unable to win.
   if (is_second && std::exchange(yielded_term_, current_term_ + 1) <= current_term_)
     role_ = Role::kFollower;
-  // It may have withheld its vote when we asked.
+  // Ask a rival with an older log again: it may have withheld its pre-vote the first time.
   if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
 }
 
@@ -1440,6 +1561,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (request.entries.empty() || durable_index_ >= verified_index_) acknowledge();
 }
 
+// Records a message from this term's leader: follows it, and restarts the election timer (§5.2).
 inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, leader);
   set_leader(now_ms, leader);
@@ -1453,7 +1575,7 @@ inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t
   round_received_ = std::max(round_received_, round);
 }
 
-// Whether indexes are consecutive and terms never decrease.
+// Returns whether the request's entries have consecutive indexes and terms that never decrease.
 inline bool Raft::well_formed(const AppendEntries& request) {
   Index index = request.prev_log_index;
   Term term = request.prev_log_term;
@@ -1464,7 +1586,8 @@ inline bool Raft::well_formed(const AppendEntries& request) {
   return true;
 }
 
-// The conflict hint lets the leader skip a whole term (end of §5.3).
+// Refuses an AppendEntries whose previous entry does not match our log. The conflict hint lets the
+// leader skip a whole term (end of §5.3).
 inline void Raft::reject_append(NodeId leader, Index prev_log_index) {
   AppendEntriesReply reply;
   reply.round = round_received_;
@@ -1488,8 +1611,8 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
     const bool known = entry.index <= commit_index_ || (entry.index <= log_.last_index() &&
                                                         log_.term_at(entry.index) == entry.term);
     if (!known) {
-      // Applying is behind: the leader will resend entries that do not fit now. If nothing is left
-      // to apply, entries are always accepted; otherwise they could never commit.
+      // If the log is full, stop until more is applied; the leader will resend the entries. If
+      // nothing is left to apply, accept them anyway, or they could never commit.
       if (log_memory_is_full() && last_applied_ < commit_index_) break;
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
@@ -1502,8 +1625,8 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
   commit_index_ = std::max(commit_index_, std::min(request.commit_index, verified_index_));
 }
 
-// §5.3: a conflicting entry is deleted with all entries after it. They also stop counting as
-// durable, even if the write that contains them has not reached the disk yet.
+// Deletes the conflicting entry `from` and all later ones (§5.3). They no longer count as durable,
+// not even when a pending write that contains them completes.
 inline void Raft::truncate_conflict(Index from) {
   require(from > commit_index_, "a committed entry was about to be overwritten (§5.4)");
   log_.truncate(from);
@@ -1542,8 +1665,8 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
   if (transfer_) return {ProposeStatus::kTransferring, {}, {}};
   if (log_memory_is_full()) return {ProposeStatus::kLogFull, {}, {}};
-  // Until an entry of this term has committed, a membership change by an earlier leader that this
-  // one does not know of could still be decided by other majorities.
+  // Allow one change at a time, and only after an entry of this term has committed. Until then, an
+  // earlier leader's change that is missing from our log could still commit.
   if (commit_index_ < std::max(term_start_index_, configuration_index()) || now.is_joint()) {
     return {ProposeStatus::kChanging, {}, {}};
   }
@@ -1583,7 +1706,8 @@ inline void Raft::heartbeat(std::uint64_t now_ms) {
   count_round(now_ms);
 }
 
-// Includes the entry before next_index, so that the reply shows whether earlier entries were lost.
+// Sends `peer` an AppendEntries without entries. It names the entry before next_index, so that the
+// reply shows whether earlier entries were lost.
 inline void Raft::send_heartbeat(Peer& peer) {
   AppendEntries request;
   request.commit_index = peer.commit_index_sent = commit_index_;
@@ -1597,7 +1721,7 @@ inline void Raft::send_heartbeat(Peer& peer) {
   } else if (peer.prev_term != Term{}) {
     request.prev_log_index = prev;
     request.prev_log_term = peer.prev_term;
-  } else if (peer.match_term != Term{}) {  // shows whether it still has what it acknowledged
+  } else if (peer.match_term != Term{}) {  // checks that the peer still has what it acknowledged
     request.prev_log_index = peer.match_index;
     request.prev_log_term = peer.match_term;
   }  // otherwise index 0, which matches every log: the heartbeat only carries the round
@@ -1650,8 +1774,9 @@ inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed)
   probe(*peer, std::max(peer->match_index, installed) + 1);
 }
 
-// On the leader: one entry before each member's last entry is kept, because its term is sent with
-// the next entries. For a member that receives a snapshot, the log is kept from the snapshot's end.
+// Returns the index up to which the log may be deleted. A leader keeps each member's last matching
+// entry, because its term is sent with the next entries. For a member that receives a snapshot, the
+// log is kept from the snapshot's end.
 inline Index Raft::compactable_index() const {
   if (role_ != Role::kLeader) return std::min(leader_compactable_index_, last_applied_);
   Index index = last_applied_;
@@ -1685,7 +1810,7 @@ inline void Raft::fetched(std::uint64_t, NodeId peer_id, Term prev_log_term,
                           std::vector<Entry> entries) {
   Peer* peer = find_peer(peer_id);
   if (peer == nullptr || peer->fetch_from == Index{}) return;
-  if (!entries.empty() && entries.front().index != peer->fetch_from) return;  // an older one
+  if (!entries.empty() && entries.front().index != peer->fetch_from) return;  // a stale Fetch
   const Index from = std::exchange(peer->fetch_from, Index{});
   if (role_ != Role::kLeader || entries.empty() || peer->needs_snapshot) return;
   // The peer may have advanced in the meantime; send only what it still needs next.
@@ -1749,6 +1874,7 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   advance_commit();
 }
 
+// Lowers the peer's next_index after a refused AppendEntries, using the conflict hint (§5.3).
 inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
   const bool stale = peer.needs_snapshot || reply.rejected_index <= peer.match_index ||
                      reply.rejected_index >= peer.next_index ||
@@ -1756,7 +1882,7 @@ inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
   if (stale) return;
   Index next_index = reply.conflict_index;
   if (reply.conflict_term != Term{}) {
-    // If our log also contains that term, the logs may agree up to our last entry of it.
+    // If our log also has entries of conflict_term, the logs may agree up to the last of them.
     Index index = std::min(reply.rejected_index, log_.last_index());
     while (index > log_.base_index() && log_.term_at(index) > reply.conflict_term) {
       index = index - 1;
@@ -1767,6 +1893,7 @@ inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
   probe(peer, std::clamp(next_index, peer.match_index + 1, reply.rejected_index));
 }
 
+// Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
 inline void Raft::probe(Peer& peer, Index next_index) {
   peer.replicating = false;
   peer.probe_pending = false;
@@ -1778,8 +1905,9 @@ inline void Raft::probe(Peer& peer, Index next_index) {
   peer.prev_term = {};
 }
 
-// The highest value that a majority has reached, including this node's `own`. In a joint
-// configuration this takes a majority of the old voters and one of the new voters (§6).
+// Returns the highest value that a majority of the voters has reached. `own` is this node's value,
+// and `reached(peer)` is a peer's. A joint configuration needs a majority of both the old and the
+// new voters (§6).
 template <class Reached>
 std::uint64_t Raft::reached_by_majority(std::uint64_t own, Reached reached) {
   const Configuration& now = configuration();
@@ -1800,8 +1928,8 @@ std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters, st
   return majority_scratch_[voters.size() / 2];
 }
 
-// §5.3, §5.4.2: an entry of this term that is on a majority of disks is committed, with all entries
-// before it.
+// Advances the commit index to the last entry of this term that is on a majority of disks. This
+// commits all earlier entries, too (§5.3, §5.4.2).
 inline void Raft::advance_commit() {
   const Index majority{reached_by_majority(durable_index_.value, [](const Peer& peer) {
     return peer.catch_up_index == Index{} ? peer.match_index.value : 0;
@@ -1825,6 +1953,7 @@ inline void Raft::unreachable(std::uint64_t now_ms, NodeId peer_id) {
 
 // ---- Members ------------------------------------------------------------------------------------
 
+// Switches to the configuration of the entry `index`, which was just appended (§6).
 inline void Raft::adopt(Index index, Configuration configuration) {
   // A committed configuration can't be truncated, so older ones are not needed any more.
   while (configurations_.size() > 1 && configurations_[1].index <= commit_index_) {
@@ -1840,7 +1969,7 @@ inline void Raft::forget_configurations_from(Index from) {
   follow_configuration();
 }
 
-// Creates a Peer for each other member; existing ones keep their progress.
+// Makes peers_ match the current configuration. Remaining peers keep their progress.
 inline void Raft::follow_configuration() {
   const Configuration& now = configuration();
   std::erase_if(peers_, [&](const Peer& peer) { return !now.has(peer.id); });
@@ -1864,8 +1993,8 @@ inline bool Raft::configuration_step_due() const {
   return configuration().is_joint() || !is_voter();
 }
 
-// §6: when C_old,new has committed, the leader appends C_new. When that has committed, a leader
-// that is not part of it steps down.
+// Takes the next step of a membership change (§6). When C_old,new has committed, the leader appends
+// C_new. When C_new has committed, a leader that is not part of it steps down.
 inline void Raft::advance_configuration(std::uint64_t now_ms) {
   if (!configuration().is_joint()) return step_down_as_removed(now_ms);
   Configuration next = configuration();
@@ -1873,15 +2002,16 @@ inline void Raft::advance_configuration(std::uint64_t now_ms) {
   append_configuration(std::move(next));
 }
 
-// The successor need not wait for an election timeout, because this node gives up its lease.
+// Steps down because this leader is no longer a voter (thesis 4.2.2). It gives up its lease and
+// sends TimeoutNow, so that its successor need not wait for an election timeout.
 inline void Raft::step_down_as_removed(std::uint64_t now_ms) {
   const Peer* successor = most_advanced_voter();
   if (successor != nullptr) send(successor->id, current_term_, TimeoutNow{});
   become_follower(now_ms, current_term_, {});
 }
 
-// The other voter with the longest log; of several, the one that answered last. Null if there is
-// none.
+// Returns the other voter with the highest match_index, or null if there is none. In a tie, the one
+// that answered the latest heartbeat round wins.
 inline Raft::Peer* Raft::most_advanced_voter() {
   Peer* best = nullptr;
   const auto progress = [](const Peer& peer) {
@@ -1926,8 +2056,8 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
   return true;
 }
 
-// Figure 13, steps 7 and 8: discard the entire log. Any entries after the snapshot are uncommitted,
-// because a log with committed ones would have agreed with it.
+// Discards the entire log and continues from the snapshot (Figure 13, steps 7 and 8). No committed
+// entry is lost: a log with committed entries after the snapshot would not have needed it.
 inline void Raft::installed(std::uint64_t) {
   require(installing_.has_value(), "installed() was called without begin_install()");
   require(apply_handed_ == last_applied_,
@@ -1949,9 +2079,9 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// A removed node once promised to keep its entries. Another removed node may still count it as a
-// voter, and with an empty log it would vote for that node. So it does not vote until a leader has
-// added it again and has sent a snapshot that includes this change.
+// Turns this removed node into an empty replica, which does not vote. Another removed node may
+// still count it as a voter, and an empty log would make it vote for that outdated node. It votes
+// again when a leader has added it back and has sent a snapshot that includes this change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_ || is_empty_ || is_busy || last_applied_ == Index{}) return {};
@@ -1975,7 +2105,8 @@ inline void Raft::ask_for_snapshot(Index prev_log_index) {
   send_when_saved(leader_, reply);
 }
 
-// A reply from before the probe may be older than a snapshot that was just installed.
+// Requests a snapshot for a peer that reports an empty replica. Ignores replies from before the
+// probe, because the peer may have installed a snapshot since.
 inline void Raft::fill_empty(Peer& peer, const AppendEntriesReply& reply) {
   if (peer.needs_snapshot || reply.round < peer.probe_round) return;
   const bool is_added = last_applied_ >= configuration_index();
@@ -1984,8 +2115,8 @@ inline void Raft::fill_empty(Peer& peer, const AppendEntriesReply& reply) {
 
 // ---- Members that have forgotten entries --------------------------------------------------------
 
-// The paper assumes that a disk never goes back. If one does, its node could help to elect a leader
-// that lacks committed entries. The node can't tell this from a normal restart, but its leader can:
+// The paper assumes that a disk never loses synced data. If one does, its node could help to elect
+// a leader that lacks committed entries. Only the leader can tell this from a normal restart:
 //
 //   leader                                     member
 //   match_index is 90      ── heartbeat ──>    its log ends at 40
@@ -1993,17 +2124,19 @@ inline void Raft::fill_empty(Peer& peer, const AppendEntriesReply& reply) {
 //   start_over()           ── catch_up_index ──>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
-// Its answers still count for leases and for check quorum. They promise only that it will not vote
-// in the near future, and they keep the leader in office that it needs to catch up.
+// The member's replies still count for leases and for check quorum. They promise only that it will
+// not vote soon, and they keep its leader in office while it catches up.
 
-// A refusal of acknowledged entries is usually just older than the acknowledgement. It is newer if
-// it answers a round that was sent after the acknowledgement had arrived.
+// Returns whether a refusal proves that the peer has lost entries that it acknowledged. The refusal
+// must answer a round that was sent after the acknowledgement arrived; otherwise it may just be a
+// delayed message.
 inline bool Raft::shows_forgetting(const Peer& peer, const AppendEntriesReply& reply) {
   return reply.rejected_index != Index{} && reply.rejected_index <= peer.match_index &&
          reply.round > peer.match_round;
 }
 
-// Our log contains everything that is committed, and everything that the peer acknowledged to us.
+// Restarts replication to a peer that has lost entries. The peer must catch up to the end of our
+// log, which covers all committed entries and all that the peer acknowledged to us.
 inline void Raft::start_over(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply) {
   peer.catch_up_index = log_.last_index();
   peer.match_index = {};
@@ -2020,8 +2153,9 @@ inline void Raft::begin_catch_up(Position to) {
   save_hard_state();
 }
 
-// An entry of a later term ends it, too: a later leader has sent all committed entries before its
-// own. That leader need not know of this state, because only its own entries commit by counting.
+// Lets this node vote again once its log on disk has reached catch_up_to_. Any entry of a later
+// term suffices, because its leader has sent all committed entries before it. That leader need not
+// know about the loss, because it counts replicas only for entries of its own term.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
 }
@@ -2065,8 +2199,8 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
-// Many small writes leave the store as much work as one large write. Their sum is limited, so that a
-// disk that hangs after hours of load is still noticed soon.
+// Extends the time in which a slow disk does not count as stalled. The times of small writes add
+// up, but only to kMaxBacklogMs, so that a disk that hangs after hours of load is noticed soon.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_ms_, ticked_ms_) + needed_ms;
@@ -2086,8 +2220,9 @@ inline void Raft::applied(std::uint64_t, Index index) {
 
 // ---- Leases and reads ---------------------------------------------------------------------------
 
-// Until this term's no-op has committed, there is no lease: a follower may still count votes by an
-// older membership, if it lacks the entry that changed the voters.
+// Returns whether this leader may serve reads without asking a majority. Until this term's no-op
+// has committed, there is no lease: a follower may still count votes by an older membership, if it
+// lacks the entry that changed the voters.
 inline bool Raft::has_lease(std::uint64_t now_ms) const {
   if (role_ != Role::kLeader || !config_.lease_reads || lease_forfeited_) return false;
   if (commit_index_ < term_start_index_) return false;
@@ -2115,12 +2250,14 @@ inline bool Raft::read(std::uint64_t now_ms, std::uint64_t id) {
   return true;
 }
 
-// One round serves all reads that arrived before it was sent; later reads wait for the next round.
+// Starts a heartbeat round for the waiting reads, unless one is in flight for earlier reads. One
+// round serves all reads that arrived before it was sent; later reads wait for the next round.
 inline void Raft::start_read_round(std::uint64_t now_ms) {
   if (!waiting_reads_.empty() && waiting_reads_.front().round == 0) heartbeat(now_ms);
 }
 
-// The lease starts when the newest round that a majority has answered was SENT.
+// Renews the lease and confirms reads if a majority has answered a new heartbeat round. The lease
+// starts when that round was SENT (thesis 6.4.1).
 inline void Raft::count_round(std::uint64_t now_ms) {
   const std::uint64_t round =
       reached_by_majority(round_, [](const Peer& peer) { return peer.acked_round; });
@@ -2158,6 +2295,7 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool is_patient)
   advance_transfer(0);
 }
 
+// Continues a leadership transfer, or abandons it after an election timeout (thesis 3.10).
 // TimeoutNow is sent when the target has the complete log. From then on another node may lead
 // before our lease expires, so this leader has no lease for the rest of the term, even if the
 // transfer fails.

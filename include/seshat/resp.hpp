@@ -28,9 +28,9 @@
 //     else reply.error("ERR unknown command");
 //   }
 //
-// Based on the RESP specification (redis.io/docs/reference/protocol-spec). Where it leaves
-// something open, such as the texts of protocol errors and quotes in inline commands, this follows
-// Redis 7.4.
+// Based on the RESP specification (redis.io/docs/reference/protocol-spec), whose sections are cited
+// as (spec: Arrays). Where it leaves something open, such as the texts of protocol errors and
+// quotes in inline commands, this follows Redis 7.4.
 
 #ifndef SESHAT_RESP_HPP
 #define SESHAT_RESP_HPP
@@ -65,21 +65,22 @@ struct Limits {
   // The total length of all arguments of a request, or of all strings of a reply. Protocol headers,
   // at most 24 bytes per string, are not included.
   std::size_t max_request_size_bytes = 8U << 20U;
-  // Arguments of a request; elements of a reply, on all levels together.
+  // The number of arguments of a request, or of elements of a reply on all levels together.
   std::size_t max_arguments = 1'048'576;
-  // An inline command, a header or a simple string (PROTO_INLINE_MAX_SIZE in Redis).
+  // The length of an inline command, a header or a simple string (PROTO_INLINE_MAX_SIZE in Redis).
   std::size_t max_inline_size_bytes = 65'536;
   // The depth of nested aggregates in a reply. Requests do not nest.
   std::size_t max_nesting = 32;
 
-  // Returns limits for requests of this size. Large ones may have more arguments.
+  // Returns limits for requests of up to `size_bytes`. Above 64 MB, max_arguments grows, too.
   [[nodiscard]] static constexpr Limits for_size(std::size_t size_bytes) {
-    constexpr std::size_t kBytesPerArgument = 64;  // about its memory in a server
+    // Approximate memory that a server needs for one argument.
+    constexpr std::size_t kBytesPerArgument = 64;
     Limits limits{.max_request_size_bytes = size_bytes};
     limits.max_arguments = std::max(limits.max_arguments, size_bytes / kBytesPerArgument);
     return limits;
   }
-  // For data that this program has written itself.
+  // Returns limits that restrict only nesting. Use them for data that this program wrote itself.
   [[nodiscard]] static constexpr Limits none() {
     constexpr std::size_t kAny = static_cast<std::size_t>(-1) / 2;
     return {kAny, kAny, kAny, 32};
@@ -87,7 +88,7 @@ struct Limits {
 };
 
 // Parses a decimal integer in its canonical form, as string2ll in Redis: no plus sign, leading
-// zeros, "-0" or spaces.
+// zeros, "-0" or spaces. Returns nullopt for any other text, and on overflow.
 [[nodiscard]] inline std::optional<std::int64_t> parse_integer(std::string_view text) {
   const bool negative = text.starts_with('-');
   const std::string_view digits = text.substr(negative ? 1 : 0);
@@ -109,28 +110,34 @@ struct Limits {
 // examined are not examined again, so even single bytes cost O(n) in total.
 class RequestParser {
  public:
+  // Creates a parser for one connection. A request that exceeds `limits` is an error.
   explicit RequestParser(Limits limits = {}) : limits_(limits) {}
 
-  // kComplete: args() is a request with at least one argument; call again for the next one.
-  // kIncomplete: read more bytes. kError: reply with error(), then close; the parser stays in this
-  // state. Empty requests (*0, *-1, a blank line) are skipped, as in Redis.
+  // Parses the next request (spec: Sending commands to a Redis server; Inline commands). Skips
+  // empty requests (*0, *-1, a blank line), as Redis does. Returns:
+  //   kComplete    args() has at least one argument. Call again for the next request.
+  //   kIncomplete  Read more bytes, then call again.
+  //   kError       The request is malformed or too large. Reply with error(), then close the
+  //                connection. All later calls fail, too.
   Status parse(std::string_view unconsumed);
 
-  // Untrusted clients may send only few and short arguments, enough for AUTH (as
-  // processMultibulkBuffer in Redis). Takes effect with the next request.
+  // Sets whether the client is authenticated (default: true). If not, a request array may have only
+  // 10 arguments of 16 KB each, enough for AUTH (as processMultibulkBuffer in Redis). Call it
+  // between requests.
   void set_trusted(bool trusted) { trusted_ = trusted; }
   // Changes the limits, also for the rest of the current request.
   void set_limits(const Limits& limits) { limits_ = limits; }
 
-  // How many bytes to drop from the front after any call. This can be more than 0 on kIncomplete,
-  // after empty requests.
+  // Returns how many bytes to drop from the front of the buffer after parse(). Skipped empty
+  // requests count, so this can be more than 0 after kIncomplete.
   [[nodiscard]] std::size_t consumed() const { return consumed_; }
 
-  // Valid after kComplete, until the next call or until the buffer moves. The views refer to the
-  // buffer, except for inline arguments with quotes, which the parser stores.
+  // Returns the command name and its arguments after kComplete. They are valid until the next
+  // parse() or until the buffer moves. The views refer to the buffer, except for inline commands
+  // with quotes, which the parser stores.
   [[nodiscard]] std::span<const std::string_view> args() const { return args_; }
 
-  // Valid after kError: the complete error text, without the leading '-'.
+  // Returns the text of the error reply after kError, without the leading '-'.
   [[nodiscard]] std::string_view error() const { return error_; }
 
  private:
@@ -175,72 +182,91 @@ class RequestParser {
   // valid when the buffer moves.
   Step step_ = Step::kType;
   std::size_t position_ = 0;  // the next byte to parse
-  std::size_t scanned_ = 0;   // no line ends between position_ and here
+  std::size_t scanned_ = 0;   // where the search for the end of the line continues
   std::size_t missing_args_ = 0;
   std::size_t bulk_size_ = 0;
   std::size_t total_size_ = 0;
   std::vector<Extent> extents_;
-  // The results of the last call.
+  // The results of the last parse().
   std::size_t consumed_ = 0;
   std::vector<std::string_view> args_;
   std::string unquoted_;
   std::string error_;
 };
 
-// Appends replies to `out`. Types that RESP2 lacks are written as Redis writes them to RESP2
-// clients; the comments say how.
+// Appends replies to a string. Types that RESP2 lacks are written as Redis writes them to RESP2
+// clients. No function fails, and none checks that an aggregate gets all its elements.
 class Writer {
  public:
+  // Creates a writer that appends to `out`, which must outlive it.
   Writer(std::string& out, Protocol protocol) : out_(out), protocol_(protocol) {}
 
+  // Returns the protocol version in which replies are written.
   [[nodiscard]] Protocol protocol() const { return protocol_; }
   // Appends a reply that is already encoded in this protocol.
   void raw(std::string_view bytes) { out_ += bytes; }
-  // The current length, for cut_back(), which removes everything after that position.
+  // Returns the length of the output string in bytes.
   [[nodiscard]] std::size_t size() const { return out_.size(); }
+  // Truncates the output to `size` bytes, an earlier result of size().
   void cut_back(std::size_t size) { out_.resize(size); }
 
-  // Writes one line. CR and LF become spaces, so that no text can start a second reply.
+  // Writes a status such as "OK" (spec: Simple strings). CR and LF become spaces, so that no text
+  // can start a second reply.
   void simple_string(std::string_view text) { line('+', text); }
-  // `text` begins with an error code, as in "ERR syntax error".
+  // Writes an error (spec: Simple errors). `text` begins with an error code, as in "ERR syntax
+  // error". CR and LF become spaces.
   void error(std::string_view text) { line('-', text); }
+  // Writes `number` as a signed 64-bit integer (spec: Integers).
   void integer(std::integral auto number) { header(':', static_cast<std::int64_t>(number)); }
+  // Writes a binary-safe string (spec: Bulk strings).
   void bulk(std::string_view bytes) { bulk_string('$', bytes); }
 
+  // Writes a null (spec: Nulls). RESP2 gets a null bulk string.
   void null() { out_ += resp3() ? "_\r\n" : "$-1\r\n"; }
+  // Writes a null in place of an array (spec: Nulls). RESP2 gets a null array.
   void null_array() { out_ += resp3() ? "_\r\n" : "*-1\r\n"; }
 
-  // Aggregates: write the elements next. map(n) is followed by n keys, each with its value.
+  // Begins an array (spec: Arrays). Write its `count` elements next.
   void array(std::size_t count) { aggregate('*', count); }
+  // Begins a map (spec: Maps). Write its `count` key-value pairs next. RESP2 gets a flat array.
   void map(std::size_t count) { resp3() ? aggregate('%', count) : aggregate('*', 2 * count); }
+  // Begins a set (spec: Sets). Write its `count` elements next. RESP2 gets an array.
   void set(std::size_t count) { aggregate(resp3() ? '~' : '*', count); }
+  // Begins a push message (spec: Pushes). Write its `count` elements next. RESP2 gets an array.
   void push(std::size_t count) { aggregate(resp3() ? '>' : '*', count); }
-  // One key of a map, and its value.
+  // Writes one key of a map and its value, both as bulk strings.
   void field(std::string_view name, std::string_view value) {
     bulk(name);
     bulk(value);
   }
+  // Writes one key of a map and its integer value.
   void field(std::string_view name, std::integral auto value) {
     bulk(name);
     integer(value);
   }
-  // Returns true if `count` keys and values have to be written now, followed by the reply they
-  // belong to. RESP2 has no attributes: then this writes nothing and returns false.
+  // Begins the attributes of a reply (spec: Attributes). Write `count` key-value pairs next, and
+  // then the reply. In RESP2, which has no attributes, it writes nothing and returns false: omit
+  // the pairs then.
   [[nodiscard]] bool attribute(std::size_t count) {
     if (!resp3()) return false;
     aggregate('|', count);
     return true;
   }
 
-  void boolean(bool value);           // RESP2: integer 1 or 0
-  void double_number(double number);  // see number_text(); RESP2: bulk string
+  // Writes true or false (spec: Booleans). RESP2 gets the integer 1 or 0.
+  void boolean(bool value);
+  // Writes a double as number_text() formats it (spec: Doubles). RESP2 gets a bulk string.
+  void double_number(double number);
+  // Writes a decimal integer of any length (spec: Big numbers). RESP2 gets a bulk string.
   void big_number(std::string_view decimal) { resp3() ? line('(', decimal) : bulk(decimal); }
-  // `format` is "txt" or "mkd"; anything else is written as "txt". RESP2: bulk string.
+  // Writes a text to be shown as it is (spec: Verbatim strings). `format` is "txt" or "mkd"; one
+  // that does not have three bytes becomes "txt". RESP2 gets a bulk string.
   void verbatim(std::string_view format, std::string_view text) {
     if (!resp3()) return bulk(text);
     header('=', static_cast<std::int64_t>(text.size() + 4));
     out_.append(format.size() == 3 ? format : "txt").append(":").append(text).append("\r\n");
   }
+  // Writes a binary-safe error (spec: Bulk errors). RESP2 gets a simple error.
   void bulk_error(std::string_view text) { resp3() ? bulk_string('!', text) : error(text); }
 
  private:
@@ -295,11 +321,11 @@ enum class Kind : char {
 // A parsed reply. It owns its strings.
 struct Value {
   Kind kind = Kind::kNull;
-  std::array<char, 3> format = {'t', 'x', 't'};  // kVerbatim
-  std::int64_t integer = 0;                      // kInteger; kBoolean as 0 or 1
-  double number = 0;                             // kDouble
-  std::string text = {};                         // strings, errors, kBigNumber
-  std::vector<Value> elements = {};              // aggregates; kMap: key, value, key, value, ...
+  std::array<char, 3> format = {'t', 'x', 't'};  // the format of a kVerbatim
+  std::int64_t integer = 0;                      // the value of a kInteger, or a kBoolean as 0 or 1
+  double number = 0;                             // the value of a kDouble
+  std::string text = {};                         // the bytes of a string, an error or a kBigNumber
+  std::vector<Value> elements = {};              // an aggregate's items; kMap: key, value, ...
   std::vector<Value> attributes = {};            // keys and values sent before this value
 
   bool operator==(const Value&) const = default;
@@ -310,14 +336,20 @@ struct Value {
 // them.
 class ReplyParser {
  public:
+  // Creates a parser for one connection. A reply that exceeds `limits` is an error.
   explicit ReplyParser(Limits limits = {}) : limits_(limits) {}
 
+  // Parses the next reply (spec: RESP protocol description). Returns kComplete if value() holds it,
+  // and kIncomplete if more bytes are needed. Returns kError, from then on, if a reply is malformed
+  // or exceeds the limits.
   Status parse(std::string_view unconsumed);
+  // Returns how many bytes to drop from the front of the buffer after parse(), whatever its status.
   [[nodiscard]] std::size_t consumed() const { return consumed_; }
-  // Valid after kComplete, until the next call. take() leaves an empty value.
+  // Returns the reply after kComplete. It is valid until the next parse().
   [[nodiscard]] const Value& value() const { return value_; }
+  // Moves the reply out of the parser after kComplete. value() is a null afterwards.
   [[nodiscard]] Value take() { return std::exchange(value_, Value{}); }
-  // Valid after kError: what was wrong. The connection can no longer be used.
+  // Returns what was wrong after kError. The connection can no longer be used.
   [[nodiscard]] std::string_view error() const { return error_; }
 
  private:
@@ -326,7 +358,7 @@ class ReplyParser {
     Value value = {};
     std::size_t missing = 0;
     bool is_attribute = false;
-    std::vector<Value> attributes = {};  // of the next element
+    std::vector<Value> attributes = {};  // attributes received for the next element
   };
 
   Status parse_element(std::string_view rest);
@@ -366,6 +398,7 @@ class ReplyParser {
     std::ranges::move(done.value.elements, std::back_inserter(open_.back().attributes));
     return Status::kComplete;
   }
+  // Adds `size_bytes` to the size of the reply. Returns false if that would exceed the limit.
   [[nodiscard]] bool fits(std::size_t size_bytes) {
     if (size_bytes > limits_.max_request_size_bytes - total_size_) return false;
     total_size_ += size_bytes;
@@ -378,15 +411,15 @@ class ReplyParser {
   }
 
   Limits limits_;
-  // The state of an incomplete reply. The first element represents the connection, and waits for
-  // one value.
+  // The state of an incomplete reply. open_ is the stack of unfinished aggregates. Its bottom is a
+  // placeholder whose only element will be the reply.
   std::vector<Open> open_;
   std::size_t scanned_ = 0;
   std::optional<std::size_t> bulk_size_;
   char bulk_type_ = 0;
   std::size_t total_size_ = 0;
   std::size_t total_elements_ = 0;
-  // The results of the last call.
+  // The results of the last parse().
   std::size_t consumed_ = 0;
   Value value_;
   std::string error_;
@@ -396,8 +429,10 @@ class ReplyParser {
 // protocol lacks.
 void write(Writer& writer, const Value& value);
 
-// Appends a request, for clients.
+// Appends a request to `out`, as an array of bulk strings (spec: Sending commands to a Redis
+// server). `args` begins with the command name.
 void append_command(std::string& out, std::span<const std::string_view> args);
+// Appends a request that is given as a list: append_command(out, {"GET", key}).
 void append_command(std::string& out, std::initializer_list<std::string_view> args);
 
 // ---- Bodies: lines and numbers, shared by both parsers --------------------------------------
@@ -408,7 +443,8 @@ inline constexpr std::size_t kKeptInlineSizeBytes = 1024;
 inline constexpr std::string_view kBlanks = " \t\r\n\v\f";
 inline constexpr std::string_view kTokenEnds = " \t\r\n";
 
-// The fewest digits that identify a double. It gets an exponent where a score of Redis 7.4 does.
+// Formats a double with the fewest digits that identify it, or as "inf", "-inf" or "nan". It uses
+// an exponent in the same cases as Redis 7.4 does for the score of a sorted set.
 [[nodiscard]] inline std::string number_text(double number) {
   if (!std::isfinite(number)) return std::isnan(number) ? "nan" : number < 0 ? "-inf" : "inf";
   const std::string sign = std::signbit(number) ? "-" : "";
@@ -423,7 +459,8 @@ inline constexpr std::string_view kTokenEnds = " \t\r\n";
   const auto size = static_cast<std::size_t>(std::abs(exponent));
   std::string digits = text.substr(0, e);
   std::erase(digits, '.');
-  const int zeros = exponent + 1 - static_cast<int>(digits.size());  // negative: decimal places
+  // The number of zeros after `digits`. If negative, it counts the decimal places instead.
+  const int zeros = exponent + 1 - static_cast<int>(digits.size());
   if (zeros > 7 || (zeros <= -7 && size >= 4))
     return sign + text.substr(0, e + 2) + std::to_string(size);
   if (zeros >= 0) return sign + digits.append(static_cast<std::size_t>(zeros), '0');
@@ -433,9 +470,9 @@ inline constexpr std::string_view kTokenEnds = " \t\r\n";
 
 enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 
-// Searches the CR LF that ends the line at `start`, continuing at `scanned`, which is then the
-// position of the CR. A line longer than `max_size` is refused even if its end has already arrived,
-// so the result does not depend on how the bytes were split.
+// Finds the CR LF that ends the line beginning at offset `start`. The search resumes at `scanned`,
+// and leaves it at the CR. A line of more than `max_size` bytes is kTooLong even if its end has
+// arrived, so the result does not depend on how the bytes were split.
 [[nodiscard]] inline LineEnd find_crlf(std::string_view bytes, std::size_t start,
                                        std::size_t max_size, std::size_t& scanned) {
   const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
@@ -445,7 +482,7 @@ enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
   return bytes[scanned + 1] == '\n' ? LineEnd::kFound : LineEnd::kNoLineFeed;
 }
 
-// As in "got 'x'". Unprintable characters are written as \xHH.
+// Returns `byte` in single quotes, for error texts. An unprintable byte is written as \xHH.
 [[nodiscard]] inline std::string quoted_byte(char byte) {
   const auto code = static_cast<unsigned char>(byte);
   if (code >= 0x20 && code < 0x7F) return {'\'', byte, '\''};
@@ -528,8 +565,8 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   return Status::kComplete;
 }
 
-// Redis skips the two bytes after a string without checking them. Here they must be CR LF, so that
-// a wrong length is detected at once.
+// Parses the bytes of one argument. Redis skips the two bytes after a string without checking them.
+// Here they must be CR LF, so that a wrong length is detected at once.
 inline Status RequestParser::parse_bulk_body(std::string_view request) {
   const std::size_t end = position_ + bulk_size_;
   const std::string_view line_end = request.substr(std::min(end, request.size()), 2);
@@ -542,7 +579,7 @@ inline Status RequestParser::parse_bulk_body(std::string_view request) {
   return Status::kComplete;
 }
 
-// An inline command ends with LF or CR LF (processInlineBuffer in Redis).
+// Parses an inline command, which ends with LF or CR LF (processInlineBuffer in Redis).
 inline Status RequestParser::parse_inline(std::string_view request) {
   const std::string_view line = request.substr(0, limits_.max_inline_size_bytes + 1);
   const std::size_t end = line.find('\n', scanned_);
@@ -562,8 +599,9 @@ inline Status RequestParser::parse_inline(std::string_view request) {
   return Status::kComplete;
 }
 
-// Follows sdssplitargs in Redis, except that NUL is an ordinary character. Removing quotes never
-// makes the text longer, so unquoted_ is allocated once and the views into it stay valid.
+// Splits an inline command into args_. Returns false if its quotes are unbalanced. Follows
+// sdssplitargs in Redis, except that NUL is an ordinary character. Removing quotes never makes the
+// text longer, so unquoted_ is allocated once and the views into it stay valid.
 inline bool RequestParser::split_inline(std::string_view line) {
   args_.clear();
   unquoted_.clear();
@@ -606,8 +644,9 @@ inline bool RequestParser::append_token(std::string_view line, std::size_t& at) 
   return quote == 0;
 }
 
-// Parses one character inside quotes, and leaves `at` at its last byte. "..." knows \n \r \t \b \a
-// \xHH, and a backslash before any other character stands for that character. '...' knows only \'.
+// Parses one character inside quotes, and leaves `at` at its last byte. Double quotes allow the
+// escapes \n \r \t \b \a \xHH, and a backslash before any other character stands for that
+// character. Single quotes allow only \'.
 inline void RequestParser::append_quoted(std::string_view line, std::size_t& at, char quote) {
   constexpr std::string_view names = "nrtba";
   constexpr std::string_view bytes = "\n\r\t\b\a";
@@ -730,11 +769,11 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#' && text == "f") return add({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
-  if (type == '(') return parse_text(Kind::kBigNumber, text);  // a script may put any text there
+  if (type == '(') return parse_text(Kind::kBigNumber, text);  // unchecked: scripts send any text
   return open_aggregate(type, text);
 }
 
-// Numbers in replies may have a plus sign (RESP specification, integers and doubles).
+// Returns `number` without the plus sign that it may have in a reply (spec: Integers; Doubles).
 [[nodiscard]] inline std::string_view without_plus(std::string_view number) {
   return number.substr(number.starts_with('+') && !number.starts_with("+-") ? 1 : 0);
 }
@@ -752,7 +791,7 @@ inline Status ReplyParser::parse_double(std::string_view text) {
   const char* const end = digits.data() + digits.size();
   const auto [stop, code] = std::from_chars(digits.data(), end, number);
   if (code != std::errc{} || stop != end) return fail("invalid double");
-#else  // as on macOS. This needs a C locale whose decimal point is a dot, like the default one.
+#else  // no from_chars for doubles, as on macOS. strtod needs a locale with a decimal dot.
   const std::string copy(digits);
   char* stop = nullptr;
   const double number = std::strtod(copy.c_str(), &stop);

@@ -46,7 +46,7 @@
 
 // 8. Programs: the subcommands of `seshat`, and a node inside your own program.
 #include "seshat/cli.hpp"
-#include "seshat/database.hpp"                // open, get, set
-#include "seshat/database/embedded_node.hpp"  // what the library `seshat` compiles for it
+#include "seshat/database.hpp"                // the embedding API: open, get, set
+#include "seshat/database/embedded_node.hpp"  // the implementation of database.hpp
 
 #endif  // SESHAT_SESHAT_HPP

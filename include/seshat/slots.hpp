@@ -25,17 +25,17 @@ using Slot = std::uint16_t;
 
 inline constexpr unsigned kSlotCount = 16384;
 
-// CRC16/XMODEM: polynomial 0x1021, initial value 0, no reflection, no final xor. crc16("123456789")
-// is 0x31C3.
+// Returns the CRC16/XMODEM of `bytes`: polynomial 0x1021, initial value 0, no reflection, no final
+// xor. crc16("123456789") is 0x31C3.
 [[nodiscard]] constexpr std::uint16_t crc16(std::string_view bytes);
 
-// The part of a key that is hashed: the text between the first '{' and the next '}', or the whole
-// key if there is no such pair or nothing in between.
+// Returns the part of a key that is hashed: the text between the first '{' and the next '}', or the
+// whole key if there is no such pair or nothing in between.
 //
 //   {a}.b ──> a      {a}{b} ──> a      {{a}}b ──> {a      {}a ──> {}a      {a ──> {a
 [[nodiscard]] constexpr std::string_view hash_tag(std::string_view key);
 
-// The result is less than kSlotCount.
+// Returns the hash slot of `key`, which is less than kSlotCount.
 [[nodiscard]] constexpr Slot slot_of(std::string_view key);
 
 // ---------------------------------------------------------------------------------------------

@@ -61,10 +61,10 @@ struct File {
 struct Files {
   File certificate;  // may be followed by intermediate certificates
   File private_key;
-  File authority;  // signs the certificates of the other side
+  File authority;  // CA certificates that verify the other side
 };
 
-// A problem with one of the files.
+// A problem with a PEM file: which file it is, and what is wrong.
 struct Fault : File {
   std::string what;
 };
@@ -87,15 +87,15 @@ class Context {
   // Loads the files and checks them: they exist, are PEM files, belong together, and are valid
   // today. Returns the first problem. Clients may have no certificate.
   [[nodiscard]] std::optional<Fault> load(const Files& files, Role role, Verify verify);
-  // After load(), for a server: a client that names protocols (ALPN) must name this one. `name`
-  // must outlive the context.
+  // Makes a server refuse clients that offer ALPN protocols, but not `name`. Call it after load().
+  // `name` must outlive the context.
   void require_protocol(const char* name);
-  // A warning: a certificate that expires within kWarningDays.
+  // Returns a warning if our certificate was within kWarningDays of its expiry at load().
   [[nodiscard]] std::optional<Fault> expiry_warning() const { return expiry_warning_; }
-  // When our own certificate expires, in seconds since 1970; 0: there is none.
+  // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
   [[nodiscard]] std::int64_t expires_at_secs() const { return expires_at_secs_; }
-  // The reason if our own certificate was not signed by `authority`, so that nodes that trust only
-  // `authority` would refuse it.
+  // Verifies our own certificate against Files::authority, as other nodes will. Returns the reason
+  // if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
   [[nodiscard]] NativeContext* native() const { return native_.get(); }
   [[nodiscard]] Role role() const { return role_; }
@@ -114,7 +114,8 @@ class Context {
 
 class Session {
  public:
-  // `host`: for clients, the name that the server's certificate must contain; empty: any name.
+  // Creates a session. For a client, `host` is the name that the server's certificate must contain;
+  // an empty `host` accepts any name.
   explicit Session(const Context& context, const std::string& host = {});
   ~Session();
   Session(const Session&) = delete;
@@ -126,32 +127,32 @@ class Session {
     kFailed,  // see problem()
   };
 
-  // Decrypts received bytes, which may be stored in `plain` itself. The plain text is placed behind
-  // the first `end` bytes of `plain`, and `end` is moved behind it. `plain` grows if necessary. A
-  // client begins the handshake by calling this without bytes. `Bytes` is std::string or a type
-  // that can grow like one.
+  // Decrypts the received bytes `sealed`, which may point into `plain`. Writes the plain text to
+  // `plain` at offset `end`, and advances `end`. `plain` grows if necessary. A client begins the
+  // handshake by calling this without bytes. `Bytes` is std::string or a type that can grow like
+  // one.
   template <class Bytes>
   [[nodiscard]] Status open(std::string_view sealed, Bytes& plain, std::size_t& end);
   // Replaces `bytes` with the encrypted bytes to send, including what output() contains. Requires
   // is_established(). Returns false if the session has failed.
   [[nodiscard]] bool seal(std::string& bytes);
-  // Bytes that must be sent for the handshake, or to report an error. The caller sends and removes
-  // them. During the handshake, nothing else makes progress.
+  // Returns the pending handshake messages and alerts. The caller must send and remove them;
+  // otherwise the handshake makes no progress.
   [[nodiscard]] std::string& output() { return output_; }
   // Adds the message that closes the session to output().
   void close();
 
-  // May be called on any thread.
+  // Returns whether the handshake is complete. Any thread may call it.
   [[nodiscard]] bool is_established() const { return established_; }
-  // No more data can be decrypted.
+  // Returns whether the session was closed or has failed, so that no more data can be decrypted.
   [[nodiscard]] bool has_ended() const { return closed_ || failed_; }
-  // Empty if the session has not failed.
+  // Returns why the session has failed, or an empty string if it has not.
   [[nodiscard]] std::string problem() const {
     return failed_.load(std::memory_order_acquire) ? problem_ : std::string();
   }
 
  private:
-  // Returns false if the handshake has failed.
+  // Continues the handshake. Returns false if it has failed.
   [[nodiscard]] bool do_handshake();
   void note_problem();
   void fail(std::string problem) {
@@ -161,13 +162,13 @@ class Session {
   }
 
   std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_;
-  std::string fed_;  // received, but not processed yet
+  std::string fed_;  // received bytes for OpenSSL to read
   [[maybe_unused]] std::size_t fed_begin_ = 0;
   std::string output_;
   std::atomic<bool> established_{false};
   std::atomic<bool> closed_{false};
   std::atomic<bool> failed_{false};
-  std::string problem_;  // written once, before failed_
+  std::string problem_;  // written once, before failed_ is set
 
   friend struct NetworkBuffers;
 };
@@ -187,14 +188,14 @@ inline constexpr std::size_t kKeptSizeBytes = 4096;
 
 namespace detail {
 
-// The last error message of OpenSSL.
+// Returns the last error message of OpenSSL.
 inline std::string last_error() {
   const unsigned long error = ERR_peek_last_error();
   const char* reason = ERR_reason_error_string(error);
   return reason != nullptr ? reason : "no reason given";
 }
 
-// The reason if a file cannot be read.
+// Returns why `file` can't be read, or nullopt if it is readable and not empty.
 inline std::optional<Fault> why_not_readable(const File& file) {
   errno = 0;
   std::ifstream stream(file.path, std::ios::binary);
@@ -204,7 +205,7 @@ inline std::optional<Fault> why_not_readable(const File& file) {
   return Fault{file, "can't be read: " + why};
 }
 
-// For example "2027-01-31 12:00:00 UTC".
+// Formats `time` like "2027-01-31 12:00:00 UTC".
 inline std::string text_of(const ASN1_TIME* time) {
   std::tm parts{};
   if (ASN1_TIME_to_tm(time, &parts) != 1) return "a time that can't be read";
@@ -256,7 +257,7 @@ inline std::optional<Fault> Context::load(const Files& files, Role role, Verify 
   return use_authority(files.authority, verify);
 }
 
-// Each name in the client's list follows its length (RFC 7301).
+// Installs the ALPN callback. In the client's list, a length byte precedes each name (RFC 7301).
 inline void Context::require_protocol(const char* name) {
   const auto select = [](SSL*, const unsigned char** chosen, unsigned char* chosen_size,
                          const unsigned char* list, unsigned size, void* wanted) {
@@ -315,7 +316,7 @@ inline std::optional<Fault> Context::use_authority(const File& file, Verify veri
       return Fault{
           file, "must be certificates of authorities in PEM format (" + detail::last_error() + ")"};
     }
-    // Sent to clients, so that those with several certificates can choose one.
+    // The server sends the CA names, so that a client with several certificates can choose one.
     if (role_ == Role::kServer && verify != Verify::kNo) {
       SSL_CTX_set_client_CA_list(context, SSL_load_client_CA_file(file.path.c_str()));
     }
@@ -345,7 +346,7 @@ inline std::optional<std::string> Context::why_not_signed_by_authority() const {
 
 // ---- A session ----------------------------------------------------------------------------------
 
-// The network as OpenSSL sees it: reads received bytes, and writes into output_.
+// An OpenSSL BIO that reads a session's received bytes and writes to its output_.
 struct NetworkBuffers {
   static Session& session(BIO* bio) { return *static_cast<Session*>(BIO_get_data(bio)); }
 
@@ -430,7 +431,7 @@ Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t
     if (!goes_on) note_problem();
     break;
   }
-  // OpenSSL keeps an incomplete record in its own buffer.
+  // The input is no longer needed: OpenSSL keeps an incomplete record in its own buffer.
   if (fed_.capacity() > kKeptSizeBytes) std::string().swap(fed_);
   // Answers that OpenSSL generates are sent with the next data. A client that provokes many of them
   // is disconnected.
@@ -476,7 +477,7 @@ inline bool Session::seal(std::string& bytes) {
 
 namespace detail {
 
-// Explanations for common errors; OpenSSL's own text for others.
+// Returns a plain explanation of a common OpenSSL error, or else OpenSSL's own text.
 inline std::string explain(int reason, long verdict) {
   switch (reason) {
     case SSL_R_HTTP_REQUEST:

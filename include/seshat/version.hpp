@@ -17,13 +17,13 @@
 #define SESHAT_VERSION_MINOR 1
 #define SESHAT_VERSION_PATCH 0
 
-// Two steps, so that the numbers are expanded before they become text.
+// Two macros are needed, so that the version numbers are expanded before they are stringified.
 #define SESHAT_VERSION_TEXT(major, minor, patch) #major "." #minor "." #patch
 #define SESHAT_VERSION_EXPAND(major, minor, patch) SESHAT_VERSION_TEXT(major, minor, patch)
 
 namespace seshat {
 
-// Zero-terminated, so `kVersion.data()` can be passed to C functions.
+// The version as text. It is zero-terminated, so `kVersion.data()` can be passed to C functions.
 inline constexpr std::string_view kVersion =
     SESHAT_VERSION_EXPAND(SESHAT_VERSION_MAJOR, SESHAT_VERSION_MINOR, SESHAT_VERSION_PATCH);
 
