@@ -73,8 +73,8 @@ int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload
   const seshat::CommandLine& line = settings.line;
   if (line.config.storage.memory_mb < kPlentyMb) seshat::share_malloc_heaps();
   const seshat::LogQueue queue(line.config.log.format);
-  queue.flush_in_crashes();
-  seshat::never_wait_for_stderr();
+  queue.flush_on_crash();
+  seshat::make_stderr_nonblocking();
   const seshat::Logger logger(line.config.log.level, line.config.log.format, queue.sink());
   logger.set_levels(seshat::log_levels(line.config));
   logger.limit_repeats();
@@ -95,7 +95,7 @@ int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload
 // The program that reads our output may end, and a terminal may refuse output of background processes. The
 // node must keep running in both cases.
 void ignore_lost_output() {
-  seshat::occupy_standard_files();
+  seshat::reserve_standard_fds();
   std::signal(SIGPIPE, SIG_IGN);  // NOLINT(cert-err33-c): both can be ignored
   std::signal(SIGTTOU, SIG_IGN);  // NOLINT(cert-err33-c)
 }

@@ -3,14 +3,14 @@
 // that shows the cluster at work.
 //
 //   event loop                                   the endpoint's thread
-//     worked() ────── time ─────────────────────────> /live
+//     record_loop_activity() ────── time ─────────────────────────> /live
 //     publish() <──── request_metrics() ───────────── /metrics, /health, /ready
 //         └────────── ServerMetrics ────────────────> the answer, or 503 if none comes in time
 //     events()  <──── listen() ────────────────────── /events
 //         └────────── lines of JSON ────────────────> all streams; slow ones miss some
 //
 // The endpoint never touches the state of the event loop. It asks for metrics only when a client
-// needs some, and at most every kFreshMs. It asks for events only while somebody reads them. So
+// needs some, and at most every kMaxMetricsAgeMs. It asks for events only while somebody reads them. So
 // clients can't slow the event loop down.
 //
 // Build:   with SESHAT_SEPARATE_UNITS, this header does not include libmicrohttpd; src/units/server.cpp
@@ -56,7 +56,7 @@ class HttpEndpoint {
   // ---- Any thread may call these functions. None of them waits for a client.
   virtual void publish(std::shared_ptr<const ServerMetrics> metrics) = 0;
   // Records that the event loop ran at `now_ms` (BootClock), so that /live can detect a hang.
-  virtual void worked(std::uint64_t now_ms) = 0;
+  virtual void record_loop_activity(std::uint64_t now_ms) = 0;
   // Sets the password. A new, non-empty one closes all event streams, so that their readers must
   // authenticate again.
   virtual void set_password(std::string password) = 0;
@@ -68,9 +68,9 @@ class HttpEndpoint {
   [[nodiscard]] virtual EventFeed& events() = 0;
 
   // Maximum age of cached metrics that may still be served.
-  static constexpr std::uint64_t kFreshMs = 100;
+  static constexpr std::uint64_t kMaxMetricsAgeMs = 100;
   // How long a client waits for the event loop. Kubernetes gives probes one second.
-  static constexpr std::uint64_t kPatienceMs = 800;
+  static constexpr std::uint64_t kMetricsTimeoutMs = 800;
 };
 
 template <class = void>

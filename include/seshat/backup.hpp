@@ -75,7 +75,7 @@ class Writer final : public Sink {
   std::string block_;    // reusable buffer for one compressed block
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
-  bool has_begun_ = false;
+  bool has_written_header_ = false;
 };
 
 class Reader final : public Source {
@@ -88,7 +88,7 @@ class Reader final : public Source {
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
     reader->on_sql_ = std::move(on_sql);
-    if (Result<void> begun = reader->read_beginning(); !begun) return begun.error();
+    if (Result<void> begun = reader->read_header(); !begun) return begun.error();
     return reader;
   }
 
@@ -98,7 +98,7 @@ class Reader final : public Source {
 
  private:
   explicit Reader(Read read) : read_(std::move(read)) {}
-  [[nodiscard]] Result<void> read_beginning();
+  [[nodiscard]] Result<void> read_header();
   // Reads the next block. Appends its contents to records_ if it is a DATA block.
   [[nodiscard]] Result<void> read_block();
   [[nodiscard]] Result<void> read_end(std::string_view contents);
@@ -135,7 +135,7 @@ class Reader final : public Source {
   std::unique_ptr<ZSTD_DCtx, Free> zstd_{ZSTD_createDCtx()};
   Info info_;
   std::string records_;
-  std::size_t taken_bytes_ = 0;  // bytes of `records_` that were already parsed
+  std::size_t parsed_bytes_ = 0;  // bytes of `records_` that were already parsed
   std::string block_;
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
@@ -151,8 +151,8 @@ class Reader final : public Source {
 namespace detail {
 
 inline constexpr std::string_view kMagic = "seshat backup ";
-inline constexpr std::string_view kBeginning = "seshat backup 1\n";
-inline constexpr std::string_view kBeginningWithSql = "seshat backup 2\n";
+inline constexpr std::string_view kFileHeader = "seshat backup 1\n";
+inline constexpr std::string_view kFileHeaderWithSql = "seshat backup 2\n";
 inline constexpr std::string_view kSql = "SQL ";
 inline constexpr std::string_view kInfo = "INFO";
 inline constexpr std::string_view kData = "DATA";
@@ -182,7 +182,7 @@ inline std::uint64_t number_of(std::string_view name, std::string_view lines) {
   return parse_number<std::uint64_t>(value_of(name, lines)).value_or(0);
 }
 
-inline std::string lines_of(const Info& info) {
+inline std::string format_info(const Info& info) {
   std::string lines;
   append_line("cluster", info.cluster_id, lines);
   append_line("index", std::to_string(info.index), lines);
@@ -201,7 +201,7 @@ inline std::string lines_of(const Info& info) {
   return lines;
 }
 
-inline Info info_of(std::string_view lines) {
+inline Info parse_info(std::string_view lines) {
   Info info;
   info.cluster_id = value_of("cluster", lines);
   info.index = number_of("index", lines);
@@ -226,12 +226,12 @@ inline Info info_of(std::string_view lines) {
 // ---- Writer -------------------------------------------------------------------------------------
 
 inline Writer::Writer(const Info& info, Write write)
-    : write_(std::move(write)), info_(detail::lines_of(info)) {}
+    : write_(std::move(write)), info_(detail::format_info(info)) {}
 
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
-  if (!std::exchange(has_begun_, true)) {
+  if (!std::exchange(has_written_header_, true)) {
     const std::string_view beginning =
-        kind == detail::kSql ? detail::kBeginningWithSql : detail::kBeginning;
+        kind == detail::kSql ? detail::kFileHeaderWithSql : detail::kFileHeader;
     checksum_ = crc32c(beginning);
     if (Result<void> written = write_(beginning); !written) return written;
   }
@@ -258,7 +258,7 @@ inline Result<void> Writer::write_block(std::string_view kind, std::string_view 
   return write_(block_);
 }
 
-inline void Writer::set_info(const Info& info) { info_ = detail::lines_of(info); }
+inline void Writer::set_info(const Info& info) { info_ = detail::format_info(info); }
 
 inline Result<void> Writer::add_sql(std::string_view bytes) {
   for (std::size_t at = 0; at < bytes.size(); at += kBlockSizeBytes) {
@@ -292,11 +292,11 @@ inline Result<void> Writer::finish() {
 
 // ---- Reader -------------------------------------------------------------------------------------
 
-inline Result<void> Reader::read_beginning() {
-  Result<void> done = read(detail::kBeginning.size());
+inline Result<void> Reader::read_header() {
+  Result<void> done = read(detail::kFileHeader.size());
   if (!block_.starts_with(detail::kMagic)) return Error{"this is not a backup made by seshat"};
   if (!done) return done;
-  if (block_ != detail::kBeginning && block_ != detail::kBeginningWithSql) {
+  if (block_ != detail::kFileHeader && block_ != detail::kFileHeaderWithSql) {
     return Error{
         "the backup has a format that this version of seshat does not know: use the version "
         "that made it, or a newer one"};
@@ -330,7 +330,7 @@ inline Result<void> Reader::read_block() {
   if (kind == detail::kSql) return on_sql_ ? on_sql_(lines) : Result<void>();
   if (kind == detail::kEnd) return read_end(lines);
   if (kind != detail::kInfo) return damaged("it contains an unknown kind of block");
-  info_ = detail::info_of(lines);
+  info_ = detail::parse_info(lines);
   has_info_ = true;
   return {};
 }
@@ -338,7 +338,7 @@ inline Result<void> Reader::read_block() {
 inline Result<void> Reader::read_end(std::string_view contents) {
   has_ended_ = true;
   if (parse_number<std::uint64_t>(detail::value_of("records", contents)) != record_count_ ||
-      taken_bytes_ != records_.size()) {
+      parsed_bytes_ != records_.size()) {
     return damaged("some records are missing");
   }
   char more = 0;
@@ -349,20 +349,20 @@ inline Result<void> Reader::read_end(std::string_view contents) {
 
 inline Result<bool> Reader::next(Record& record) {
   while (!has_ended_) {
-    std::string_view rest = std::string_view(records_).substr(taken_bytes_);
-    const Taken taken = take_record(rest, record);
-    if (taken == Taken::kDamaged) return damaged("a record can't be read");
-    if (taken == Taken::kUnknownType) {
+    std::string_view rest = std::string_view(records_).substr(parsed_bytes_);
+    const ParseStatus status = take_record(rest, record);
+    if (status == ParseStatus::kDamaged) return damaged("a record can't be read");
+    if (status == ParseStatus::kUnknownType) {
       return Error{
           "the backup contains a type of value that this version of seshat does not know: use "
           "the version that made it, or a newer one"};
     }
-    if (taken == Taken::kRecord) {
-      taken_bytes_ = records_.size() - rest.size();
+    if (status == ParseStatus::kRecord) {
+      parsed_bytes_ = records_.size() - rest.size();
       ++record_count_;
       return true;
     }
-    records_.erase(0, std::exchange(taken_bytes_, 0));
+    records_.erase(0, std::exchange(parsed_bytes_, 0));
     if (Result<void> done = read_block(); !done) return done.error();
   }
   return false;

@@ -77,7 +77,7 @@ inline std::optional<HostPort> address_of(const std::string& text) {
 
 // Returns whether `flag` is an address flag of redis-cli or of the node, which users may try
 // instead of --addr.
-inline bool is_about_address(std::string_view flag) {
+inline bool is_address_flag(std::string_view flag) {
   return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }
 
@@ -98,7 +98,7 @@ class Parser {
     if (problem_.empty() && options_.help) return options_;
     check_argument();
     if (options_.subcommand->is_import) read_source();
-    choose_connection();
+    resolve_connection_options();
     if (!problem_.empty()) return Error{problem_};
     return options_;
   }
@@ -113,7 +113,7 @@ class Parser {
     return word;
   }
   // Returns the value of an environment variable, or an empty string if it is not set.
-  [[nodiscard]] std::string variable(const std::string& name) const {
+  [[nodiscard]] std::string environment_variable(const std::string& name) const {
     const auto found = environment_.find(name);
     return found == environment_.end() ? std::string() : found->second;
   }
@@ -139,15 +139,14 @@ class Parser {
 
   void check_argument() {
     const Subcommand& subcommand = *options_.subcommand;
-    if (subcommand.moves_keys) return refuse(why_not_move(options_));
+    if (subcommand.moves_keys) return refuse(move_usage_error(options_));
     if (!subcommand.argument.empty() && options_.argument.empty()) {
       refuse("the " + std::string(subcommand.argument) + " is missing");
     }
     if (subcommand.argument == "ID" && resp::parse_integer(options_.argument).value_or(0) < 1) {
       refuse("'" + options_.argument + "' is not a node id; `seshat members` lists the ids");
     }
-    if (subcommand.is_sql && !options_.command.empty())
-      refuse(why_not_sql_action(options_.command));
+    if (subcommand.is_sql && !options_.command.empty()) refuse(sql_usage_error(options_.command));
     if (subcommand.is_sql && options_.force && options_.argument != "remove")
       refuse("--force is for `seshat sql remove`");
     if (options_.keep != 0 && options_.every_secs == 0) refuse("--keep needs --every TIME");
@@ -174,7 +173,7 @@ class Parser {
       return flag.name == name && !flag.argument.empty() && has_flag(*options_.subcommand, flag);
     };
     if (std::ranges::none_of(kSubcommandFlags, is_known)) {
-      refuse(is_about_address(name) && !options_.subcommand->is_restore
+      refuse(is_address_flag(name) && !options_.subcommand->is_restore
                  ? "unknown flag " + name + "; --addr HOST:PORT names the node to ask"
                  : "unknown flag, or a flag that takes no value: " + word);
     } else if (equals != std::string::npos) {
@@ -188,8 +187,8 @@ class Parser {
 
   [[nodiscard]] bool read_switch(std::string_view name) {
     bool* flag = nullptr;
-    if (name == "--json" && !options_.subcommand->is_live) flag = &options_.json;
-    if (name == "--tls") flag = &by_tls_;
+    if (name == "--json" && !options_.subcommand->is_live_view) flag = &options_.json;
+    if (name == "--tls") flag = &uses_tls_;
     if (name == "--once" && options_.subcommand->is_backup) flag = &options_.once;
     if (name == "--without-sql" && options_.subcommand->takes_until) flag = &options_.without_sql;
     if (name == "--help" || name == "-h") flag = &options_.help;
@@ -297,7 +296,7 @@ class Parser {
     options_.assumes_one_database = options_.into_database && !source->database;
     if (options_.assumes_one_database) options_.source.database = 0;
     if (!options_.into_database) options_.into_database = source->database;
-    if (source->password.empty()) options_.source.password = variable("REDISCLI_AUTH");
+    if (source->password.empty()) options_.source.password = environment_variable("REDISCLI_AUTH");
     if (options_.source.password.empty() && !source->user.empty()) {
       refuse("the user name in the URL needs a password: set REDISCLI_AUTH in the environment");
     }
@@ -334,7 +333,7 @@ class Parser {
     options_.address = address_to_dial(url->address);
     options_.password = url->password;
     if (!url->user.empty()) options_.user = url->user;
-    by_tls_ = by_tls_ || url->has_tls;
+    uses_tls_ = uses_tls_ || url->has_tls;
   }
 
   // Fills in the connection options that no flag has set, from the --config file or else from the
@@ -343,15 +342,17 @@ class Parser {
   // There is no flag for passwords, because other users can see flags. The password in a
   // configuration is that of the default user. TLS is also used if the configuration closes the
   // plain port. The name in the certificate is checked only if the node is on another machine.
-  void choose_connection() {
+  void resolve_connection_options() {
     const bool has_file = !config_file_.empty();
     const CommandLine line = parse_command_line(
         has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
-    if (options_.subcommand->takes_until) choose_archive(line.config.sql);
-    if (has_file && !has_id_ && line.places.contains("node.id")) options_.id = line.config.node.id;
+    if (options_.subcommand->takes_until) resolve_archive_options(line.config.sql);
+    if (has_file && !has_id_ && line.locations.contains("node.id"))
+      options_.id = line.config.node.id;
     const Config::Client& client = line.config.client;
     const bool has_address = !has_file || !addr_.empty();
-    const std::string addr = has_file ? line.config.node.client_addr : variable("SESHAT_ADDR");
+    const std::string addr =
+        has_file ? line.config.node.client_addr : environment_variable("SESHAT_ADDR");
     if (!line.problems.empty() && !has_address) refuse(line.problems.front().text());
     if (addr_.empty() && !addr.empty()) {
       read_address(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
@@ -360,9 +361,10 @@ class Parser {
     if (options_.password.empty()) {
       const bool is_in_file = has_file && options_.user == "default";
       if (!line.problems.empty() && is_in_file) refuse(line.problems.front().text());
-      options_.password = is_in_file ? client.requirepass : variable("SESHAT_CLIENT_REQUIREPASS");
+      options_.password =
+          is_in_file ? client.requirepass : environment_variable("SESHAT_CLIENT_REQUIREPASS");
     }
-    if (!by_tls_ && !client.tls_only) return;
+    if (!uses_tls_ && !client.tls_only) return;
     if (!line.problems.empty()) refuse(line.problems.front().text());
     if (!tls::kIsAvailable) refuse("--tls: " + std::string(tls::kNotAvailable));
     if (!has_address && client.tls_port == 0) {
@@ -370,10 +372,10 @@ class Parser {
     }
     if (!has_address) options_.address.port = static_cast<std::uint16_t>(client.tls_port);
     options_.tls = tls_files(client);
-    options_.checks_host = has_address;
+    options_.verifies_host_name = has_address;
   }
 
-  void choose_archive(const Config::Sql& sql) {
+  void resolve_archive_options(const Config::Sql& sql) {
     options_.sql = sql;
     if (!archive_dir_.empty() || until_.empty()) options_.sql.archive_dir = archive_dir_;
     if (until_.empty() && archive_dir_.empty()) return;
@@ -405,7 +407,7 @@ class Parser {
   bool has_id_ = false;
   std::string user_;  // value of --user
   std::string config_file_;
-  bool by_tls_ = false;
+  bool uses_tls_ = false;
 };
 
 }  // namespace detail
@@ -498,16 +500,16 @@ namespace detail {
 
 // Returns the message to print after a successful change: the cluster's reply, or the subcommand's
 // own success message if the reply is just OK.
-inline std::string done_text(const Options& options, const resp::Value& reply) {
+inline std::string success_text(const Options& options, const resp::Value& reply) {
   if (reply.text != "OK") return reply.text;
-  std::string text(options.subcommand->done);
+  std::string text(options.subcommand->success_message);
   const std::size_t place = text.find("%s");
   return place == std::string::npos ? text : text.replace(place, 2, options.argument);
 }
 
 inline std::string text_of(const Options& options, const resp::Value& reply) {
-  if (!options.subcommand->done.empty()) {
-    const std::string done = done_text(options, reply);
+  if (!options.subcommand->success_message.empty()) {
+    const std::string done = success_text(options, reply);
     return options.json ? json_line({{"ok", true}, {"message", done}}) : done + "\n";
   }
   if (options.json) return json_line({{options.subcommand->name, &reply}});
@@ -543,9 +545,9 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
     Answer answer = connect(options, client);
     if (answer.code != kDone) return fail(options, answer, out, err);
     const Result<TracedReply> traced =
-        run_traced(*client, options.command, in_ms(options.answer_timeout_ms));
+        run_traced(*client, options.command, deadline_in_ms(options.answer_timeout_ms));
     if (!traced) {
-      answer.code = kUnderWay;
+      answer.code = kInProgress;
       answer.problem = "no answer from " +
                        join_address(options.address.host, options.address.port) + ": " +
                        traced.error().text;
@@ -570,7 +572,7 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
 [[nodiscard]] inline int execute(const Options& options, std::ostream& out, std::ostream& err) {
   if (options.subcommand->takes_command) return detail::trace(options, out, err);
   std::unique_ptr<Client> client;
-  const detail::Answer answer = detail::ask(options, detail::words_of(options), client, err);
+  const detail::Answer answer = detail::ask(options, detail::request_words(options), client, err);
   if (answer.code == kDone) {
     out << detail::text_of(options, answer.reply);
     if (options.subcommand->name == "shards" && !options.json) out << moves_text(*client);
@@ -594,12 +596,12 @@ inline int refuse(std::ostream& err, std::string_view what, const Subcommand& su
 // Returns advice for a user who gave `seshat join` a client port instead of a peer port. Returns
 // nullopt if no Redis-protocol server answers at `address`.
 inline std::optional<std::string> advice_for_client_port(const HostPort& address) {
-  const Deadline deadline = in_ms(500);
+  const Deadline deadline = deadline_in_ms(500);
   Client client;
-  const bool is_in = static_cast<bool>(client.connect(address, deadline));
+  const bool is_logged_in = static_cast<bool>(client.connect(address, deadline));
   if (!client.has_answered()) return std::nullopt;
   const Result<resp::Value> members =
-      is_in ? client.ask({"SESHAT.MEMBERS"}, deadline) : Result<resp::Value>(Error{});
+      is_logged_in ? client.ask({"SESHAT.MEMBERS"}, deadline) : Result<resp::Value>(Error{});
   if (members) {
     for (const resp::Value& member : members->elements) {
       if (cell(member, "self") != "yes") continue;
@@ -648,8 +650,9 @@ inline int print_generated(const Arguments& arguments, std::ostream& out, std::o
 }
 
 // Runs a subcommand that works on local files: `doctor`, `archive` or `recover`.
-inline int run_here(const Subcommand& subcommand, Arguments arguments,
-                    const Environment& environment, std::ostream& out, std::ostream& err) {
+inline int run_local_subcommand(const Subcommand& subcommand, Arguments arguments,
+                                const Environment& environment, std::ostream& out,
+                                std::ostream& err) {
   arguments.erase(arguments.begin());
   const auto asks_for_help = [](const std::string& word) {
     return word == "--help" || word == "-h";
@@ -683,7 +686,7 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
   if (subcommand == nullptr) return detail::refuse_unknown(err, arguments[0]);
   if (subcommand->name == "join") return detail::prepare_join(arguments, out, err);
   if (subcommand->command.empty()) {
-    return detail::run_here(*subcommand, std::move(arguments), environment, out, err);
+    return detail::run_local_subcommand(*subcommand, std::move(arguments), environment, out, err);
   }
   const Result<Options> options = parse(*subcommand, std::span(arguments).subspan(1), environment);
   if (!options) return detail::refuse(err, options.error().text, *subcommand);
@@ -691,7 +694,7 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
     out << help_of(*subcommand);
     return kDone;
   }
-  if (subcommand->is_live) return top(*options, out, err);
+  if (subcommand->is_live_view) return top(*options, out, err);
   if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
   if (subcommand->moves_keys) return move_keys(*options, out, err);
   if (subcommand->is_backup) {

@@ -85,11 +85,11 @@ struct CommandLine {
 
   // Where a setting was made: file and line, variable, or flag. Used to report problems that are
   // found later.
-  struct Place {
+  struct Location {
     std::string source;
     std::size_t line = 0;
   };
-  std::map<std::string, Place, std::less<>> places = {};
+  std::map<std::string, Location, std::less<>> locations = {};
 };
 
 // Reads the settings from the file, the environment and the flags. --help and --version take
@@ -99,8 +99,8 @@ template <class = void>
                                              const Environment& environment);
 
 // Returns the output of --help: every flag, and every setting with its default, range and
-// description. `also` describes another way to call the program.
-[[nodiscard]] std::string help_text(std::string_view program, std::string_view also = {});
+// description. `extra_usage` describes another way to call the program.
+[[nodiscard]] std::string help_text(std::string_view program, std::string_view extra_usage = {});
 
 // Converts `environ` to a map. `variables` ends with a null pointer, and may be null.
 [[nodiscard]] Environment environment_of(const char* const* variables);
@@ -134,7 +134,8 @@ inline constexpr auto kPlainFlags = std::to_array<PlainFlag>({
 inline constexpr std::string_view kConfigFlag = "--config";
 
 // ---- Texts that --help and the manual page share
-inline constexpr std::string_view kAbout = "a distributed, Redis-compatible key-value store";
+inline constexpr std::string_view kProgramSummary =
+    "a distributed, Redis-compatible key-value store";
 inline constexpr std::string_view kUsage = "[--config FILE] [--FLAG VALUE]...";
 inline constexpr std::string_view kConfigComment =
     "a TOML file; seshat.toml.example lists all settings";
@@ -176,12 +177,12 @@ namespace detail {
 // Bodies: reading all sources
 // ---------------------------------------------------------------------------------------------
 
-using Place = CommandLine::Place;
+using Location = CommandLine::Location;
 
 // One "id = address" of a list, not checked yet.
 struct Entry {
   std::string key;  // name in messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]"
-  Place place;
+  Location location;
   std::int64_t id = 0;
   std::string addr;
 };
@@ -227,7 +228,7 @@ struct Entry {
 
 [[nodiscard]] inline std::optional<Value> scalar_of(const toml::node& node) {
   if (const auto* number = node.as_integer()) return number->get();
-  if (const auto* truth = node.as_boolean()) return truth->get();
+  if (const auto* boolean = node.as_boolean()) return boolean->get();
   if (const auto* text = node.as_string()) return text->get();
   return std::nullopt;
 }
@@ -253,7 +254,7 @@ struct Entry {
 // Parses "1=host:port,2=host:port". An empty text is an empty list. Returns nullopt if the text has
 // another form.
 [[nodiscard]] inline std::optional<std::vector<Entry>> parse_entries(const Key& key,
-                                                                     const Place& place,
+                                                                     const Location& location,
                                                                      std::string_view text) {
   std::vector<Entry> entries;
   while (!text.empty()) {
@@ -263,7 +264,7 @@ struct Entry {
     const std::optional<std::int64_t> id = parse_number<std::int64_t>(entry.substr(0, equals));
     if (!id || equals == entry.size()) return std::nullopt;
     const auto position = static_cast<std::int64_t>(entries.size());
-    entries.push_back({element_key(key.path, key.type == KeyType::kDial ? *id : position), place,
+    entries.push_back({element_key(key.path, key.type == KeyType::kDial ? *id : position), location,
                        *id, std::string(entry.substr(equals + 1))});
     if (comma + 1 == text.size()) return std::nullopt;  // no entry after the last comma
     text.remove_prefix(std::min(comma + 1, text.size()));
@@ -274,7 +275,7 @@ struct Entry {
 // ---- Values of all sources -------------------------------------------------------------------
 
 // Removes the position in a list: "cluster.dial[2]" -> "cluster.dial".
-[[nodiscard]] inline std::string_view key_part(std::string_view path) {
+[[nodiscard]] inline std::string_view without_subscript(std::string_view path) {
   return path.substr(0, path.find('['));
 }
 
@@ -294,17 +295,17 @@ class Reader {
       read_text(*setting.key, {setting.flag}, setting.value);
     }
     // Problems with values from the profile are reported at the place where node.profile was set.
-    const Place profile = place_of("node.profile");
+    const Location profile = location_of("node.profile");
     for (const std::string_view path : fill_profile(result_.config, given_)) {
-      result_.places.emplace(path, profile);
+      result_.locations.emplace(path, profile);
     }
     std::vector<BrokenRule> broken = fill_memory_shares(result_.config, given_);
-    if (!unreadable_) {
+    if (!is_file_unreadable_) {
       report(std::move(broken));
       report(broken_rules(result_.config, given_));
     }
     if (result_.problems.empty()) {
-      result_.config.admin.has_given_addr =
+      result_.config.admin.has_explicit_addr =
           given_.contains("admin.http_addr") || given_.contains("admin.advertise_http_addr");
       fill_derived(result_.config, host_name());
     } else {
@@ -355,11 +356,11 @@ class Reader {
     const auto flag = std::ranges::find(kPlainFlags, name, &PlainFlag::name);
     if (flag == kPlainFlags.end()) return false;
     if (has_value) refuse("", {name}, "", "takes no value");
-    const bool settled =
+    const bool is_action_final =
         result_.action == Action::kShowHelp || result_.action == Action::kShowVersion;
     if (!flag->path.empty()) {
       settings_.push_back({find_key(flag->path), name, std::string(flag->value)});
-    } else if (!settled) {
+    } else if (!is_action_final) {
       result_.action = flag->action;
     }
     return true;
@@ -372,7 +373,7 @@ class Reader {
     } else if (const Key* key = find_flag(name)) {
       settings_.push_back({key, name, value});
     } else {
-      const auto near = nearest(name, flag_names());
+      const auto near = closest_match(name, flag_names());
       refuse("", {name}, "",
              "unknown flag; " + advice_for_flag(name).value_or(near ? "did you mean " + *near + "?"
                                                                     : "--help lists all"));
@@ -385,7 +386,7 @@ class Reader {
     std::error_code error;
     std::ifstream stream(file_, std::ios::binary);
     if (!stream || std::filesystem::is_directory(file_, error)) {
-      unreadable_ = true;
+      is_file_unreadable_ = true;
       const bool exists = std::filesystem::exists(file_, error);
       refuse("", {file_}, "",
              exists ? "can't be read: it must be a readable file"
@@ -396,7 +397,7 @@ class Reader {
     stream.read(text.data(), static_cast<std::streamsize>(text.size()));
     text.resize(static_cast<std::size_t>(stream.gcount()));
     if (text.size() > kMaxFileSizeBytes) {
-      unreadable_ = true;
+      is_file_unreadable_ = true;
       refuse("", {file_}, "", "larger than 1 MiB, so it cannot be a configuration file");
       return;
     }
@@ -408,7 +409,7 @@ class Reader {
   void read_document(const std::string& text) {
     const std::variant<toml::table, Problem> parsed = parse_toml(text);
     if (const auto* problem = std::get_if<Problem>(&parsed)) {
-      unreadable_ = true;
+      is_file_unreadable_ = true;
       refuse("", {file_, problem->line}, "",
              "not valid TOML: " + advice_for_line(text, problem->line).value_or(problem->what));
       return;
@@ -416,16 +417,16 @@ class Reader {
     const std::vector<std::string> names = sections();
     for (const auto& [name, node] : std::get<toml::table>(parsed)) {
       const std::string section(name.empty() ? R"("")" : name.str());
-      const Place place = place_in_file(name.source());
+      const Location location = location_in_file(name.source());
       const bool known = std::ranges::find(names, section) != names.end();
       if (known && node.is_table()) {
         read_section(section, *node.as_table());
       } else if (known) {
-        refuse(section, place, "", "must be a section: [" + section + "]");
+        refuse(section, location, "", "must be a section: [" + section + "]");
       } else if (node.is_table()) {
-        refuse(section, place, "", "unknown section; " + suggestion(section, names));
+        refuse(section, location, "", "unknown section; " + suggestion(section, names));
       } else {
-        refuse(section, place, "", "must be in a section; " + key_suggestion("", section));
+        refuse(section, location, "", "must be in a section; " + key_suggestion("", section));
       }
     }
   }
@@ -433,11 +434,11 @@ class Reader {
   void read_section(std::string_view section, const toml::table& table) {
     for (const auto& [name, node] : table) {
       const std::string path = std::string(section) + "." + std::string(name.str());
-      const Place place = place_in_file(name.source());
+      const Location location = location_in_file(name.source());
       if (const Key* key = find_key(path)) {
-        read_node(*key, place, node);
+        read_node(*key, location, node);
       } else {
-        refuse(path, place, "", "unknown key; " + key_suggestion(section, name.str()));
+        refuse(path, location, "", "unknown key; " + key_suggestion(section, name.str()));
       }
     }
   }
@@ -473,7 +474,7 @@ class Reader {
     for (const Key& key : keys()) names.push_back(environment_name(key));
     if (std::ranges::find(names, name) != names.end()) return;
     for (const std::string& known : names) {
-      if (edit_distance(name.substr(0, kLongestGuess), known) > 2) continue;
+      if (edit_distance(name.substr(0, kMaxSuggestionLength), known) > 2) continue;
       result_.warnings.push_back({name, 0, "", "", "not a setting; did you mean " + known + "?"});
       return;
     }
@@ -481,7 +482,7 @@ class Reader {
 
   // ---- Values
 
-  void read_text(const Key& key, const Place& place, std::string_view text) {
+  void read_text(const Key& key, const Location& location, std::string_view text) {
     std::optional<Value> value;
     switch (key.type) {
       case KeyType::kInteger:
@@ -492,10 +493,10 @@ class Reader {
         break;
       case KeyType::kMembers:
       case KeyType::kDial:
-        if (const auto entries = parse_entries(key, place, text)) {
-          assign_entries(key, place, *entries);
+        if (const auto entries = parse_entries(key, location, text)) {
+          assign_entries(key, location, *entries);
         } else {
-          refuse(key.path, place, show(std::string(text)), "must be 1=host:port,2=host:port");
+          refuse(key.path, location, show(std::string(text)), "must be 1=host:port,2=host:port");
         }
         return;
       default:
@@ -503,132 +504,134 @@ class Reader {
         break;
     }
     if (value) {
-      assign(key, place, *value);
+      assign(key, location, *value);
     } else {
-      refuse(key.path, place, show(std::string(text)), "must be " + expectation(key));
+      refuse(key.path, location, show(std::string(text)), "must be " + expectation(key));
     }
   }
 
-  void read_node(const Key& key, const Place& place, const toml::node& node) {
+  void read_node(const Key& key, const Location& location, const toml::node& node) {
     if (key.type == KeyType::kMembers && node.is_array()) {
-      read_members(key, place, *node.as_array());
+      read_members(key, location, *node.as_array());
     } else if (key.type == KeyType::kDial && node.is_table()) {
       read_dial(key, *node.as_table());
     } else if (const auto value = scalar_of(node);
                value && value->index() == key.get(Config{}).index()) {
-      assign(key, place, *value);
+      assign(key, location, *value);
     } else {
-      refuse(key.path, place, value ? show(*value) : "",
+      refuse(key.path, location, value ? show(*value) : "",
              "must be " + expectation(key) + ", not " + type_name(node));
     }
   }
 
-  void read_members(const Key& key, const Place& place, const toml::array& array) {
+  void read_members(const Key& key, const Location& location, const toml::array& array) {
     std::vector<Entry> entries;
     for (std::size_t i = 0; i < array.size(); ++i) {
       const std::string element = element_key(key.path, static_cast<std::int64_t>(i));
-      const Place element_place = place_in_file(array[i].source());
-      if (auto entry = read_member(element, element_place, array[i])) {
+      const Location element_location = location_in_file(array[i].source());
+      if (auto entry = read_member(element, element_location, array[i])) {
         entries.push_back(*std::move(entry));
       } else {
-        failed_.emplace(key.path);
+        invalid_keys_.emplace(key.path);
       }
     }
-    assign_entries(key, place, entries);
+    assign_entries(key, location, entries);
   }
 
   // Reads one {id, addr} table. `key` names it in messages, as in "cluster.initial_members[0]".
-  [[nodiscard]] std::optional<Entry> read_member(const std::string& key, const Place& place,
+  [[nodiscard]] std::optional<Entry> read_member(const std::string& key, const Location& location,
                                                  const toml::node& node) {
     const toml::table* table = node.as_table();
     const auto* id = table == nullptr ? nullptr : table->get_as<std::int64_t>("id");
     const auto* addr = table == nullptr ? nullptr : table->get_as<std::string>("addr");
     if (id == nullptr || addr == nullptr) {
-      refuse(key, place, "", "must be {id = 1, addr = \"host:port\"}");
+      refuse(key, location, "", "must be {id = 1, addr = \"host:port\"}");
       return std::nullopt;
     }
     bool known = true;
     for (const auto& [name, value] : *table) {
       if (name == "id" || name == "addr") continue;
-      refuse(key + "." + std::string(name.str()), place_in_file(name.source()), "",
+      refuse(key + "." + std::string(name.str()), location_in_file(name.source()), "",
              "unknown key; known are id, addr");
       known = false;
     }
     if (!known) return std::nullopt;
-    return Entry{key, place, id->get(), addr->get()};
+    return Entry{key, location, id->get(), addr->get()};
   }
 
   void read_dial(const Key& key, const toml::table& table) {
     std::vector<Entry> entries;
-    Place place = place_in_file(table.source());
+    Location location = location_in_file(table.source());
     for (const auto& [name, node] : table) {
-      const Place entry_place = place_in_file(name.source());
+      const Location entry_location = location_in_file(name.source());
       const std::optional<std::int64_t> id = parse_number<std::int64_t>(name.str());
       const auto* addr = node.as_string();
       if (id && addr != nullptr) {
-        entries.push_back({element_key(key.path, *id), entry_place, *id, addr->get()});
+        entries.push_back({element_key(key.path, *id), entry_location, *id, addr->get()});
       } else {
-        refuse(std::string(key.path) + "[" + std::string(name.str()) + "]", entry_place, "",
+        refuse(std::string(key.path) + "[" + std::string(name.str()) + "]", entry_location, "",
                "must be an id and an address, such as {2 = \"host:port\"}");
       }
     }
-    assign_entries(key, place, entries);
+    assign_entries(key, location, entries);
   }
 
-  void assign(const Key& key, const Place& place, const Value& value) {
-    if (const auto reason = why_not(key, value)) {
-      refuse(key.path, place, show(value), *reason);
+  void assign(const Key& key, const Location& location, const Value& value) {
+    if (const auto reason = why_invalid(key, value)) {
+      refuse(key.path, location, show(value), *reason);
       return;
     }
     key.set(result_.config, value);
-    result_.places[std::string(key.path)] = place;
+    result_.locations[std::string(key.path)] = location;
     given_.emplace(key.path);
   }
 
-  void assign_entries(const Key& key, const Place& place, const std::vector<Entry>& entries) {
+  void assign_entries(const Key& key, const Location& location, const std::vector<Entry>& entries) {
     const bool is_dial = key.type == KeyType::kDial;
     Members members;
     Dial dial;
-    for (const auto& [element, entry_place, id, addr] : entries) {
+    for (const auto& [element, entry_location, id, addr] : entries) {
       if (id < 1) {
-        refuse(element, entry_place, std::to_string(id),
+        refuse(element, entry_location, std::to_string(id),
                "must have an id from 1 to " + std::to_string(kMaxNodeId));
       } else if (!is_valid_address(KeyType::kDialAddress, addr)) {
-        refuse(element, entry_place, show(addr), "must be host:port, but not 0.0.0.0 or [::]");
+        refuse(element, entry_location, show(addr), "must be host:port, but not 0.0.0.0 or [::]");
       } else if (is_dial && !dial.emplace(id, addr).second) {
-        refuse(element, entry_place, show(addr), "must appear only once per id");
+        refuse(element, entry_location, show(addr), "must appear only once per id");
       } else if (!is_dial) {
         members.push_back({static_cast<std::uint64_t>(id), addr});
       }
-      result_.places[element] = entry_place;
+      result_.locations[element] = entry_location;
     }
-    assign(key, place, is_dial ? Value(dial) : Value(members));
+    assign(key, location, is_dial ? Value(dial) : Value(members));
   }
 
-  void refuse(std::string_view key, const Place& place, std::string value, std::string what) {
-    if (!key.empty()) failed_.emplace(key_part(key));
-    const Key* of = find_key(key);
-    if (of != nullptr && of->is_secret) value.clear();
+  void refuse(std::string_view key, const Location& location, std::string value, std::string what) {
+    if (!key.empty()) invalid_keys_.emplace(without_subscript(key));
+    const Key* setting = find_key(key);
+    if (setting != nullptr && setting->is_secret) value.clear();
     result_.problems.push_back(
-        {place.source, place.line, std::string(key), std::move(value), std::move(what)});
+        {location.source, location.line, std::string(key), std::move(value), std::move(what)});
   }
 
   void report(std::vector<BrokenRule> broken) {
     for (BrokenRule& rule : broken) {
-      if (failed_.contains(key_part(rule.key)) || failed_.contains(rule.partner)) continue;
-      Place place = place_of(rule.key);
+      if (invalid_keys_.contains(without_subscript(rule.key)) ||
+          invalid_keys_.contains(rule.related_key))
+        continue;
+      Location location = location_of(rule.key);
       // If `rule.key` has its default value, report where the rule's other setting was set.
-      if (place.source.empty()) place = place_of(rule.partner);
+      if (location.source.empty()) location = location_of(rule.related_key);
       auto& list = rule.severity == Severity::kError ? result_.problems : result_.warnings;
-      list.push_back({place.source, place.line, std::move(rule.key), std::move(rule.value),
+      list.push_back({location.source, location.line, std::move(rule.key), std::move(rule.value),
                       std::move(rule.what)});
     }
   }
 
   // Returns where `path`, or the list that contains it, was set. The result is empty for a default.
-  [[nodiscard]] Place place_of(std::string path) const {
+  [[nodiscard]] Location location_of(std::string path) const {
     while (true) {
-      if (const auto found = result_.places.find(path); found != result_.places.end())
+      if (const auto found = result_.locations.find(path); found != result_.locations.end())
         return found->second;
       const std::size_t cut = path.find_last_of(".[");
       if (cut == std::string::npos) return {};
@@ -636,7 +639,7 @@ class Reader {
     }
   }
 
-  [[nodiscard]] Place place_in_file(const toml::source_region& region) const {
+  [[nodiscard]] Location location_in_file(const toml::source_region& region) const {
     return {file_, region.begin.line};
   }
 
@@ -644,8 +647,8 @@ class Reader {
   std::string file_;  // empty: no file
   std::vector<Setting> settings_;
   GivenKeys given_;
-  std::set<std::string, std::less<>> failed_;  // invalid settings, whose rules are skipped
-  bool unreadable_ = false;                    // the file could not be read, so no rule is checked
+  std::set<std::string, std::less<>> invalid_keys_;  // invalid settings, whose rules are skipped
+  bool is_file_unreadable_ = false;  // the file could not be read, so no rule is checked
 };
 
 }  // namespace detail
@@ -722,12 +725,13 @@ inline void append_key_help(std::string& out, const Key& key) {
 
 }  // namespace config::detail
 
-inline std::string help_text(std::string_view program, std::string_view also) {
+inline std::string help_text(std::string_view program, std::string_view extra_usage) {
   using config::detail::append_flag;
   std::string out = "seshat " + std::string(kVersion);
-  out.append(", ").append(config::kAbout) += "\n\n";
+  out.append(", ").append(config::kProgramSummary) += "\n\n";
   out.append("usage: ").append(program).append(" ").append(config::kUsage) += '\n';
-  if (!also.empty()) out.append("       ").append(program).append(" ").append(also) += '\n';
+  if (!extra_usage.empty())
+    out.append("       ").append(program).append(" ").append(extra_usage) += '\n';
   out += '\n';
   append_flag(out, std::string(config::kConfigFlag) + " FILE", config::kConfigComment);
   append_flag(out, config::kSettingFlag, config::kSettingFlagComment);

@@ -73,8 +73,7 @@ class Database {
   struct Options {
     // The directory for the data. It is created if necessary. Only one Database at a time can open
     // it.
-    std::string
-        data_dir;
+    std::string data_dir;
     std::uint64_t memory_mb = 256;  // memory target of the whole process; above it, caches shrink
 
     // An address such as "127.0.0.1:6379", at which Redis clients are served as well. Empty: none.
@@ -286,11 +285,12 @@ class Scan : public std::enable_shared_from_this<Scan> {
   }
 
   void read_page() {
-    ask(request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}), [this](resp::Value& page) {
-      cursor_ = page.elements.at(0).text;
-      keys_ = std::move(page.elements.at(1).elements);
-      keys_.empty() ? finish_page() : read_values();
-    });
+    send_request(request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}),
+                 [this](resp::Value& page) {
+                   cursor_ = page.elements.at(0).text;
+                   keys_ = std::move(page.elements.at(1).elements);
+                   keys_.empty() ? finish_page() : read_values();
+                 });
   }
 
  private:
@@ -299,7 +299,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
     for (const resp::Value& key : keys_) words.push_back(key.text);
     std::string bytes;
     resp::append_command(bytes, words);
-    ask(std::move(bytes), [this](resp::Value& values) {
+    send_request(std::move(bytes), [this](resp::Value& values) {
       for (std::size_t i = 0; i < keys_.size(); ++i) {
         resp::Value& value = values.elements.at(i);
         if (value.kind != resp::Kind::kBulkString) continue;  // not a string, or removed after SCAN
@@ -312,7 +312,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
   void finish_page() { cursor_ == "0" ? done_(std::move(rows_)) : read_page(); }
 
   template <class Then>
-  void ask(std::string&& bytes, Then then) {
+  void send_request(std::string&& bytes, Then then) {
     node_.execute(std::move(bytes), [self = shared_from_this(), then](auto replies) {
       if (!replies) return self->done_(replies.error());
       resp::Value& reply = replies->front();
@@ -412,7 +412,7 @@ Database::Result<T> Database::wait(Start start) const {
                          "a callback can't wait for an operation of the same database: pass a "
                          "callback to that operation, too; nothing was done"};
   }
-  const auto until = std::chrono::steady_clock::now() + leader_timeout_;
+  const auto deadline = std::chrono::steady_clock::now() + leader_timeout_;
   for (;;) {
     const auto promise = std::make_shared<std::promise<Result<T>>>();
     start([promise](Result<T> result) { promise->set_value(std::move(result)); });
@@ -420,7 +420,7 @@ Database::Result<T> Database::wait(Start start) const {
     using Reason = DatabaseError::Reason;
     const bool is_leaderless = !result && (result.error().reason == Reason::kNoLeader ||
                                            result.error().reason == Reason::kNoMajority);
-    if (!is_leaderless || std::chrono::steady_clock::now() >= until) return result;
+    if (!is_leaderless || std::chrono::steady_clock::now() >= deadline) return result;
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
 }

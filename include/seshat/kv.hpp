@@ -50,13 +50,13 @@ struct Limits {
   std::uint32_t databases = kDatabases;  // number of databases that clients may select
   std::uint64_t max_memory_bytes = 0;    // memory limit of scripts that run as reads; 0: 256 MB
   std::uint64_t max_retry_ms = 30'000;   // how long to retry if keys are locked or moving
-  std::uint64_t max_steps_per_read = kMinStepsOfRead;
+  std::uint64_t max_steps_per_read = kMinReadStepLimit;
 };
 
 // Returns the read-only variant of a write command (SORT_RO for SORT) if `args` change nothing, and
 // otherwise nullptr. The variant has the same reply and needs no log entry. SORT, GEORADIUS,
 // GEORADIUSBYMEMBER and BITFIELD have one (redis.io/commands/sort_ro).
-[[nodiscard]] const Command* read_form(const Command& command, Args args);
+[[nodiscard]] const Command* read_only_variant(const Command& command, Args args);
 // Which limit a request exceeds.
 enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
 // Returns whether a key or a value in `args` has more bytes than `limits` allow, or kNothing. Here
@@ -100,17 +100,18 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 // Returns whether `operation` is well formed and within `limits`. The leader checks this before it
 // proposes an operation that another node has forwarded.
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
-// Returns whether an `outcome` that another node has sent is well formed. `of_transaction` says
+// Returns whether an `outcome` that another node has sent is well formed. `is_transaction` says
 // whether the operation was a transaction or script. `replies` is the expected number of RESP
 // replies: one for each command of a transaction that touches keys, and otherwise 1.
-[[nodiscard]] bool is_outcome(const Outcome& outcome, bool of_transaction, std::size_t replies);
+[[nodiscard]] bool is_valid_outcome(const Outcome& outcome, bool is_transaction,
+                                    std::size_t replies);
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline const Command* read_form(const Command& command, Args args) {
+inline const Command* read_only_variant(const Command& command, Args args) {
   const bool only_reads = command.keys.store_at != 0
-                              ? stored_key(command.keys, args) == 0
+                              ? store_key_position(command.keys, args) == 0
                               : command.only_reads != nullptr && command.only_reads(args);
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
@@ -158,7 +159,7 @@ inline void flatten(resp::Value& reply) {
 
 // Converts the maps of a RESP3 reply to pairs for RESP2: {a: [...]} becomes [[a, [...]]]. Every
 // null becomes a null array.
-inline void pair_up(resp::Value& reply) {
+inline void maps_to_pairs(resp::Value& reply) {
   if (reply.kind == resp::Kind::kNull) reply.kind = resp::Kind::kNullArray;
   if (reply.kind == resp::Kind::kMap) {
     std::vector<resp::Value> pairs;
@@ -171,7 +172,7 @@ inline void pair_up(resp::Value& reply) {
     reply.kind = resp::Kind::kArray;
     reply.elements = std::move(pairs);
   }
-  for (resp::Value& element : reply.elements) pair_up(element);
+  for (resp::Value& element : reply.elements) maps_to_pairs(element);
 }
 
 // Converts an encoded RESP3 reply to RESP2, for the types that key commands reply with. Unlike
@@ -212,9 +213,10 @@ inline void append_resp2(std::string_view resp3, bool has_null_arrays, resp::Wri
 // Writes a RESP3 reply in the client's protocol. Strings, integers and errors are the same in RESP2
 // and RESP3.
 inline void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply) {
-  constexpr std::string_view kSame = "$:+-";
+  constexpr std::string_view kTypesSameInResp2 = "$:+-";
   if (resp3 == kNullArrayReply) return reply.null_array();
-  if (reply.protocol() == resp::Protocol::kResp3 || kSame.find(resp3[0]) != kSame.npos) {
+  if (reply.protocol() == resp::Protocol::kResp3 ||
+      kTypesSameInResp2.find(resp3[0]) != kTypesSameInResp2.npos) {
     return reply.raw(resp3);
   }
   const Resp2Form form = command != nullptr ? command->resp2 : Resp2Form::kUsual;
@@ -227,7 +229,7 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   raft::require(status == resp::Status::kComplete, "the reply of an applied entry is incomplete");
   resp::Value value = parser.take();
   if (form == Resp2Form::kFlatPairs) detail::flatten(value);
-  if (form == Resp2Form::kPairsByKey) detail::pair_up(value);
+  if (form == Resp2Form::kPairsByKey) detail::maps_to_pairs(value);
   const bool ends_with_null =
       !value.elements.empty() && value.elements.back().kind == resp::Kind::kNull;
   if (form == Resp2Form::kEndsWithNullArray && ends_with_null) {
@@ -238,9 +240,10 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
 
 // Returns the error text for a write that was undone because it exceeded `limit`, an
 // Outcome::Limit. `command` may be null for a transaction.
-inline std::string undone_text(std::int64_t limit, const Command* command, const Limits& limits) {
+inline std::string limit_error_text(std::int64_t limit, const Command* command,
+                                    const Limits& limits) {
   const std::string undone = "; nothing was done";
-  const auto because = [&](const std::string& why) {
+  const auto error_with_reason = [&](const std::string& why) {
     if (command == nullptr || command->kind == CommandKind::kExec)
       return "ERR transaction too large: " + why + undone;
     if (command->has(kScripting)) return std::string(kScriptStopped) + why;
@@ -248,7 +251,7 @@ inline std::string undone_text(std::int64_t limit, const Command* command, const
   };
   switch (limit) {
     case Outcome::kOutOfSteps:
-      return because(std::string(kNeedsMoreSteps));
+      return error_with_reason(std::string(kNeedsMoreSteps));
     case Outcome::kOutOfDisk:
       return std::string(kDiskFull);
     case Outcome::kKeyTooLarge:
@@ -260,11 +263,11 @@ inline std::string undone_text(std::int64_t limit, const Command* command, const
     case Outcome::kPatternTooSlow:
       return std::string(kPatternTooSlow) + undone;
     case Outcome::kReplyTooLarge:
-      return because(std::string(kRepliesTooMuch));
+      return error_with_reason(std::string(kScriptRepliesTooLarge));
     default:
       break;
   }
-  return because(std::string(kNeedsMoreMemory));
+  return error_with_reason(std::string(kNeedsMoreMemory));
 }
 
 inline void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
@@ -277,7 +280,7 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kNone:
       return reply.null_array();
     case Outcome::Kind::kTooLarge:
-      return reply.error(undone_text(outcome.get<Outcome::Limit>(), command, limits));
+      return reply.error(limit_error_text(outcome.get<Outcome::Limit>(), command, limits));
     case Outcome::Kind::kRetry:
       return reply.error(kTryAgain);
     case Outcome::Kind::kOk:
@@ -303,7 +306,7 @@ namespace detail {
 
 // Returns the command that `args` names. Returns nullptr if it is unknown, or if its arguments have
 // the wrong number or exceed `limits`.
-inline const Command* applicable(Args args, const Limits& limits) {
+inline const Command* find_valid_command(Args args, const Limits& limits) {
   const Command* command = find(args);
   const bool fits = command != nullptr && arity_fits(*command, args.size()) &&
                     too_large(*command, args, limits) == TooLarge::kNothing;
@@ -311,8 +314,8 @@ inline const Command* applicable(Args args, const Limits& limits) {
 }
 
 // Returns whether a transaction is within the size limits that a client's connection enforces.
-inline bool has_size_of_transaction(const Operation& operation, const TransactionRecord& record,
-                                    const Limits& limits) {
+inline bool is_within_transaction_limits(const Operation& operation,
+                                         const TransactionRecord& record, const Limits& limits) {
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::size_of(args);
@@ -326,8 +329,8 @@ inline bool has_size_of_transaction(const Operation& operation, const Transactio
 }
 
 // Returns whether an operation of `type` may contain `command`. Only some types allow scripts.
-inline bool is_known_to(OperationType type, const Command& command) {
-  return command.is_about_keys() && (!command.has(kScripting) || has_scripts(type));
+inline bool is_allowed_in(OperationType type, const Command& command) {
+  return command.accesses_keys() && (!command.has(kScripting) || has_scripts(type));
 }
 
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
@@ -339,13 +342,13 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
            watched.second.database < limits.databases;
   };
   const auto runnable = [&](const TransactionRecord::Command& queued) {
-    const Command* command = applicable(queued.args, limits);
+    const Command* command = find_valid_command(queued.args, limits);
     return command != nullptr && queued.database < limits.databases && !command->has(kNoMulti) &&
-           !command->has(kRunsInMulti) && is_known_to(operation.type, *command);
+           !command->has(kRunsInMulti) && is_allowed_in(operation.type, *command);
   };
   return std::ranges::all_of(transaction->watched, watchable) &&
          std::ranges::all_of(transaction->commands, runnable) &&
-         has_size_of_transaction(operation, *transaction, limits);
+         is_within_transaction_limits(operation, *transaction, limits);
 }
 
 inline bool is_proposable_move(const Operation& operation) {
@@ -354,7 +357,7 @@ inline bool is_proposable_move(const Operation& operation) {
   MovedRow row;
   for (collections::ByteReader in(step->rows); !in.at_end();) {
     if (!row.read(in) ||
-        (row.value && place_of_row(row.key) && !codec::decode_stored_value(*row.value)))
+        (row.value && parse_value_key(row.key) && !codec::decode_stored_value(*row.value)))
       return false;
   }
   return true;
@@ -364,9 +367,9 @@ inline bool is_proposable_outbox(const Operation& operation, const Limits& limit
   const std::optional<outbox::Record> record = outbox::read_record(operation.arguments);
   return record && std::ranges::all_of(record->rows, [&](const outbox::Record::Row& row) {
            if (outbox::is_publish(row.args)) return row.args[1].size() <= kMaxChannelBytes;
-           const Command* command = applicable(row.args, limits);
+           const Command* command = find_valid_command(row.args, limits);
            return command != nullptr && command->is_write() && row.database < limits.databases &&
-                  is_known_to(operation.type, *command);
+                  is_allowed_in(operation.type, *command);
          });
 }
 
@@ -375,20 +378,20 @@ inline bool is_proposable_outbox(const Operation& operation, const Limits& limit
 inline bool is_proposable(const Operation& operation, const Limits& limits) {
   const std::vector<std::string_view>& arguments = operation.arguments;
   if (operation.max_value_size_bytes > limits.max_value_size_bytes) return false;
-  const auto as_command = [&](std::string_view name) {
+  const auto is_valid_as_command = [&](std::string_view name) {
     std::vector<std::string_view> args = {name};
     args.insert(args.end(), arguments.begin(), arguments.end());
-    return detail::applicable(args, limits) != nullptr;
+    return detail::find_valid_command(args, limits) != nullptr;
   };
   switch (operation.type) {
     case OperationType::kSet:
-      return arguments.size() == 2 && as_command("set");
+      return arguments.size() == 2 && is_valid_as_command("set");
     case OperationType::kDelete:
-      return as_command("del");
+      return is_valid_as_command("del");
     case OperationType::kCommand: {
-      const Command* command = detail::applicable(arguments, limits);
+      const Command* command = detail::find_valid_command(arguments, limits);
       return command != nullptr && command->is_write() && operation.database < limits.databases &&
-             detail::is_known_to(operation.type, *command);
+             detail::is_allowed_in(operation.type, *command);
     }
     case OperationType::kTransaction:
     case OperationType::kScripts:
@@ -408,16 +411,16 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
     case OperationType::kKeepRemovals:
       return arguments.empty();
     case OperationType::kUsers:
-      return are_about_users(arguments);
+      return are_valid_user_arguments(arguments);
     default:
       return false;
   }
 }
 
-inline bool is_outcome(const Outcome& outcome, bool of_transaction, std::size_t replies) {
+inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::size_t replies) {
   if (outcome.kind == Outcome::Kind::kTooLarge) return true;
-  if (outcome.kind == Outcome::Kind::kNone) return of_transaction;
-  if (outcome.kind != Outcome::Kind::kReply) return !of_transaction;
+  if (outcome.kind == Outcome::Kind::kNone) return is_transaction;
+  if (outcome.kind != Outcome::Kind::kReply) return !is_transaction;
   std::string_view rest = outcome.reply;
   for (std::size_t i = 0; i < replies; ++i) {
     resp::ReplyParser parser(resp::Limits::none());
@@ -499,7 +502,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t begin = to_apply.reply.size();
   const bool may_reach_import =
-      keys.imported_database() && !key_scope::why_not_in_shard(*command, args, true).empty();
+      keys.imported_database() && !key_scope::shard_scope_error(*command, args, true).empty();
   if ((keys.is_read_only() || may_reach_import) && command->has(kWrite) &&
       !command->has(kScripting)) {
     reply.raw(kImportingReply);
@@ -517,10 +520,10 @@ inline bool apply_command(const CommandToApply& to_apply) {
   }
   if (command->read == nullptr) return false;
   const std::uint32_t number = keys.database_number();
-  note_uses(keys.uses(), *command, args, number);
+  record_key_uses(keys.uses(), *command, args, number);
   if (!to_apply.is_awaited) return true;
   if (command->kind == CommandKind::kScan && keys.rows().budget().is_urgent) {
-    keys.rows().exceed();
+    keys.rows().mark_exceeded();
     return true;
   }
   ReadScratch scratch;

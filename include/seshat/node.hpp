@@ -50,13 +50,14 @@ class Node final : public LocalNode, private LeadershipObserver {
   void end_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
     if (cluster_.is_joining() || life_.is_stopping || exchange_->has_long_log() ||
-        forwarding_.has_queued_reads() || forwarding_.has_delayed() || !store_.is_idle() ||
+        forwarding_.has_queued_reads() || forwarding_.has_delayed_requests() || !store_.is_idle() ||
         !moves_.is_idle())
       return kTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : groups_.replicas()) {
-      const bool rests = !cluster_.placement().has_replica(id) && view_.leader(id) != NodeId{};
-      if (!rests) interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
+      const bool needs_no_tick =
+          !cluster_.placement().has_replica(id) && view_.leader(id) != NodeId{};
+      if (!needs_no_tick) interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
     }
     return interval_ms;
   }
@@ -90,7 +91,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_write_limits(const Config::Limits& limits) override {
     limits_.set(limits);
     forwarding_.set_timeout_ms(limits_.forwarding_timeout_ms());
-    is_dirty_ = true;
+    is_status_dirty_ = true;
   }
   void set_dial(const config::Dial& dial) override { cluster_.set_dial(dial); }
   [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
@@ -98,18 +99,19 @@ class Node final : public LocalNode, private LeadershipObserver {
   // ---- stopping
   void begin_shutdown() override {
     // Tell the peers at once, so that they do not transfer leadership back to this node.
-    life_.is_stopping = is_dirty_ = true;
+    life_.is_stopping = is_status_dirty_ = true;
     groups_.begin_stop();
     store_.backups().begin_stop();
   }
   [[nodiscard]] bool may_stop() const override {
     if (forwarding_.waiting() != 0) return false;
-    return std::all_of(
-        groups_.replicas().begin(), groups_.replicas().end(), [&](const auto& entry) {
-          const Replica& replica = *entry.second;
-          const bool hands_over = replica.raft().is_leader() && has_other_voters(replica);
-          return replica.waiting() == 0 && !hands_over;
-        });
+    return std::all_of(groups_.replicas().begin(), groups_.replicas().end(),
+                       [&](const auto& entry) {
+                         const Replica& replica = *entry.second;
+                         const bool must_transfer_leadership =
+                             replica.raft().is_leader() && has_other_voters(replica);
+                         return replica.waiting() == 0 && !must_transfer_leadership;
+                       });
   }
   void refuse_waiting() override {
     for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting();
@@ -164,7 +166,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   const NodeClock& clock_ = environment_.clock;
   const Logger logger_;
   const Callbacks callbacks_;
-  NodeLife life_;
+  NodeLifecycle life_;
   RaftRecorder recorder_{[this] { return clock_.steady_now(); }, NodeId{config_.node.id}};
   Mailbox<std::function<void()>> mailbox_{callbacks_.wake, kMaxWaitingFrames};
   const std::function<void(std::function<void()>)> post_{
@@ -224,13 +226,14 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::vector<std::function<void()>> events_;  // buffer that drain() reuses
   std::map<GroupId, NodeId> leaders_;          // last known leader of each group; 0: none
   std::uint64_t next_status_ms_ = 0;
-  std::uint64_t declines_until_ms_ = 0;
+  std::uint64_t declines_to_lead_until_ms_ = 0;
   bool reported_disk_low_ = false;
   bool logged_disk_low_ = false;
   bool logged_cut_link_ = false;
   // The last cluster version logged. It starts at kNewest, so that a new node logs no upgrade.
   ClusterVersion logged_version_ = ClusterVersion::kNewest;
-  bool is_dirty_ = false;  // this node's status has changed and should be sent to its peers now
+  bool is_status_dirty_ =
+      false;  // this node's status has changed and should be sent to its peers now
 };
 
 template <class>
@@ -288,7 +291,7 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
                               if (network_) network_->send_now(to, std::move(message));
                             },
                             [this](std::function<void()> work) {
-                              mailbox_.leave(std::move(work));
+                              mailbox_.push_without_wake(std::move(work));
                               inbox_.on_batch_end();
                             }});
 }
@@ -322,7 +325,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
                                                          : store_.routing().map().shards.size());
   }
   refresh_placement();
-  store_.note_map();
+  store_.on_map_changed();
   return {};
 }
 
@@ -354,7 +357,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   cluster_.add(group.replica());
   exchange_->set_replicas(groups_.replicas());
   if (info.kind == GroupKind::kData) forwarding_.add(group.replica());
-  is_dirty_ = true;
+  is_status_dirty_ = true;
 }
 
 // The network stops first, so that no new work arrives. Then the storage completes its pending
@@ -385,7 +388,7 @@ inline void Node::tick() {
     if (was_leading && raft.transferring() && raft.disk_stalled()) {
       logger_.warn("hands over its leadership, because its disk does not complete a write",
                    {{"group", id}, {"waited_ms", storage_->stats().unsynced_age_ms}});
-      declines_until_ms_ = clock_.now_ms() + kDeclinesToLeadMs;
+      declines_to_lead_until_ms_ = clock_.now_ms() + kDeclinesToLeadMs;
     }
   }
   for (const auto& [id, replica] : groups_.replicas()) groups_.find(id)->tick();
@@ -400,7 +403,7 @@ inline void Node::tick() {
   if (life_.is_stopping) transfer_leadership();
   tick_placement();
   log_changes();
-  if (storage_->disk_low() != reported_disk_low_) is_dirty_ = true;
+  if (storage_->disk_low() != reported_disk_low_) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_ms_) send_status();
 }
 
@@ -458,13 +461,13 @@ inline void Node::tick_placement() {
     if (replica->kind() == GroupKind::kSql && !life_.is_stopping)
       placement.follow_priority(*replica);
   }
-  is_dirty_ = placement.take_dirty() || is_dirty_;
+  is_status_dirty_ = placement.take_dirty() || is_status_dirty_;
 }
 
 inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
   next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
-  is_dirty_ = false;
+  is_status_dirty_ = false;
   reported_disk_low_ = storage_->disk_low();
   if (!network_) return;
   NodeStatus status = node_info::status_of(view_.sources());
@@ -473,28 +476,28 @@ inline void Node::send_status() {
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = moves_.report();
   status.move_room_bytes = moves_.own_room_bytes();
-  status.disk_has_stalled = now_ms < declines_until_ms_;
+  status.disk_has_stalled = now_ms < declines_to_lead_until_ms_;
   reports_.add_to(status);
   cluster_.placement().heard(cluster_.id(), status);
   // A node whose data is wrong must neither answer reads nor lead.
   const auto why = state_check_.check(status, cluster_, groups_.replicas(), now_ms);
-  if (why) fail(storage_->reject_data(*why), ClusterMember::kBrokenPromise);
+  if (why) fail(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);
   network_->send_status(std::move(status));
 }
 
 inline void Node::end_iteration() {
   if (life_.failure) return;
-  if (!moves_.is_idle() && moves_.update()) is_dirty_ = true;
-  if (forwarding_.has_delayed()) forwarding_.serve_delayed();
+  if (!moves_.is_idle() && moves_.update()) is_status_dirty_ = true;
+  if (forwarding_.has_delayed_requests()) forwarding_.serve_delayed();
   storage_->hold_appends(true);
   groups_.end_iteration();
   storage_->hold_appends(false);
   store_.wake(false);
   forwarding_.end_iteration();
-  cluster_.refresh_self();
-  cluster_.log_forgetting();
+  cluster_.refresh_hello_and_voting();
+  cluster_.log_lost_entries();
   reports_.end_iteration();
-  if (reports_.take_dirty() || is_dirty_) send_status();
+  if (reports_.take_dirty() || is_status_dirty_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
@@ -510,17 +513,17 @@ inline void Node::leadership_changed(GroupId group) {
   const NodeId previous = std::exchange(leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->forget_heartbeats(group);
   if (cluster_.placement().is_placed(group) && (raft.is_leader() || previous == cluster_.id()))
-    is_dirty_ = true;
+    is_status_dirty_ = true;
   if ((raft.leader() == previous && !raft.is_leader()) || cluster_.placement().is_removed(group))
     return;
-  const bool is_only = cluster_.membership().members().size() == 1;
+  const bool is_only_member = cluster_.membership().members().size() == 1;
   std::string_view what = "follows";
   if (raft.is_leader()) {
     what = "leads";
   } else if (raft.leader() == NodeId{}) {
     what = raft.lost_quorum() ? "stepped down: no majority answers" : "lost its leader";
   }
-  logger_.log(is_only ? LogLevel::kDebug : LogLevel::kInfo, what,
+  logger_.log(is_only_member ? LogLevel::kDebug : LogLevel::kInfo, what,
               {{"group", group}, {"term", raft.current_term()}, {"leader", raft.leader()}});
 }
 

@@ -98,10 +98,10 @@ class Peers final : public Network {
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   // Queues a Raft message. If the queue is full or the stream is down, it is dropped and counted.
   void send(GroupId group, raft::Message message) override;
-  PeerLink::Pushed forward(NodeId to, Forwarded forwarded) override {
+  PeerLink::PushResult forward(NodeId to, Forwarded forwarded) override {
     return push(to, std::move(forwarded));
   }
-  PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) override {
+  PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
     return push(to, std::move(message));
   }
   void send_now(NodeId to, EncodedMessage message) override {
@@ -151,9 +151,9 @@ class Peers final : public Network {
   [[nodiscard]] int port() const { return listener_->port(); }
 
  private:
-  PeerLink::Pushed push(NodeId to, auto message) {
+  PeerLink::PushResult push(NodeId to, auto message) {
     const auto found = peers_->find(to);
-    if (found == peers_->end()) return PeerLink::Pushed::kLost;
+    if (found == peers_->end()) return PeerLink::PushResult::kLost;
     const std::lock_guard lock(found->second->mutex);
     return found->second->link.push(std::move(message));
   }
@@ -169,7 +169,7 @@ class Peers final : public Network {
       const std::lock_guard lock(peer.mutex);
       peer.dropped = true;
     }
-    if (const auto stream = peer.current()) stream->break_off(reason);
+    if (const auto stream = peer.current()) stream->abort_call(reason);
   }
   void end_incoming(NodeId id, const std::string& reason) {
     std::shared_ptr<peer_detail::Incoming> from;
@@ -185,19 +185,19 @@ class Peers final : public Network {
   void end_callbacks() {
     core_->callbacks->close();
     std::unique_lock lock(core_->mutex);
-    const std::chrono::milliseconds patience(peer_detail::kShutdownMs);
-    const bool ended = core_->changed.wait_for(lock, patience, [&] { return core_->ended; });
+    const std::chrono::milliseconds timeout(peer_detail::kShutdownMs);
+    const bool ended = core_->changed.wait_for(lock, timeout, [&] { return core_->ended; });
     lock.unlock();
     ended ? callbacks_.join() : callbacks_.detach();
   }
   // Stops the disk threads. Afterwards, no snapshot reader or writer is called or held.
-  void end_slow_work() {
-    std::shared_ptr<WorkPool> slow;
+  void stop_disk_threads() {
+    std::shared_ptr<WorkPool> disk_threads;
     {
       const std::lock_guard lock(core_->mutex);
-      slow = std::move(core_->slow);
+      disk_threads = std::move(core_->disk_threads);
     }
-    if (slow) slow->stop();
+    if (disk_threads) disk_threads->stop();
   }
 
   const std::shared_ptr<peer_detail::Core> core_;
@@ -225,13 +225,13 @@ namespace peer_detail {
   return found == core.accepted.end() ? "" : found->second->source_ip();
 }
 
-inline void await_lookup(Core& core, Peer& peer) {
+inline void fail_unresolved_dial(Core& core, Peer& peer) {
   {
     const std::lock_guard lock(peer.mutex);
     peer.link.dialed(core.now_ms());
     if (!peer.link.failed(core.now_ms(), core.options.liveness_timeout_ms)) return;
   }
-  core.tell([&](PeerEvents&, const Logger& log) {
+  core.notify_owner([&](PeerEvents&, const Logger& log) {
     log.warn(
         "can't reach peer; still trying",
         {{"peer", peer.id}, {"addr", peer.addr}, {"reason", core.addresses->problem(peer.addr)}});
@@ -240,7 +240,7 @@ inline void await_lookup(Core& core, Peer& peer) {
 
 inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
   const IpAddresses candidates = core.addresses->candidates(peer->addr, source_ip(core, peer->id));
-  if (candidates.empty()) return await_lookup(core, *peer);
+  if (candidates.empty()) return fail_unresolved_dial(core, *peer);
   std::shared_ptr<Outgoing> stream;
   {
     const std::lock_guard lock(peer->mutex);
@@ -248,7 +248,7 @@ inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hel
     stream = peer->stream = std::make_shared<Outgoing>(core.shared_from_this(), peer);
     peer->link.dialed(core.now_ms());
   }
-  if (core.keep(stream)) return stream->start(hello, candidates);
+  if (core.register_outgoing(stream)) return stream->start(hello, candidates);
   const std::lock_guard lock(peer->mutex);
   peer->stream = nullptr;
 }
@@ -267,13 +267,13 @@ inline void dial_due_peers(Core& core) {
   for (const auto& [id, peer] : *peers) {
     if (!dial_due(core, *peer)) continue;
     bool occupied = false;
-    for (const auto& stream : core.streams(core.outgoing)) occupied |= stream->occupies(id);
+    for (const auto& stream : core.streams(core.outgoing)) occupied |= stream->blocks_dial_to(id);
     if (!occupied) dial(core, peer, *hello);
   }
 }
 
 inline void tick(Core& core) {
-  for (const GrpcLogLine& word : take_grpc_log()) core.log_repeated_fault(word.text, word.from);
+  for (const GrpcLogLine& line : take_grpc_log()) core.log_repeated_fault(line.text, line.from);
   // Outgoing streams first: their keepalive frames make those on incoming streams unnecessary.
   for (const auto& stream : core.streams(core.outgoing)) stream->tick();
   for (const auto& stream : core.streams(core.incoming)) stream->tick();
@@ -295,9 +295,9 @@ inline void tick(Core& core) {
   if (!std::ranges::all_of(*peers,
                            [](const auto& peer) { return peer.second->current() != nullptr; }))
     return false;
-  const auto stands = [](const auto& stream) { return stream->stands(); };
-  return std::ranges::all_of(core.streams(core.outgoing), stands) &&
-         std::ranges::all_of(core.streams(core.incoming), stands);
+  const auto is_established = [](const auto& stream) { return stream->is_established(); };
+  return std::ranges::all_of(core.streams(core.outgoing), is_established) &&
+         std::ranges::all_of(core.streams(core.incoming), is_established);
 }
 
 // Runs the timer thread, which ticks all streams and dials peers, until the channel stops.
@@ -305,11 +305,11 @@ inline void run_timer(Core& core) {
   name_this_thread("peer-timer");
   using SteadyClock = std::chrono::steady_clock;
   auto ticked = SteadyClock::now();
-  bool calm = false;
+  bool is_idle = false;
   std::unique_lock lock(core.mutex);
   while (!core.stopping()) {
-    const auto due =
-        ticked + std::chrono::milliseconds(calm ? kCalmTicks * core.tick_ms : core.tick_ms);
+    const auto due = ticked + std::chrono::milliseconds(is_idle ? kIdlePeriodTicks * core.tick_ms
+                                                                : core.tick_ms);
     core.changed.wait_until(lock, due, [&] { return core.timer_wanted || core.stopping(); });
     core.timer_wanted = false;
     lock.unlock();
@@ -319,7 +319,7 @@ inline void run_timer(Core& core) {
       if (!core.stopping()) tick(core);
     }
     if (!core.stopping()) dial_due_peers(core);
-    calm = is_stable(core);
+    is_idle = is_stable(core);
     lock.lock();
   }
 }
@@ -328,8 +328,9 @@ inline void run_timer(Core& core) {
 
 inline void run_callbacks(Core& core) {
   name_this_thread("seshat-peers");
-  core.callbacks->run(
-      [&core] { core.tell([](PeerEvents& events, const Logger&) { events.on_batch_end(); }); });
+  core.callbacks->run([&core] {
+    core.notify_owner([](PeerEvents& events, const Logger&) { events.on_batch_end(); });
+  });
   const std::lock_guard lock(core.mutex);
   core.ended = true;
   core.changed.notify_all();
@@ -349,18 +350,18 @@ inline Result<std::unique_ptr<Peers>> Peers::start(PeerOptions options, PeerEven
                  "; choose another address, or stop the program that uses it"};
   }
   peers->callbacks_ = std::thread([core = peers->core_] { peer_detail::run_callbacks(*core); });
-  peers->core_->slow->start(peer_detail::kSlowThreads, "peer-slow");
+  peers->core_->disk_threads->start(peer_detail::kDiskThreads, "peer-slow");
   peers->timer_ = std::thread([core = peers->core_] { peer_detail::run_timer(*core); });
   return peers;
 }
 
 inline Peers::~Peers() {
-  core_->stop_telling();
+  core_->stop_notifying();
   for (const auto& transfer : core_->streams(core_->sending)) {
     transfer->give_up("this node is stopping");
   }
   if (timer_.joinable()) timer_.join();
-  for (const auto& begun : core_->streams(core_->outgoing)) begun->break_off("stopped");
+  for (const auto& stream : core_->streams(core_->outgoing)) stream->abort_call("stopped");
   for (const auto& stream : core_->streams(core_->incoming)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
@@ -373,9 +374,9 @@ inline Peers::~Peers() {
   for (const auto& stream : core_->streams(core_->receiving)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  end_slow_work();
+  stop_disk_threads();
   listener_->stop();
-  core_->wait_told();
+  core_->wait_for_notifications();
   if (callbacks_.joinable()) end_callbacks();
 }
 
@@ -422,12 +423,12 @@ inline void Peers::send(GroupId group, raft::Message message) {
   const auto found = peers_->find(message.to);
   if (found == peers_->end()) return;
   peer_detail::Peer& peer = *found->second;
-  PeerLink::Pushed pushed{};
+  PeerLink::PushResult pushed{};
   {
     const std::lock_guard lock(peer.mutex);
     pushed = peer.link.push({group, std::move(message)});
   }
-  if (pushed == PeerLink::Pushed::kTooLarge) {
+  if (pushed == PeerLink::PushResult::kTooLarge) {
     core_->log_fault("dropped a message that exceeds the size limit", peer.id, "");
   }
 }
@@ -444,14 +445,14 @@ inline void Peers::disconnect(NodeId id, std::string reason) {
   end_incoming(id, reason);
   const std::shared_ptr<peer_detail::Peer> peer = core_->peer(id);
   if (!peer) return;
-  if (const auto to = peer->current()) to->send_away(std::move(reason));
+  if (const auto to = peer->current()) to->abort_and_back_off(std::move(reason));
 }
 
 inline void Peers::call(const std::string& addr, const CallRequest& request,
                         std::uint64_t timeout_ms, std::function<void(Result<CallReply>)> done) {
   const auto call =
       std::make_shared<peer_detail::OutgoingCall>(core_, addr, timeout_ms, std::move(done));
-  if (!core_->keep(call)) return call->break_off("this node is stopping");
+  if (!core_->register_outgoing(call)) return call->abort_call("this node is stopping");
   call->start(request);
 }
 
@@ -460,14 +461,14 @@ inline std::shared_ptr<SnapshotTransfer> Peers::send_snapshot(
     SnapshotTransferOptions options, std::function<void(Result<Index>)> done) {
   auto transfer = std::make_shared<peer_detail::OutgoingSnapshot>(
       core_, addr, offer, std::move(reader), options, std::move(done));
-  bool late = false;
+  bool is_stopping = false;
   {
     const std::lock_guard lock(core_->mutex);
-    late = core_->stopping();
-    if (!late) core_->sending.emplace(transfer.get(), transfer);
-    core_->want_timer();
+    is_stopping = core_->stopping();
+    if (!is_stopping) core_->sending.emplace(transfer.get(), transfer);
+    core_->wake_timer_locked();
   }
-  late ? transfer->give_up("this node is stopping") : transfer->tick();
+  is_stopping ? transfer->give_up("this node is stopping") : transfer->tick();
   return transfer;
 }
 

@@ -480,7 +480,7 @@ class Raft {
   static constexpr std::size_t kMaxHeldMessages = 256;
   static constexpr std::uint64_t kIdleAfterMs = 1000;
   // The owner may combine writes up to this size; a single write can be larger.
-  static constexpr std::size_t kWrittenTogetherBytes = 8 << 20;
+  static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
   // The longest delay that a series of small writes may add before the disk counts as stalled.
   static constexpr std::uint64_t kMaxBacklogMs = 3000;
@@ -558,7 +558,7 @@ class Raft {
     require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
     std::sort(voters.begin(), voters.end());
     config_.voters = configurations_.back().configuration.voters = std::move(voters);
-    follow_configuration();
+    update_peers();
   }
   // Founds a group with this node as its only voter. Does nothing once members are known. Only one
   // node of the group may ever call it, and that node calls it again after each restart.
@@ -611,10 +611,10 @@ class Raft {
   // ---- Advanced: leadership transfer and failure detection --------------------------------------
 
   // Starts to transfer leadership to `to`, by default to the most advanced voter (thesis 3.10).
-  // Gives up after election_timeout_max_ms. If `is_patient`, the leader waits up to half of that
+  // Gives up after election_timeout_max_ms. If `waits_for_apply`, the leader waits up to half of that
   // time for its entries to be applied, so that their clients get replies. Does nothing if this
   // node does not lead, if a transfer is in progress, or if `to` is not another voter.
-  void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool is_patient = false);
+  void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool waits_for_apply = false);
   // Returns whether a leadership transfer is in progress. Proposals are refused during it.
   [[nodiscard]] bool transferring() const { return transfer_.has_value(); }
   // Reports that the connection to `peer` broke. A leader will resend the unacknowledged entries. A
@@ -660,8 +660,8 @@ class Raft {
   // Makes this node the only voter of a group whose majority is lost for good. Entries that it
   // lacks are lost, even committed ones. The owner must keep the other members away forever.
   void recover_alone(std::uint64_t now_ms) {
-    constexpr std::uint64_t kMostMissedTerms = 1'000'000;
-    become_follower(now_ms, Term{current_term_.value + kMostMissedTerms}, {});
+    constexpr std::uint64_t kMaxMissedTerms = 1'000'000;
+    become_follower(now_ms, Term{current_term_.value + kMaxMissedTerms}, {});
     append_configuration({{config_.id}, {}, {}});
   }
 
@@ -702,13 +702,15 @@ class Raft {
   // Returns the node that has our vote in this term, or 0 (Figure 2: votedFor).
   [[nodiscard]] NodeId voted_for() const { return voted_for_; }
   // Returns whether the current term, vote and HardState::catch_up_to are on disk.
-  [[nodiscard]] bool is_hard_state_durable() const { return synced_write_id_ >= hard_state_write_; }
+  [[nodiscard]] bool is_hard_state_durable() const {
+    return synced_write_id_ >= hard_state_write_id_;
+  }
   // Returns the part of the log that is in memory.
   [[nodiscard]] const Log& log() const { return log_; }
   // Returns the first index of the log on disk. Earlier entries were compacted (§7).
   [[nodiscard]] Index first_index() const { return first_index_; }
   // Returns the index of the last entry that take_ready() has returned for writing.
-  [[nodiscard]] Index handed_out_index() const { return write_from_ - 1; }
+  [[nodiscard]] Index handed_out_index() const { return next_write_index_ - 1; }
   // Returns the index up to which this node's log is on disk.
   [[nodiscard]] Index durable_index() const { return durable_index_; }
   // Returns the highest index known to be committed (Figure 2: commitIndex).
@@ -758,14 +760,15 @@ class Raft {
     std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;        // the latest commit index sent to the peer
     bool vote_granted = false;
-    std::uint64_t heard_ms = 0;  // ticked_ms_ when the peer's last message arrived
+    std::uint64_t last_contact_ms = 0;  // ticked_ms_ when the peer's last message arrived
     bool needs_snapshot = false;
     Index snapshot_index;  // the lowest index at which the peer's snapshot may end
     // State for detecting and repairing a peer that has lost acknowledged entries
     Term match_term;                // term of the entry at match_index; 0: unknown
     std::uint64_t match_round = 0;  // the latest round sent when match_index last rose
-    std::uint64_t first_round = 0;  // replies to earlier rounds predate the loss, and are ignored
-    Index catch_up_index;           // index the peer must reach to count for commits again; 0: none
+    std::uint64_t first_valid_round =
+        0;                 // replies to earlier rounds predate the loss, and are ignored
+    Index catch_up_index;  // index the peer must reach to count for commits again; 0: none
   };
   struct ConfigurationAt {
     Index index;
@@ -783,7 +786,7 @@ class Raft {
     std::size_t size_bytes;
   };
   // A message that may be sent only when write `write_id` is on disk.
-  struct Held {
+  struct HeldMessage {
     std::uint64_t write_id;
     Message message;
   };
@@ -796,7 +799,7 @@ class Raft {
     NodeId to;
     std::uint64_t elapsed_ms = 0;
     bool timeout_now_sent = false;
-    bool is_patient = false;
+    bool waits_for_apply = false;
   };
 
   // Message handlers, dispatched by step()
@@ -807,7 +810,7 @@ class Raft {
   void handle(std::uint64_t now_ms, const Message& message, const TimeoutNow& request);
   void handle(std::uint64_t now_ms, const Message& message, const InstallSnapshot& request);
   [[nodiscard]] bool admit_term(std::uint64_t now_ms, const Message& message);
-  void answer_stale(const Message& message);
+  void reply_to_stale_request(const Message& message);
 
   // Roles (§5.1, Figure 4)
   void become_follower(std::uint64_t now_ms, Term term, NodeId leader);
@@ -832,7 +835,8 @@ class Raft {
   [[nodiscard]] bool could_lead() const;
   [[nodiscard]] bool may_be_voter() const;
   void request_votes(bool pre_vote, bool transfer);
-  void take_turns(std::uint64_t now_ms, NodeId rival, const RequestVote& request, bool is_granted);
+  void break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
+                          bool is_granted);
   void vote_for(NodeId node) {
     if (voted_for_ == node) return;
     voted_for_ = node;
@@ -849,7 +853,7 @@ class Raft {
   [[nodiscard]] std::uint64_t heartbeat_due_ms() const;
   [[nodiscard]] bool is_idle() const;
   void adopt(Index index, Configuration configuration);
-  void follow_configuration();
+  void update_peers();
   void forget_configurations_from(Index from);
   [[nodiscard]] bool configuration_step_due() const;
   void advance_configuration(std::uint64_t now_ms);
@@ -859,7 +863,7 @@ class Raft {
 
   // Followers (§5.3)
   void hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round);
-  [[nodiscard]] static bool well_formed(const AppendEntries& request);
+  [[nodiscard]] static bool is_well_formed(const AppendEntries& request);
   void reject_append(NodeId leader, Index prev_log_index);
   void append_from_leader(const AppendEntries& request);
   void truncate_conflict(Index from);
@@ -884,7 +888,7 @@ class Raft {
 
   // Members that have forgotten entries
   [[nodiscard]] static bool shows_forgetting(const Peer& peer, const AppendEntriesReply& reply);
-  void start_over(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
+  void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
   void begin_catch_up(Position to);
   void end_catch_up_if_done();
   [[nodiscard]] Position durable_position() const {
@@ -893,7 +897,7 @@ class Raft {
 
   // Empty replicas
   void ask_for_snapshot(Index prev_log_index);
-  void fill_empty(Peer& peer, const AppendEntriesReply& reply);
+  void request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
 
   // Leases and reads (thesis 6.4)
   void count_round(std::uint64_t now_ms);
@@ -907,13 +911,13 @@ class Raft {
   // Transfer (thesis 3.10)
   void advance_transfer(std::uint64_t elapsed_ms);
 
-  void save_hard_state() { hard_state_write_ = next_write_id_; }
-  [[nodiscard]] bool hard_state_pending() const { return hard_state_write_ == next_write_id_; }
+  void save_hard_state() { hard_state_write_id_ = next_write_id_; }
+  [[nodiscard]] bool hard_state_pending() const { return hard_state_write_id_ == next_write_id_; }
   // Returns the last index that may be sent to peers and written to disk now; see hold_proposals().
   [[nodiscard]] Index released_index() const {
     const bool held =
         holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
-    return held ? write_from_ - 1 : log_.last_index();
+    return held ? next_write_index_ - 1 : log_.last_index();
   }
   // Drops applied entries from memory. They must never fill the log, because a full log accepts no
   // entry that could displace them.
@@ -928,7 +932,7 @@ class Raft {
     return installing_ ? apply_handed_ : std::min(commit_index_, durable_index_);
   }
   [[nodiscard]] bool reachable(const Peer& peer) const {
-    return ticked_ms_ - peer.heard_ms <= config_.election_timeout_max_ms;
+    return ticked_ms_ - peer.last_contact_ms <= config_.election_timeout_max_ms;
   }
   [[nodiscard]] Peer* find_peer(NodeId id) {
     for (Peer& peer : peers_) {
@@ -985,20 +989,21 @@ class Raft {
   bool leader_stream_broken_ = false;
   std::uint64_t next_tick_ms_ = config_.tick_interval_ms;  // max_tick_ms() at the last tick
   std::uint64_t last_active_ms_ = 0;  // ticked_ms_ at the last append, or read without a lease
-  std::uint64_t early_vote_at_ms_ = 0;
+  std::uint64_t early_election_at_ms_ = 0;
   Term yielded_term_;  // the last term for which this node yielded to another pre-candidate
   std::uint64_t round_received_ = 0;
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
-  std::uint64_t synced_ms_ = 0;         // ticked_ms_ when a write last completed
-  std::uint64_t disk_busy_ms_ = 0;      // the disk is not considered stalled before this ticked_ms_
-  std::uint64_t hard_state_write_ = 0;  // id of the write with the current term and vote
-  Index write_from_;                    // the first index not yet returned in Ready::write
+  std::uint64_t last_sync_ms_ = 0;  // ticked_ms_ when a write last completed
+  std::uint64_t disk_busy_until_ms_ =
+      0;  // the disk is not considered stalled before this ticked_ms_
+  std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
+  Index next_write_index_;                 // the first index not yet returned in Ready::write
   bool holds_proposals_ = false;
   std::deque<PendingWrite> pending_writes_;
-  std::vector<Held> held_;
+  std::vector<HeldMessage> held_messages_;
 
   // Leaders and candidates
   std::vector<Peer> peers_;
@@ -1088,7 +1093,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       leaderless_since_ms_(now_ms),
       last_tick_ms_(now_ms),
       withhold_until_ms_(now_ms + config_.vote_withhold_ms),
-      write_from_(log_.last_index() + 1) {
+      next_write_index_(log_.last_index() + 1) {
   require(log_.knows(restored.applied_index), "the applied index is outside the log");
   commit_index_ = std::max(commit_index_, std::min(restored.hard_state.commit, log_.last_index()));
   verified_index_ = commit_index_;
@@ -1101,13 +1106,13 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       configurations_.push_back({i, *entry.configuration});
     }
   }
-  follow_configuration();
+  update_peers();
   end_catch_up_if_done();
   reset_election_timer(now_ms);
 }
 
 inline bool Raft::has_ready() const {
-  return !outbox_.empty() || hard_state_pending() || write_from_ <= released_index() ||
+  return !outbox_.empty() || hard_state_pending() || next_write_index_ <= released_index() ||
          (apply_handed_ == last_applied_ && apply_handed_ < apply_limit()) ||
          !read_results_.empty() || !fetches_.empty() || !snapshots_.empty() ||
          configuration_step_due();
@@ -1117,7 +1122,7 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   if (configuration_step_due()) advance_configuration(now_ms);
   // All proposals since the last call go out together, and peers receive them before our own disk
   // has them (thesis 10.2.1).
-  if (role_ == Role::kLeader && write_from_ <= released_index()) {
+  if (role_ == Role::kLeader && next_write_index_ <= released_index()) {
     for (Peer& peer : peers_) replicate(peer);
   }
   Ready ready;
@@ -1125,14 +1130,14 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   ready.reads = std::exchange(read_results_, {});
   ready.fetches = std::exchange(fetches_, {});
   ready.snapshots = std::exchange(snapshots_, {});
-  if (hard_state_pending() || write_from_ <= released_index()) {
+  if (hard_state_pending() || next_write_index_ <= released_index()) {
     Write& write = ready.write.emplace();
     write.id = next_write_id_++;
     write.hard_state = HardState{current_term_, voted_for_, commit_index_, catch_up_to_};
-    if (write_from_ <= log_.last_index()) {
-      write.entries = log_.slice(write_from_, log_.last_index(), SIZE_MAX);
+    if (next_write_index_ <= log_.last_index()) {
+      write.entries = log_.slice(next_write_index_, log_.last_index(), SIZE_MAX);
     }
-    write_from_ = log_.last_index() + 1;
+    next_write_index_ = log_.last_index() + 1;
     std::size_t size_bytes = 0;
     for (const Entry& entry : write.entries) size_bytes += entry.size_bytes();
     pending_writes_.push_back({write.id, log_.last_index(), ticked_ms_, size_bytes});
@@ -1172,8 +1177,9 @@ template <class Body>
 void Raft::send_when_saved(NodeId to, Body body) {
   if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
   // While the disk is stuck, repeated replies accumulate here. Raft tolerates lost messages.
-  if (held_.size() >= kMaxHeldMessages) held_.erase(held_.begin());
-  held_.push_back({hard_state_write_, Message{config_.id, to, current_term_, std::move(body)}});
+  if (held_messages_.size() >= kMaxHeldMessages) held_messages_.erase(held_messages_.begin());
+  held_messages_.push_back(
+      {hard_state_write_id_, Message{config_.id, to, current_term_, std::move(body)}});
 }
 
 // ---- Time ---------------------------------------------------------------------------------------
@@ -1201,8 +1207,8 @@ inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
 // tick is due one heartbeat interval before the election timeout, which leaves time to read waiting
 // messages. The owner may also tick on each heartbeat, so that its timer rarely fires.
 inline std::uint64_t Raft::max_tick_ms() const {
-  const bool calm = leader_ != NodeId{} && !leader_stream_broken_ && !transfer_ && is_idle();
-  if (!calm) return config_.tick_interval_ms;
+  const bool is_stable = leader_ != NodeId{} && !leader_stream_broken_ && !transfer_ && is_idle();
+  if (!is_stable) return config_.tick_interval_ms;
   const std::uint64_t counted_ms = ticked_ms_ - std::min(election_since_ms_, ticked_ms_);
   const std::uint64_t used_ms = counted_ms + config_.heartbeat_interval_ms;
   std::uint64_t next_ms = election_timeout_ms_ - std::min(used_ms, election_timeout_ms_);
@@ -1241,9 +1247,9 @@ inline void Raft::tick_follower(std::uint64_t now_ms) {
     if (role_ == Role::kFollower && may_campaign(now_ms)) become_candidate(now_ms, false);
     return;
   }
-  const bool early = leader_stream_broken_ && !withholds_votes(now_ms) &&
-                     now_ms >= early_vote_at_ms_ && role_ == Role::kFollower;
-  if (early || election_timed_out()) become_pre_candidate(now_ms);
+  const bool is_early_election_due = leader_stream_broken_ && !withholds_votes(now_ms) &&
+                                     now_ms >= early_election_at_ms_ && role_ == Role::kFollower;
+  if (is_early_election_due || election_timed_out()) become_pre_candidate(now_ms);
 }
 
 inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
@@ -1274,15 +1280,15 @@ inline bool Raft::election_timed_out() const {
 // writes: large ones take longer than an election timeout even on a good disk. They also delay
 // later writes, because the store has to apply and compact them.
 inline bool Raft::disk_stalled() const {
-  if (pending_writes_.empty() || ticked_ms_ < disk_busy_ms_) return false;
+  if (pending_writes_.empty() || ticked_ms_ < disk_busy_until_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
   if (ticked_ms_ - since_ms <= config_.election_timeout_max_ms) return false;
   std::size_t size_bytes = 0;
   for (const PendingWrite& write : pending_writes_) {
-    if (size_bytes >= kWrittenTogetherBytes) break;
+    if (size_bytes >= kMaxCombinedWriteBytes) break;
     size_bytes += write.size_bytes;
   }
-  return ticked_ms_ - std::max(since_ms, synced_ms_) > size_bytes / kSlowDiskBytesPerMs;
+  return ticked_ms_ - std::max(since_ms, last_sync_ms_) > size_bytes / kSlowDiskBytesPerMs;
 }
 
 // Restarts the election timer with a random timeout (§5.2). The range spans at least two ticks;
@@ -1301,11 +1307,11 @@ inline void Raft::reset_election_timer(std::uint64_t now_ms) {
 // know all members yet (§6; thesis 4.1). Replies are accepted only from members.
 inline void Raft::step(std::uint64_t now_ms, const Message& message) {
   if (message.to != config_.id || message.from == config_.id || message.from == NodeId{}) return;
-  const bool is_answer = std::holds_alternative<RequestVoteReply>(message.body) ||
-                         std::holds_alternative<AppendEntriesReply>(message.body);
+  const bool is_reply = std::holds_alternative<RequestVoteReply>(message.body) ||
+                        std::holds_alternative<AppendEntriesReply>(message.body);
   Peer* peer = find_peer(message.from);
-  if (is_answer && peer == nullptr) return;
-  if (peer != nullptr) peer->heard_ms = ticked_ms_;
+  if (is_reply && peer == nullptr) return;
+  if (peer != nullptr) peer->last_contact_ms = ticked_ms_;
   if (!admit_term(now_ms, message)) return;
   std::visit([&](const auto& body) { handle(now_ms, message, body); }, message.body);
 }
@@ -1316,7 +1322,7 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   const auto* vote = std::get_if<RequestVote>(&message.body);
   const auto* vote_reply = std::get_if<RequestVoteReply>(&message.body);
   if (message.term < current_term_) {
-    answer_stale(message);
+    reply_to_stale_request(message);
     return false;
   }
   if (vote != nullptr && vote->pre_vote) return true;  // a pre-vote does not change the term
@@ -1332,7 +1338,7 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
 
 // Replies to a request of an older term, so that its sender learns the current term (§5.1). The
 // reply carries nothing else, because the sender may have become this term's leader by now.
-inline void Raft::answer_stale(const Message& message) {
+inline void Raft::reply_to_stale_request(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
   } else if (std::holds_alternative<AppendEntries>(message.body) ||
@@ -1400,7 +1406,7 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
     peer = Peer{};
     peer.id = id;
     peer.next_index = next_index;
-    peer.heard_ms = ticked_ms_;
+    peer.last_contact_ms = ticked_ms_;
   }
   // §5.4.2, §8: entries of older terms commit only together with one of this term. Until then a new
   // leader does not know which entries are committed.
@@ -1475,16 +1481,16 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
 // Decides whether this node yields to `rival`, which has asked for a pre-vote. Two pre-candidates
 // that support each other would split the vote. So the one with the more up-to-date log campaigns
 // first or, if the logs are equal, the one with the lower id.
-inline void Raft::take_turns(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
-                             bool is_granted) {
-  if (is_granted) early_vote_at_ms_ = now_ms + config_.heartbeat_interval_ms;
+inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
+                                     bool is_granted) {
+  if (is_granted) early_election_at_ms_ = now_ms + config_.heartbeat_interval_ms;
   if (role_ != Role::kPreCandidate) return;
   const RequestVote own{log_.last_index(), log_.last_term(), true, false};
   const bool is_equal =
       request.last_log_index == own.last_log_index && request.last_log_term == own.last_log_term;
-  const bool is_second = is_granted && (!is_equal || rival < config_.id);
+  const bool should_yield = is_granted && (!is_equal || rival < config_.id);
   // Yield only once per term, because the rival may be unable to win.
-  if (is_second && std::exchange(yielded_term_, current_term_ + 1) <= current_term_)
+  if (should_yield && std::exchange(yielded_term_, current_term_ + 1) <= current_term_)
     role_ = Role::kFollower;
   // Ask a rival with an older log again: it may have withheld its pre-vote the first time.
   if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
@@ -1495,7 +1501,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Req
   if (request.pre_vote) {
     reply.granted = message.term > current_term_ && may_vote() && !withholds_votes(now_ms) &&
                     log_is_up_to_date(request);
-    if (config_.takes_turns) take_turns(now_ms, message.from, request, reply.granted);
+    if (config_.takes_turns) break_pre_vote_tie(now_ms, message.from, request, reply.granted);
     return send(message.from, reply.granted ? message.term : current_term_, reply);
   }
   reply.granted = may_vote() && (voted_for_ == NodeId{} || voted_for_ == message.from) &&
@@ -1511,8 +1517,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Req
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const RequestVoteReply& reply) {
   const Role asking = reply.pre_vote ? Role::kPreCandidate : Role::kCandidate;
-  const Term asked = reply.pre_vote ? current_term_ + 1 : current_term_;
-  if (role_ != asking || !reply.granted || message.term != asked) return;
+  const Term expected_term = reply.pre_vote ? current_term_ + 1 : current_term_;
+  if (role_ != asking || !reply.granted || message.term != expected_term) return;
   find_peer(message.from)->vote_granted = true;
   count_votes(now_ms);
 }
@@ -1540,7 +1546,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Tim
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntries& request) {
   require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
-  if (!well_formed(request)) return;
+  if (!is_well_formed(request)) return;
   hear_leader(now_ms, message.from, request.round);
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
@@ -1576,7 +1582,7 @@ inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t
 }
 
 // Returns whether the request's entries have consecutive indexes and terms that never decrease.
-inline bool Raft::well_formed(const AppendEntries& request) {
+inline bool Raft::is_well_formed(const AppendEntries& request) {
   Index index = request.prev_log_index;
   Term term = request.prev_log_term;
   for (const Entry& entry : request.entries) {
@@ -1630,7 +1636,7 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
 inline void Raft::truncate_conflict(Index from) {
   require(from > commit_index_, "a committed entry was about to be overwritten (§5.4)");
   log_.truncate(from);
-  write_from_ = std::min(write_from_, from);
+  next_write_index_ = std::min(next_write_index_, from);
   durable_index_ = std::min(durable_index_, from - 1);
   for (PendingWrite& write : pending_writes_) {
     write.last_index = std::min(write.last_index, from - 1);
@@ -1781,7 +1787,7 @@ inline Index Raft::compactable_index() const {
   if (role_ != Role::kLeader) return std::min(leader_compactable_index_, last_applied_);
   Index index = last_applied_;
   for (const Peer& peer : peers_) {
-    if (ticked_ms_ - peer.heard_ms > config_.keep_log_for_ms) continue;
+    if (ticked_ms_ - peer.last_contact_ms > config_.keep_log_for_ms) continue;
     const Index last = peer.needs_snapshot ? peer.snapshot_index : peer.match_index;
     index = std::min(index, last - (last == Index{} ? 0 : 1));
   }
@@ -1825,7 +1831,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntriesReply& reply) {
   if (role_ != Role::kLeader) return;
   Peer& peer = *find_peer(message.from);
-  if (reply.round < peer.first_round) return;
+  if (reply.round < peer.first_valid_round) return;
   // Ignore the rounds of old replies, and rounds that were never sent.
   if (reply.round >= peer.acked_round && reply.round <= round_) {
     peer.acked_round = reply.round;
@@ -1835,9 +1841,9 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (reply.success) {
     advance_match(peer, reply);
   } else if (shows_forgetting(peer, reply)) {
-    start_over(now_ms, peer, reply);
+    restart_replication(now_ms, peer, reply);
   } else if (reply.is_empty && peer.match_index == Index{}) {
-    fill_empty(peer, reply);
+    request_snapshot_for_empty_peer(peer, reply);
   } else {
     back_up(peer, reply);
   }
@@ -1946,7 +1952,8 @@ inline void Raft::unreachable(std::uint64_t now_ms, NodeId peer_id) {
     leader_stream_broken_ = true;
     // All followers notice the broken connection at the same moment; a random delay keeps them from
     // splitting the vote.
-    early_vote_at_ms_ = withhold_until_ms_ + random_() % (config_.election_timeout_min_ms / 4 + 1);
+    early_election_at_ms_ =
+        withhold_until_ms_ + random_() % (config_.election_timeout_min_ms / 4 + 1);
     set_leader(now_ms, {});
   }
 }
@@ -1960,17 +1967,17 @@ inline void Raft::adopt(Index index, Configuration configuration) {
     configurations_.pop_front();
   }
   configurations_.push_back({index, std::move(configuration)});
-  follow_configuration();
+  update_peers();
 }
 
 inline void Raft::forget_configurations_from(Index from) {
   if (configuration_index() < from) return;
   while (configuration_index() >= from) configurations_.pop_back();
-  follow_configuration();
+  update_peers();
 }
 
 // Makes peers_ match the current configuration. Remaining peers keep their progress.
-inline void Raft::follow_configuration() {
+inline void Raft::update_peers() {
   const Configuration& now = configuration();
   std::erase_if(peers_, [&](const Peer& peer) { return !now.has(peer.id); });
   for (const std::vector<NodeId>* members : {&now.voters, &now.outgoing, &now.learners}) {
@@ -1979,7 +1986,7 @@ inline void Raft::follow_configuration() {
       Peer& peer = peers_.emplace_back();
       peer.id = member;
       peer.next_index = log_.last_index() + 1;
-      peer.heard_ms = ticked_ms_;
+      peer.last_contact_ms = ticked_ms_;
     }
   }
   if (transfer_ && find_peer(transfer_->to) == nullptr) transfer_.reset();
@@ -2050,7 +2057,8 @@ inline bool Raft::needs(const Snapshot& snapshot) const {
 
 inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) {
   if (!needs(snapshot)) return false;
-  require(write_from_ > log_.last_index(), "a snapshot is installed before the log was handed out");
+  require(next_write_index_ > log_.last_index(),
+          "a snapshot is installed before the log was handed out");
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, {});
   installing_ = snapshot;
   return true;
@@ -2066,12 +2074,12 @@ inline void Raft::installed(std::uint64_t) {
   const Index index = snapshot.last_included_index;
   log_.reset(index, snapshot.last_included_term);
   commit_index_ = last_applied_ = apply_handed_ = durable_index_ = verified_index_ = index;
-  first_index_ = write_from_ = index + 1;
+  first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
   // No membership change was ever recorded, so the founders still are the members.
   if (snapshot.configuration == Configuration{}) snapshot.configuration.voters = config_.voters;
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
-  follow_configuration();
+  update_peers();
   is_empty_ = std::exchange(is_dropping_, false);
   end_catch_up_if_done();
   if (leader_ != NodeId{} && !is_empty_) acknowledge();
@@ -2107,7 +2115,7 @@ inline void Raft::ask_for_snapshot(Index prev_log_index) {
 
 // Requests a snapshot for a peer that reports an empty replica. Ignores replies from before the
 // probe, because the peer may have installed a snapshot since.
-inline void Raft::fill_empty(Peer& peer, const AppendEntriesReply& reply) {
+inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply) {
   if (peer.needs_snapshot || reply.round < peer.probe_round) return;
   const bool is_added = last_applied_ >= configuration_index();
   if (is_added || configuration().is_voter(peer.id)) request_snapshot(peer);
@@ -2121,7 +2129,7 @@ inline void Raft::fill_empty(Peer& peer, const AppendEntriesReply& reply) {
 //   leader                                     member
 //   match_index is 90      ── heartbeat ──>    its log ends at 40
 //   shows_forgetting()     <── refusal ──
-//   start_over()           ── catch_up_index ──>  begin_catch_up(): it does not vote
+//   restart_replication()           ── catch_up_index ──>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
 // The member's replies still count for leases and for check quorum. They promise only that it will
@@ -2137,11 +2145,12 @@ inline bool Raft::shows_forgetting(const Peer& peer, const AppendEntriesReply& r
 
 // Restarts replication to a peer that has lost entries. The peer must catch up to the end of our
 // log, which covers all committed entries and all that the peer acknowledged to us.
-inline void Raft::start_over(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply) {
+inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
+                                      const AppendEntriesReply& reply) {
   peer.catch_up_index = log_.last_index();
   peer.match_index = {};
   peer.match_term = {};
-  peer.first_round = round_ + 1;
+  peer.first_valid_round = round_ + 1;
   probe(peer, reply.rejected_index + 1);
   back_up(peer, reply);
   heartbeat(now_ms);
@@ -2175,22 +2184,23 @@ inline std::vector<NodeId> Raft::members_that_forgot() const {
 inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   require(write_id < next_write_id_, "a write was synced that was never handed out");
   synced_write_id_ = std::max(synced_write_id_, write_id);
-  synced_ms_ = ticked_ms_;
-  bool log_moved = false;
+  last_sync_ms_ = ticked_ms_;
+  bool has_durable_index_advanced = false;
   while (!pending_writes_.empty() && pending_writes_.front().id <= write_id) {
-    log_moved = log_moved || pending_writes_.front().last_index > durable_index_;
+    has_durable_index_advanced =
+        has_durable_index_advanced || pending_writes_.front().last_index > durable_index_;
     durable_index_ = std::max(durable_index_, pending_writes_.front().last_index);
     expect_busy_disk(pending_writes_.front().size_bytes);
     pending_writes_.pop_front();
   }
-  std::erase_if(held_, [&](Held& held) {
+  std::erase_if(held_messages_, [&](HeldMessage& held) {
     if (held.write_id > write_id) return false;
     // A vote for an older term is useless by now.
     if (held.message.term == current_term_) outbox_.push_back(std::move(held.message));
     return true;
   });
   if (role_ == Role::kCandidate) count_votes(now_ms);
-  if (!log_moved) return;
+  if (!has_durable_index_advanced) return;
   end_catch_up_if_done();
   if (role_ == Role::kLeader) {
     advance_commit();
@@ -2203,9 +2213,9 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 // up, but only to kMaxBacklogMs, so that a disk that hangs after hours of load is noticed soon.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
-  const std::uint64_t sum_ms = std::max(disk_busy_ms_, ticked_ms_) + needed_ms;
+  const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, ticked_ms_) + needed_ms;
   const std::uint64_t latest_ms = ticked_ms_ + std::max(needed_ms, kMaxBacklogMs);
-  disk_busy_ms_ = std::max(disk_busy_ms_, std::min(sum_ms, latest_ms));
+  disk_busy_until_ms_ = std::max(disk_busy_until_ms_, std::min(sum_ms, latest_ms));
 }
 
 inline void Raft::hand_out_again() { apply_handed_ = last_applied_; }
@@ -2215,7 +2225,7 @@ inline void Raft::applied(std::uint64_t, Index index) {
           "applied() was called with an index that was not handed out");
   last_applied_ = index;
   trim_log();
-  if (transfer_ && transfer_->is_patient) advance_transfer(0);
+  if (transfer_ && transfer_->waits_for_apply) advance_transfer(0);
 }
 
 // ---- Leases and reads ---------------------------------------------------------------------------
@@ -2287,11 +2297,11 @@ inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t round) {
 
 // ---- Transfer -----------------------------------------------------------------------------------
 
-inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool is_patient) {
+inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_apply) {
   if (role_ != Role::kLeader || transfer_) return;
   const Peer* target = to == NodeId{} ? most_advanced_voter() : find_peer(to);
   if (target == nullptr || !configuration().is_voter(target->id)) return;
-  transfer_ = Transfer{target->id, 0, false, is_patient};
+  transfer_ = Transfer{target->id, 0, false, waits_for_apply};
   advance_transfer(0);
 }
 
@@ -2308,8 +2318,8 @@ inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
   }
   const Peer* peer = find_peer(transfer_->to);
   if (transfer_->timeout_now_sent || peer->match_index < log_.last_index()) return;
-  const bool has_time = transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
-  if (transfer_->is_patient && has_time && last_applied_ < log_.last_index()) return;
+  const bool may_still_wait = transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
+  if (transfer_->waits_for_apply && may_still_wait && last_applied_ < log_.last_index()) return;
   transfer_->timeout_now_sent = true;
   lease_forfeited_ = true;
   lease_until_ms_ = 0;

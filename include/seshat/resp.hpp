@@ -82,8 +82,8 @@ struct Limits {
   }
   // Returns limits that restrict only nesting. Use them for data that this program wrote itself.
   [[nodiscard]] static constexpr Limits none() {
-    constexpr std::size_t kAny = static_cast<std::size_t>(-1) / 2;
-    return {kAny, kAny, kAny, 32};
+    constexpr std::size_t kUnlimited = static_cast<std::size_t>(-1) / 2;
+    return {kUnlimited, kUnlimited, kUnlimited, 32};
   }
 };
 
@@ -166,7 +166,7 @@ class RequestParser {
     position_ = scanned_ = total_size_ = 0;
     extents_.clear();
   }
-  void release_excess();
+  void free_large_buffers();
   Status fail(std::string error) {
     error_ = std::move(error);
     args_.clear();
@@ -354,17 +354,17 @@ class ReplyParser {
 
  private:
   // An aggregate that still lacks elements.
-  struct Open {
+  struct OpenAggregate {
     Value value = {};
-    std::size_t missing = 0;
+    std::size_t missing_elements = 0;
     bool is_attribute = false;
     std::vector<Value> attributes = {};  // attributes received for the next element
   };
 
-  Status parse_element(std::string_view rest);
+  Status parse_element(std::string_view unconsumed);
   Status parse_line(char type, std::string_view text);
   Status parse_text(Kind kind, std::string_view text) {
-    if (!fits(text.size())) return fail("reply too large");
+    if (!try_add_size(text.size())) return fail("reply too large");
     return add({.kind = kind, .text = std::string(text)});
   }
   Status parse_integer_reply(std::string_view text);
@@ -374,46 +374,47 @@ class ReplyParser {
     const auto size = parse_integer(text);
     if (type == '$' && size == -1) return add({});
     if (!size || *size < (type == '=' ? 4 : 0)) return fail("invalid bulk length");
-    if (!fits(static_cast<std::uint64_t>(*size))) return fail("reply too large");
+    if (!try_add_size(static_cast<std::uint64_t>(*size))) return fail("reply too large");
     bulk_size_ = static_cast<std::size_t>(*size);
     bulk_type_ = type;
     return Status::kComplete;
   }
   Status open_aggregate(char type, std::string_view text);
-  Status parse_bulk_body(std::string_view rest);
+  Status parse_bulk_body(std::string_view unconsumed);
   // Adds a complete value to the innermost open aggregate.
   Status add(Value value) {
-    Open& parent = open_.back();
+    OpenAggregate& parent = open_aggregates_.back();
     value.attributes = std::exchange(parent.attributes, {});
     parent.value.elements.push_back(std::move(value));
-    --parent.missing;
-    return close_finished();
+    --parent.missing_elements;
+    return close_finished_aggregate();
   }
   // Adds the innermost aggregate to the one that contains it, if it is complete.
-  Status close_finished() {
-    if (open_.size() == 1 || open_.back().missing > 0) return Status::kComplete;
-    Open done = std::move(open_.back());
-    open_.pop_back();
+  Status close_finished_aggregate() {
+    if (open_aggregates_.size() == 1 || open_aggregates_.back().missing_elements > 0)
+      return Status::kComplete;
+    OpenAggregate done = std::move(open_aggregates_.back());
+    open_aggregates_.pop_back();
     if (!done.is_attribute) return add(std::move(done.value));
-    std::ranges::move(done.value.elements, std::back_inserter(open_.back().attributes));
+    std::ranges::move(done.value.elements, std::back_inserter(open_aggregates_.back().attributes));
     return Status::kComplete;
   }
   // Adds `size_bytes` to the size of the reply. Returns false if that would exceed the limit.
-  [[nodiscard]] bool fits(std::size_t size_bytes) {
+  [[nodiscard]] bool try_add_size(std::size_t size_bytes) {
     if (size_bytes > limits_.max_request_size_bytes - total_size_) return false;
     total_size_ += size_bytes;
     return true;
   }
   Status fail(std::string_view reason) {
     error_ = "Protocol error: " + std::string(reason);
-    open_.clear();
+    open_aggregates_.clear();
     return Status::kError;
   }
 
   Limits limits_;
-  // The state of an incomplete reply. open_ is the stack of unfinished aggregates. Its bottom is a
+  // The state of an incomplete reply. open_aggregates_ is the stack of unfinished aggregates. Its bottom is a
   // placeholder whose only element will be the reply.
-  std::vector<Open> open_;
+  std::vector<OpenAggregate> open_aggregates_;
   std::size_t scanned_ = 0;
   std::optional<std::size_t> bulk_size_;
   char bulk_type_ = 0;
@@ -495,7 +496,7 @@ enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 inline Status RequestParser::parse(std::string_view unconsumed) {
   consumed_ = 0;
   if (!error_.empty()) return Status::kError;
-  if (step_ == Step::kType) release_excess();
+  if (step_ == Step::kType) free_large_buffers();
   for (;;) {
     const Status status = parse_request(unconsumed.substr(consumed_));
     if (status != Status::kComplete) return status;
@@ -665,11 +666,11 @@ inline void RequestParser::append_quoted(std::string_view line, std::size_t& at,
       return;
     }
   }
-  const std::size_t known = quote == '"' ? names.find(name) : std::string_view::npos;
-  unquoted_ += known == std::string_view::npos ? name : bytes[known];
+  const std::size_t escape_index = quote == '"' ? names.find(name) : std::string_view::npos;
+  unquoted_ += escape_index == std::string_view::npos ? name : bytes[escape_index];
 }
 
-inline void RequestParser::release_excess() {
+inline void RequestParser::free_large_buffers() {
   if (args_.capacity() > kKeptArguments) std::vector<std::string_view>().swap(args_);
   if (extents_.capacity() > kKeptArguments) std::vector<Extent>().swap(extents_);
   if (unquoted_.capacity() > kKeptInlineSizeBytes) std::string().swap(unquoted_);
@@ -731,33 +732,33 @@ inline void append_command(std::string& out, std::initializer_list<std::string_v
 inline Status ReplyParser::parse(std::string_view unconsumed) {
   consumed_ = 0;
   if (!error_.empty()) return Status::kError;
-  if (open_.empty()) open_.push_back({.missing = 1});
-  while (open_.front().missing > 0) {
+  if (open_aggregates_.empty()) open_aggregates_.push_back({.missing_elements = 1});
+  while (open_aggregates_.front().missing_elements > 0) {
     const Status status = parse_element(unconsumed.substr(consumed_));
     if (status != Status::kComplete) return status;
   }
-  value_ = std::move(open_.front().value.elements.front());
-  open_.clear();
+  value_ = std::move(open_aggregates_.front().value.elements.front());
+  open_aggregates_.clear();
   total_size_ = total_elements_ = 0;
   return Status::kComplete;
 }
 
 // Parses one line, or the bytes of one bulk string.
-inline Status ReplyParser::parse_element(std::string_view rest) {
-  if (bulk_size_) return parse_bulk_body(rest);
-  if (rest.empty()) return Status::kIncomplete;
-  if (rest[0] == ';' || rest[0] == '.') return fail("streamed types are not supported");
-  if (std::string_view("+-:$*_#,(!=%~>|").find(rest[0]) == std::string_view::npos) {
-    return fail("unknown reply type " + quoted_byte(rest[0]));
+inline Status ReplyParser::parse_element(std::string_view unconsumed) {
+  if (bulk_size_) return parse_bulk_body(unconsumed);
+  if (unconsumed.empty()) return Status::kIncomplete;
+  if (unconsumed[0] == ';' || unconsumed[0] == '.') return fail("streamed types are not supported");
+  if (std::string_view("+-:$*_#,(!=%~>|").find(unconsumed[0]) == std::string_view::npos) {
+    return fail("unknown reply type " + quoted_byte(unconsumed[0]));
   }
-  const LineEnd end = find_crlf(rest, 0, limits_.max_inline_size_bytes, scanned_);
+  const LineEnd end = find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, scanned_);
   if (end == LineEnd::kNotYet) return Status::kIncomplete;
   if (end == LineEnd::kTooLong) return fail("too big line");
   if (end == LineEnd::kNoLineFeed) return fail("expected LF after CR");
-  const std::string_view text = rest.substr(1, scanned_ - 1);
+  const std::string_view text = unconsumed.substr(1, scanned_ - 1);
   consumed_ += scanned_ + 2;
   scanned_ = 0;
-  return parse_line(rest[0], text);
+  return parse_line(unconsumed[0], text);
 }
 
 inline Status ReplyParser::parse_line(char type, std::string_view text) {
@@ -800,13 +801,13 @@ inline Status ReplyParser::parse_double(std::string_view text) {
   return add({.kind = Kind::kDouble, .number = number});
 }
 
-inline Status ReplyParser::parse_bulk_body(std::string_view rest) {
+inline Status ReplyParser::parse_bulk_body(std::string_view unconsumed) {
   const std::string_view line_end = "\r\n";
-  if (rest.size() > *bulk_size_ && !line_end.starts_with(rest.substr(*bulk_size_, 2))) {
+  if (unconsumed.size() > *bulk_size_ && !line_end.starts_with(unconsumed.substr(*bulk_size_, 2))) {
     return fail("expected CRLF after bulk string");
   }
-  if (rest.size() < *bulk_size_ + 2) return Status::kIncomplete;
-  const std::string_view bytes = rest.substr(0, *bulk_size_);
+  if (unconsumed.size() < *bulk_size_ + 2) return Status::kIncomplete;
+  const std::string_view bytes = unconsumed.substr(0, *bulk_size_);
   consumed_ += bytes.size() + 2;
   bulk_size_.reset();
   if (bulk_type_ != '=') {
@@ -823,15 +824,17 @@ inline Status ReplyParser::open_aggregate(char type, std::string_view text) {
   const auto count = parse_integer(text);
   if (type == '*' && count == -1) return add({.kind = Kind::kNullArray});
   if (!count || *count < 0) return fail("invalid aggregate length");
-  const std::uint64_t each = type == '%' || type == '|' ? 2 : 1;
-  const std::size_t room = limits_.max_arguments - total_elements_;
-  if (static_cast<std::uint64_t>(*count) > room / each) return fail("too many elements");
-  if (open_.size() > limits_.max_nesting) return fail("aggregates nested too deeply");
-  Open open{.missing = static_cast<std::size_t>(*count) * each, .is_attribute = type == '|'};
+  const std::uint64_t elements_per_item = type == '%' || type == '|' ? 2 : 1;
+  const std::size_t elements_left = limits_.max_arguments - total_elements_;
+  if (static_cast<std::uint64_t>(*count) > elements_left / elements_per_item)
+    return fail("too many elements");
+  if (open_aggregates_.size() > limits_.max_nesting) return fail("aggregates nested too deeply");
+  OpenAggregate open{.missing_elements = static_cast<std::size_t>(*count) * elements_per_item,
+                     .is_attribute = type == '|'};
   open.value.kind = static_cast<Kind>(type);
-  total_elements_ += open.missing;
-  open_.push_back(std::move(open));
-  return close_finished();
+  total_elements_ += open.missing_elements;
+  open_aggregates_.push_back(std::move(open));
+  return close_finished_aggregate();
 }
 
 }  // namespace seshat::resp

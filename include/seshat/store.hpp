@@ -156,7 +156,7 @@ class Store final : public Storage {
   }
   // Records the shards that `seshat recover --shards` lets this node continue alone. Durable by the
   // next log write.
-  void set_recovers(std::vector<GroupId> shards) override {
+  void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
     queue_.add(identity_);
   }
@@ -186,10 +186,10 @@ class Store final : public Storage {
                       std::function<void(const OrderedMap&)> work) override;
   // Calls `done` on a pool thread with an immutable view of all that the group has applied, or with
   // nullptr if the store has failed. Destroy the view before the store.
-  void freeze(GroupId group, const Frozen& done) override;
+  void freeze(GroupId group, const FreezeCallback& done) override;
   // Frees the disk space of all deleted data, then calls `done` on another thread. `done` gets an
   // Error if the store fails or stops first.
-  void compact(const Compacted& done) override;
+  void compact(const CompactCallback& done) override;
   // Returns the store's counters, timings and sizes. Any thread may call it.
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.read();
@@ -256,23 +256,25 @@ class Store final : public Storage {
   void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
   // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
-    return shelf_->newest(group);
+    return snapshots_->newest(group);
   }
   // Opens the snapshot that ends at `index`. Calls `done` on a pool thread with a reader, or with
   // an Error if the snapshot is gone or unreadable.
   void open_snapshot(GroupId group, Index index, Opened done) override {
-    pool_.post([this, group, index, done = std::move(done)] { done(shelf_->read(group, index)); });
+    pool_.post(
+        [this, group, index, done = std::move(done)] { done(snapshots_->read(group, index)); });
   }
   // Removes the snapshot that ends at `index`. Its files are deleted after the last reader ends.
   void remove_snapshot(GroupId group, Index index) override {
     // The snapshot's destructor blocks on the disk, so it runs on another thread.
-    slow_pool_.post([kept = shelf_->take(group, index)]() mutable { kept.reset(); });
+    slow_pool_.post([snapshot = snapshots_->take(group, index)]() mutable { snapshot.reset(); });
   }
   // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for its
   // data, or with an Error.
-  void receive_snapshot(SnapshotMetadata metadata, Receiving done) override {
+  void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override {
     pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
-      done(shelf_->receive(metadata, database_.of(metadata.group).rows_options, database_.space()));
+      done(snapshots_->receive(metadata, database_.families_of(metadata.group).rows_options,
+                               database_.space()));
     });
   }
   // Queues the replacement of the group's data and log by `snapshot` (Figure 13). Append and apply
@@ -292,10 +294,10 @@ class Store final : public Storage {
   static constexpr std::size_t kPoolThreads = 2;
   // How many shards may apply entries at once. Each may run a script that takes an eighth of the
   // memory.
-  static constexpr std::size_t kMostApplyingShards = 4;
+  static constexpr std::size_t kMaxApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
   // The minimum time between updates of the durable mark, so that most syncs need no extra write.
-  static constexpr std::chrono::milliseconds kMarkInterval{20};
+  static constexpr std::chrono::milliseconds kDurableMarkInterval{20};
 
   using Group = StoreGroup;
   using LogWrite = StoreQueue::LogWrite;
@@ -313,7 +315,7 @@ class Store final : public Storage {
       write_due_ = SteadyClock::now() + StoreWriter::kNever;
       if (!failed()) do_round(round);  // a failed store discards its work
     }
-    if (!failed()) advance_mark(unmarked_);
+    if (!failed()) advance_durable_mark(unmarked_sequence_);
     if (!failed() && !waiting_cuts_.empty()) write_last_cuts();
   }
   void do_round(Round& round);
@@ -329,8 +331,9 @@ class Store final : public Storage {
   [[nodiscard]] Result<void> add_cuts(Round& round, rocksdb::WriteBatch& batch) {
     for (Cut& cut : round.cuts) {
       Group& group = *cut.group;
-      const Result<bool> some = group.log.cut(cut.to, batch);
-      if (!some) return Error{"group " + std::to_string(group.id.value) + ": " + some.error().text};
+      const Result<bool> was_cut = group.log.cut(cut.to, batch);
+      if (!was_cut)
+        return Error{"group " + std::to_string(group.id.value) + ": " + was_cut.error().text};
       cut.to = group.log.first_index() - 1;
     }
     return {};
@@ -344,13 +347,13 @@ class Store final : public Storage {
         return fail_write("applied changes could not be written: " + status.ToString());
     }
     Round round;
-    round.cuts = take_cuts({});
-    if (write_log(round)) advance_mark(sync(round));
+    round.cuts = take_ready_cuts({});
+    if (write_log(round)) advance_durable_mark(sync(round));
   }
-  // Adds `asked` to the waiting log compactions, and takes out those whose applied state is
+  // Adds `new_cuts` to the waiting log compactions, and takes out those whose applied state is
   // written.
-  [[nodiscard]] std::vector<Cut> take_cuts(std::vector<Cut> asked) {
-    for (Cut& cut : asked) {
+  [[nodiscard]] std::vector<Cut> take_ready_cuts(std::vector<Cut> new_cuts) {
+    for (Cut& cut : new_cuts) {
       cut.to = std::min(cut.to, Index{cut.group->applied});
       waiting_cuts_.push_back(cut);
     }
@@ -368,16 +371,17 @@ class Store final : public Storage {
   // entries at once, so this thread must no longer use the machine or the memory of its batch.
   void apply_to_machine(Group& group, std::vector<raft::Entry> entries,
                         const AwaitedEntries& awaited) {
-    std::unique_lock turn(applying_, std::defer_lock);
-    if (group.kind == GroupKind::kData) turn.lock();
+    std::unique_lock apply_permit(apply_limit_, std::defer_lock);
+    if (group.kind == GroupKind::kData) apply_permit.lock();
     const Stopwatch watch;
     Result<std::vector<Outcome>> outcomes =
         group.apply_from_disk(entries, awaited, readers_, [&] { return writer_.write_out(group); });
-    turn = {};
-    caches_.expect(group.changed_bytes, 3);  // 3 copies: batch, write buffer and row cache
+    apply_permit = {};
+    caches_.make_room_for_write(group.changed_bytes,
+                                3);  // 3 copies: batch, write buffer and row cache
     const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);
-    was_applied(group, watch);
+    record_apply(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
     entries.clear();  // frees their memory before the waits below
     reports_.report(
@@ -387,7 +391,7 @@ class Store final : public Storage {
     counters_.update([&](StoreStats& stats) { stats.delayed_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
   }
-  void was_applied(Group& group, const Stopwatch& watch) {
+  void record_apply(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
     writer_.note_applied(group);
   }
@@ -399,7 +403,7 @@ class Store final : public Storage {
   [[nodiscard]] std::uint64_t sync(const Round& round);
   // Records in the durable mark that RocksDB is synced up to `sequence`. This can wait until after
   // on_synced, because the mark may be too low, but never too high.
-  void advance_mark(std::uint64_t sequence) {
+  void advance_durable_mark(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     if (Result<void> advanced = database_.mark().advance(sequence); !advanced) {
@@ -408,10 +412,10 @@ class Store final : public Storage {
   }
   [[nodiscard]] bool sync_wal() {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
-    return sync_wal_alone();
+    return sync_wal_locked();
   }
   // Syncs RocksDB's log, and returns whether that succeeded. The caller holds sync_call_mutex_.
-  [[nodiscard]] bool sync_wal_alone() {
+  [[nodiscard]] bool sync_wal_locked() {
     if (failed()) return false;  // a failed sync is never repeated
     const Stopwatch watch;
     const rocksdb::Status status = db().SyncWAL();
@@ -424,7 +428,7 @@ class Store final : public Storage {
   }
   void finish_cut(const Cut& cut) {
     const Index first = cut.to + 1;
-    cut.group->log.cut_is_durable(first);
+    cut.group->log.on_cut_durable(first);
     counters_.count(&StoreStats::log_cuts);
     reports_.report([&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
     reclaim_later(*cut.group);
@@ -442,21 +446,21 @@ class Store final : public Storage {
   }
 
   // The housekeeping thread
-  void keep_house() {
-    if (!failed() && unsynced_) advance_mark(sync({}));
-    if (!failed()) sync_mark();
-    if (!failed()) housekeeping_.note_databases();
-    if (!failed()) housekeeping_.free_at_rest(counters_.read());
+  void run_housekeeping() {
+    if (!failed() && has_unsynced_data_) advance_durable_mark(sync({}));
+    if (!failed()) sync_durable_mark();
+    if (!failed()) housekeeping_.update_dead_databases();
+    if (!failed()) housekeeping_.free_when_idle(counters_.read());
     meter_->measure();
-    caches_.adapt();
+    caches_.adapt_to_memory_use();
   }
   // Queues background work that is skipped if the store fails or stops first.
-  void post_optional(std::function<void()> work) {
+  void post_unless_stopping(std::function<void()> work) {
     slow_pool_.post([this, work = std::move(work)] {
       if (!failed() && !stopping_) work();
     });
   }
-  void sync_mark() {
+  void sync_durable_mark() {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     if (Result<void> synced = database_.mark().sync(); !synced) fail(synced.error().text);
   }
@@ -467,7 +471,7 @@ class Store final : public Storage {
     return *group;
   }
   void fail(const std::string& what) {
-    if (reports_.fail(what + " (" + database_.path() + ")")) writer_.give_up();
+    if (reports_.fail(what + " (" + database_.path() + ")")) writer_.cancel_waits();
   }
   [[nodiscard]] bool failed() const { return reports_.failed(); }
   // Writes all applied changes to RocksDB's tables at shutdown. Errors are ignored, because the
@@ -489,27 +493,28 @@ class Store final : public Storage {
   // Set before the threads start, then constant
   StoreDatabase database_;
   StoreGroups groups_;  // destroyed before the database
-  std::unique_ptr<SnapshotDirectory> shelf_;
+  std::unique_ptr<SnapshotDirectory> snapshots_;
 
   NodeIdentity identity_;  // only the event loop uses it
   std::atomic<bool> is_new_{true};
   std::atomic<bool> ends_on_damage_{true};
 
-  std::mutex opening_;  // held while groups are added
+  std::mutex open_groups_mutex_;  // held while groups are added
   StoreQueue queue_;
 
   // Used by the storage thread
   std::vector<Cut> waiting_cuts_;  // log compactions whose applied state is not written yet
   SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
   // The synced RocksDB sequence number that is not in the durable mark yet; 0: none.
-  std::uint64_t unmarked_ = 0;
+  std::uint64_t unmarked_sequence_ = 0;
   SteadyClock::time_point mark_due_;
 
   // Used by the housekeeping thread
-  StoreHousekeeping housekeeping_{
-      database_, groups_, [this](std::function<void()> work) { post_optional(std::move(work)); }};
+  StoreHousekeeping housekeeping_{database_, groups_, [this](std::function<void()> work) {
+                                    post_unless_stopping(std::move(work));
+                                  }};
 
-  std::atomic<bool> unsynced_{false};  // data was written that no log write will sync
+  std::atomic<bool> has_unsynced_data_{false};  // data was written that no log write will sync
 
   // Held during a sync until it is reported; guards the durable mark.
   std::mutex sync_call_mutex_;
@@ -526,10 +531,10 @@ class Store final : public Storage {
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
   StoreWriter writer_;
-  StoreCompactor compactor_{database_, groups_, [this] { return shelf_->has_checkpoint(); }};
+  StoreCompactor compactor_{database_, groups_, [this] { return snapshots_->has_checkpoint(); }};
   WorkPool pool_;
   WorkPool readers_;
-  WorkLimit applying_{kMostApplyingShards};
+  WorkLimit apply_limit_{kMaxApplyingShards};
   WorkPool slow_pool_;  // one thread for long work without a deadline
 };
 
@@ -540,29 +545,29 @@ class Store final : public Storage {
 // ---- Opening ------------------------------------------------------------------------------------
 
 inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
-  std::unique_ptr<Store> made(new Store(std::move(options)));
-  Store& store = *made;
+  std::unique_ptr<Store> new_store(new Store(std::move(options)));
+  Store& store = *new_store;
   StoreDatabase& database = store.database_;
   Result<void> opened = database.open([&store](const std::string& what) { store.fail(what); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
   store.ends_on_damage_ = database.options().ends_on_damage;
-  store.is_new_ = database.holds_nothing();
+  store.is_new_ = database.has_no_group_data();
   for (const GroupId id : database.options().groups) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
     opened = store.open_groups({{.id = id, .kind = kind}});
     if (!opened) return opened.error();
   }
-  store.shelf_ =
+  store.snapshots_ =
       std::make_unique<SnapshotDirectory>(*database.options().env, database.dir().snapshots());
-  if (Result<void> listed = store.shelf_->open(); !listed) return listed.error();
+  if (Result<void> listed = store.snapshots_->open(); !listed) return listed.error();
   store.meter_.emplace(database, store.groups_, store.counters_);
   store.meter_->measure();
-  return made;
+  return new_store;
 }
 
 inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
-  const std::lock_guard one_at_a_time(opening_);
+  const std::lock_guard one_at_a_time(open_groups_mutex_);
   if (stopping_) return Error{"the storage is stopping"};
   std::vector<GroupId> missing;
   std::size_t shards = 0;
@@ -571,10 +576,10 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     if (group.has_keys()) ++shards;
   }
   const StoreOptions& options = database_.options();
-  if (shards != 0) database_.set_shares(shards);
-  writer_.set_limit_bytes(
-      std::min(options.write_buffer_size_bytes / 4,
-               StoreWriter::limit_for(options.write_behind_size_bytes / database_.shares())));
+  if (shards != 0) database_.set_shard_count(shards);
+  writer_.set_limit_bytes(std::min(
+      options.write_buffer_size_bytes / 4,
+      StoreWriter::limit_for_memory(options.write_behind_size_bytes / database_.shard_count())));
   if (!missing.empty()) {
     const std::lock_guard no_sync(sync_call_mutex_);
     if (Result<void> marked = database_.mark().exclude_releases_without_shards(); !marked)
@@ -616,7 +621,7 @@ inline void Store::start(StoreEvents& events) {
        // write does.
        [this](std::size_t rows) {
          counters_.update([rows](StoreStats& stats) { stats.written_rows += rows; });
-         unsynced_ = true;
+         has_unsynced_data_ = true;
          queue_.wake_storage();
        },
        [this](const rocksdb::Status& status) {
@@ -625,7 +630,8 @@ inline void Store::start(StoreEvents& events) {
   readers_.start(database_.options().reader_threads, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage(); });
   for (Group& group : groups_) group.applier.start(1, "seshat-apply");
-  housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
+  housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
+                             [this] { run_housekeeping(); });
   pool_.start(kPoolThreads, "seshat-pool");
   slow_pool_.start(1, "seshat-slow");
   compactor_.start();
@@ -635,7 +641,7 @@ inline Store::~Store() {
   stop();
   if (database_.is_open() && !failed() && reports_.has_started()) flush();
   compactor_.join();
-  queue_.forget_installs();  // an uninstalled snapshot is dropped at the next start
+  queue_.drop_pending_installs();  // an uninstalled snapshot is dropped at the next start
   groups_.close();
   database_.close();  // RocksDB's threads may report failures until this returns
 }
@@ -643,13 +649,13 @@ inline Store::~Store() {
 // Stops the threads in the order of the data flow, so that each can finish its queue.
 inline void Store::stop() {
   {
-    const std::lock_guard no_new_groups(opening_);
+    const std::lock_guard no_new_groups(open_groups_mutex_);
     stopping_ = true;
   }
   for (Group& group : groups_) group.applier.stop();
   queue_.stop();
   if (storage_thread_.joinable()) storage_thread_.join();
-  writer_.give_up();
+  writer_.cancel_waits();
   writer_.stop();
   housekeeping_thread_.stop();
   compactor_.stop();
@@ -672,7 +678,7 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
     return std::nullopt;
   const Stopwatch watch;
   std::optional<std::vector<Outcome>> outcomes = group.apply_in_memory(entries, awaited);
-  if (outcomes) was_applied(group, watch);
+  if (outcomes) record_apply(group, watch);
   return outcomes;
 }
 
@@ -690,23 +696,24 @@ inline void Store::read_from_disk(GroupId id, DiskRead how,
       });
 }
 
-inline void Store::freeze(GroupId id, const Frozen& done) {
+inline void Store::freeze(GroupId id, const FreezeCallback& done) {
   pool_.post([this, &group = find(id), done] {
     std::shared_ptr<const OrderedMap> frozen;
     const bool is_written = writer_.write_out(group, [&] {
-      frozen = frozen_map(db(), group.data.now(), database_.of(group.id).dead_databases->hold());
+      frozen = frozen_map(db(), group.data.now(),
+                          database_.families_of(group.id).dead_databases->hold());
     });
     done(is_written && !failed() ? std::move(frozen) : nullptr);
   });
 }
 
-inline void Store::compact(const Compacted& done) {
+inline void Store::compact(const CompactCallback& done) {
   slow_pool_.post([this, done] {
     for (Group& group : groups_) {
       if (writer_.write_out(group)) writer_.wait_for_sweep(group);
     }
     if (stopping_ || sync({}) == 0) return done(Error{"the node is stopping"});
-    housekeeping_.note_databases();
+    housekeeping_.update_dead_databases();
     housekeeping_.flush_all();
     compactor_.compact_all(done);
   });
@@ -715,17 +722,17 @@ inline void Store::compact(const Compacted& done) {
 // ---- The storage thread -------------------------------------------------------------------------
 
 inline void Store::do_round(Round& round) {
-  round.cuts = take_cuts(std::move(round.cuts));
+  round.cuts = take_ready_cuts(std::move(round.cuts));
   if (!round.writes.empty() || !round.cuts.empty() || round.identity) {
-    unmarked_ = write_log(round) ? sync(round) : 0;
-    if (!round.writes.empty()) reports_.end_batch(!round.install && queue_.has_time());
+    unmarked_sequence_ = write_log(round) ? sync(round) : 0;
+    if (!round.writes.empty()) reports_.end_batch(!round.install && queue_.is_idle());
   }
   if (round.install && !failed()) install(*round.install);
-  if (!failed()) write_due_ = writer_.begin_due(database_, groups_);
-  if (unmarked_ == 0) return;
+  if (!failed()) write_due_ = writer_.start_due_writes(database_, groups_);
+  if (unmarked_sequence_ == 0) return;
   if (const auto now = SteadyClock::now(); now >= mark_due_) {
-    advance_mark(std::exchange(unmarked_, 0));
-    mark_due_ = now + kMarkInterval;
+    advance_durable_mark(std::exchange(unmarked_sequence_, 0));
+    mark_due_ = now + kDurableMarkInterval;
   } else {
     write_due_ = std::min(write_due_, mark_due_);
   }
@@ -733,7 +740,7 @@ inline void Store::do_round(Round& round) {
 
 // Writes the round to RocksDB as one atomic batch, without syncing. Returns false on failure.
 inline bool Store::write_log(Round& round) {
-  caches_.expect(round.largest_entry_bytes(), kCopiesOfRequest);
+  caches_.make_room_for_write(round.largest_entry_bytes(), kCopiesOfRequest);
   rocksdb::WriteBatch batch(round.size_bytes());
   rocksdb::Status status;
   if (Result<void> cut = add_cuts(round, batch); !cut) {
@@ -772,18 +779,18 @@ inline void Store::install(Install& work) {
   if (status.ok()) status = database_.write(rocksdb::WriteOptions(), batch);
   if (!status.ok()) return fail_write("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
-  group.log.restart_is_durable(state->applied_index + 1);
+  group.log.on_restart_durable(state->applied_index + 1);
   group.applied = group.applied_durable = state->applied_index.value;
   writer_.set_written(group, state->applied_index);
   is_new_ = false;
   // Disk space is released when the last reader ends, or at the next start.
-  post_optional([this, old = group.data.switch_to(std::move(work.generation))] {
+  post_unless_stopping([this, old = group.data.switch_to(std::move(work.generation))] {
     database_.drop(old->family());
   });
   group.machine->committed();
   reclaim_later(group);
   counters_.count(&StoreStats::snapshots_installed);
-  unsynced_ = true;  // so that the durable mark advances
+  has_unsynced_data_ = true;  // so that the durable mark advances
   reports_.report([&](StoreEvents& events) { events.on_installed(group.id, *state); });
 }
 
@@ -792,11 +799,11 @@ inline void Store::install(Install& work) {
 inline std::uint64_t Store::sync(const Round& round) {
   const std::lock_guard one_at_a_time(sync_call_mutex_);
   // Everything written before this point is included in the sync.
-  unsynced_ = false;
+  has_unsynced_data_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
   std::array<std::uint64_t, kMaxGroups> applied{};
   for (const Group& group : groups_) applied[group.id.value] = group.written;
-  if (!sync_wal_alone()) return 0;
+  if (!sync_wal_locked()) return 0;
   if (!round.writes.empty() || !round.cuts.empty()) unsynced_since_ms_ = 0;
   counters_.count(&StoreStats::syncs);
   for (Group& group : groups_) {
@@ -838,7 +845,7 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
           return done(Error{"the storage ends: no snapshot is built"});
         }
         const auto generation = group.data.now();
-        Result<SnapshotMetadata> built = shelf_->build(
+        Result<SnapshotMetadata> built = snapshots_->build(
             db(), group.id, *generation, membership, [this] { return sync_wal(); }, stopping_);
         if (built) {
           counters_.update([&](StoreStats& stats) {

@@ -154,7 +154,7 @@ class Session {
  private:
   // Continues the handshake. Returns false if it has failed.
   [[nodiscard]] bool do_handshake();
-  void note_problem();
+  void fail_with_openssl_error();
   void fail(std::string problem) {
     if (failed_) return;
     problem_ = std::move(problem);
@@ -162,8 +162,8 @@ class Session {
   }
 
   std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_;
-  std::string fed_;  // received bytes for OpenSSL to read
-  [[maybe_unused]] std::size_t fed_begin_ = 0;
+  std::string input_;  // received bytes for OpenSSL to read
+  [[maybe_unused]] std::size_t input_offset_ = 0;
   std::string output_;
   std::atomic<bool> established_{false};
   std::atomic<bool> closed_{false};
@@ -182,7 +182,7 @@ class Session {
 // The largest plain text of one TLS record.
 inline constexpr std::size_t kRecordSizeBytes = 16'384;
 // Buffers larger than this are freed when they are empty.
-inline constexpr std::size_t kKeptSizeBytes = 4096;
+inline constexpr std::size_t kMaxIdleBufferBytes = 4096;
 
 // ---- Files --------------------------------------------------------------------------------------
 
@@ -250,8 +250,8 @@ inline std::optional<Fault> Context::load(const Files& files, Role role, Verify 
   // For TLS 1.2, only ciphers with forward secrecy and authenticated encryption. TLS 1.3 has no
   // others.
   SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20");
-  const bool shows_one = !files.certificate.path.empty() && !files.private_key.path.empty();
-  if (role == Role::kServer || shows_one) {
+  const bool has_certificate = !files.certificate.path.empty() && !files.private_key.path.empty();
+  if (role == Role::kServer || has_certificate) {
     if (auto fault = use_certificate(files)) return fault;
   }
   return use_authority(files.authority, verify);
@@ -334,12 +334,12 @@ inline std::optional<Fault> Context::use_authority(const File& file, Verify veri
 }
 
 inline std::optional<std::string> Context::why_not_signed_by_authority() const {
-  STACK_OF(X509)* between = nullptr;
-  SSL_CTX_get0_chain_certs(native_.get(), &between);
+  STACK_OF(X509)* intermediates = nullptr;
+  SSL_CTX_get0_chain_certs(native_.get(), &intermediates);
   const std::unique_ptr<X509_STORE_CTX, void (*)(X509_STORE_CTX*)> check(X509_STORE_CTX_new(),
                                                                          X509_STORE_CTX_free);
   X509_STORE_CTX_init(check.get(), SSL_CTX_get_cert_store(native_.get()),
-                      SSL_CTX_get0_certificate(native_.get()), between);
+                      SSL_CTX_get0_certificate(native_.get()), intermediates);
   if (X509_verify_cert(check.get()) == 1) return std::nullopt;
   return X509_verify_cert_error_string(X509_STORE_CTX_get_error(check.get()));
 }
@@ -351,15 +351,15 @@ struct NetworkBuffers {
   static Session& session(BIO* bio) { return *static_cast<Session*>(BIO_get_data(bio)); }
 
   static int read(BIO* bio, char* into, std::size_t size, std::size_t* taken) {
-    Session& of = session(bio);
+    Session& owner = session(bio);
     BIO_clear_retry_flags(bio);
-    *taken = std::min(size, of.fed_.size() - of.fed_begin_);
+    *taken = std::min(size, owner.input_.size() - owner.input_offset_);
     if (*taken == 0) {
       BIO_set_retry_read(bio);
       return 0;
     }
-    std::memcpy(into, of.fed_.data() + of.fed_begin_, *taken);
-    of.fed_begin_ += *taken;
+    std::memcpy(into, owner.input_.data() + owner.input_offset_, *taken);
+    owner.input_offset_ += *taken;
     return 1;
   }
 
@@ -412,11 +412,11 @@ inline Session::~Session() = default;
 template <class Bytes>
 Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t& end) {
   if (failed_) return Status::kFailed;
-  fed_.assign(sealed);
-  fed_begin_ = 0;
+  input_.assign(sealed);
+  input_offset_ = 0;
   const bool was_established = is_established();
-  bool goes_on = was_established || do_handshake();
-  while (goes_on && is_established()) {
+  bool is_ok = was_established || do_handshake();
+  while (is_ok && is_established()) {
     if (end == plain.size()) plain.resize(end + kRecordSizeBytes);
     std::size_t size = 0;
     ERR_clear_error();
@@ -427,19 +427,19 @@ Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t
     }
     const int why = SSL_get_error(native_.get(), done);
     closed_ = why == SSL_ERROR_ZERO_RETURN;
-    goes_on = closed_ || why == SSL_ERROR_WANT_READ;
-    if (!goes_on) note_problem();
+    is_ok = closed_ || why == SSL_ERROR_WANT_READ;
+    if (!is_ok) fail_with_openssl_error();
     break;
   }
   // The input is no longer needed: OpenSSL keeps an incomplete record in its own buffer.
-  if (fed_.capacity() > kKeptSizeBytes) std::string().swap(fed_);
+  if (input_.capacity() > kMaxIdleBufferBytes) std::string().swap(input_);
   // Answers that OpenSSL generates are sent with the next data. A client that provokes many of them
   // is disconnected.
-  if (goes_on && was_established && output_.size() > kKeptSizeBytes) {
+  if (is_ok && was_established && output_.size() > kMaxIdleBufferBytes) {
     fail("too many renegotiations or key updates");
-    goes_on = false;
+    is_ok = false;
   }
-  if (!goes_on) return Status::kFailed;
+  if (!is_ok) return Status::kFailed;
   return closed_ ? Status::kClosed : Status::kOpen;
 }
 
@@ -451,7 +451,7 @@ inline bool Session::do_handshake() {
     return true;
   }
   if (SSL_get_error(native_.get(), done) == SSL_ERROR_WANT_READ) return true;
-  note_problem();
+  fail_with_openssl_error();
   return false;
 }
 
@@ -469,7 +469,7 @@ inline bool Session::seal(std::string& bytes) {
   ERR_clear_error();
   const bool done =
       bytes.empty() || SSL_write_ex(native_.get(), bytes.data(), bytes.size(), &written) == 1;
-  if (!done) note_problem();
+  if (!done) fail_with_openssl_error();
   bytes.clear();
   std::swap(bytes, output_);
   return done;
@@ -478,7 +478,7 @@ inline bool Session::seal(std::string& bytes) {
 namespace detail {
 
 // Returns a plain explanation of a common OpenSSL error, or else OpenSSL's own text.
-inline std::string explain(int reason, long verdict) {
+inline std::string explain(int reason, long verify_result) {
   switch (reason) {
     case SSL_R_HTTP_REQUEST:
     case SSL_R_HTTPS_PROXY_REQUEST:
@@ -493,7 +493,8 @@ inline std::string explain(int reason, long verdict) {
     case SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE:
       return "it sent no certificate, but needs one";
     case SSL_R_CERTIFICATE_VERIFY_FAILED:
-      return std::string("its certificate was refused: ") + X509_verify_cert_error_string(verdict);
+      return std::string("its certificate was refused: ") +
+             X509_verify_cert_error_string(verify_result);
     case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
       return "it refused our certificate, because it does not know the authority that signed it";
     case SSL_R_SSLV3_ALERT_BAD_CERTIFICATE:
@@ -511,7 +512,7 @@ inline std::string explain(int reason, long verdict) {
 
 }  // namespace detail
 
-inline void Session::note_problem() {
+inline void Session::fail_with_openssl_error() {
   const int reason = ERR_GET_REASON(ERR_peek_last_error());
   fail(detail::explain(reason, SSL_get_verify_result(native_.get())));
 }

@@ -234,7 +234,7 @@ class MemoryCluster final : private ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return member(kLeader); }
   [[nodiscard]] ServerControl& control() override { return server_; }
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-  void wants_attention(std::uint64_t) override {}
+  void schedule_connection(std::uint64_t) override {}
 
   Run run_;
   VirtualClock clock_;

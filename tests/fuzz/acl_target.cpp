@@ -32,7 +32,7 @@ void check_requests(const acl::User& user, const std::vector<UserRequest>& reque
   const std::optional<Permissions> sent = Permissions::from_text(own.text(), kv::commands());
   check(sent && sent->text() == own.text(), "the permissions of a script can't be read");
   for (const UserRequest& request : requests) {
-    const Command* command = named_by(find_command(kv::commands(), request[0]), request);
+    const Command* command = resolve_subcommand(find_command(kv::commands(), request[0]), request);
     if (command == nullptr || !arity_fits(*command, request.size())) continue;
     const Verdict verdict = own.check(*command, request);
     const Verdict in_script = sent->check(*command, request);
@@ -59,7 +59,7 @@ void acl(std::string_view input) {
     }
     const std::vector<std::string> before = acl::rules_of(user);
     const bool is_wrong =
-        acl::change_user(user, UserRequest{line}, known_names(kv::commands())).has_value();
+        acl::change_user(user, UserRequest{line}, acl_name_check(kv::commands())).has_value();
     check(!is_wrong || acl::rules_of(user) == before, "a wrong rule has changed the user");
   }
   check_stored(user);

@@ -37,14 +37,14 @@ void read_file(std::string_view file) {
 void read_records(std::string_view bytes) {
   for (backup::Record record;;) {
     const std::size_t before = bytes.size();
-    if (backup::take_record(bytes, record) != backup::Taken::kRecord) return;
+    if (backup::take_record(bytes, record) != backup::ParseStatus::kRecord) return;
     check(bytes.size() < before, "a record without bytes");
     check(record.database < backup::kDatabases, "an impossible database");
     std::string written;
     backup::append_record(record, written);
     std::string_view rest = written;
     backup::Record again;
-    check(backup::take_record(rest, again) == backup::Taken::kRecord && rest.empty() &&
+    check(backup::take_record(rest, again) == backup::ParseStatus::kRecord && rest.empty() &&
               again == record,
           "a record is another one after it was written");
   }
@@ -61,7 +61,7 @@ void backup_file(std::string_view input) {
   if (input[0] != 'p') return;
   for (const unsigned version : {14U, 80U}) {
     dump_payloads::Input payload(rest.view(), 1 << 16);
-    (void)dump_payloads::is_fine(payload, rest.view().size(), version, 1 << 16);
+    (void)dump_payloads::is_valid(payload, rest.view().size(), version, 1 << 16);
   }
 }
 

@@ -239,7 +239,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return node; }
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-  void wants_attention(std::uint64_t) override {}
+  void schedule_connection(std::uint64_t) override {}
 
   FuzzedServer fixed_server;
   Node node;
@@ -499,7 +499,7 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
       const char kind = row.first[0];
       if (kind != prefix && kind != prefix + 1) return false;
       const auto place =
-          place_of_row(prefix == kExpiryPrefix ? value_key_of(row.first) : row.first);
+          parse_value_key(prefix == kExpiryPrefix ? value_key_of(row.first) : row.first);
       return place && state->databases.database_of(place->number);
     }));
   };

@@ -19,9 +19,9 @@ class DirectBatch final : public Batch {
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return map_.get(key, value);
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return tests::ScannedMap(map_).scan_parts(from, to, visit);
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
+    return tests::ScannedMap(map_).scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     keep(key);

@@ -244,7 +244,7 @@ void write_snapshot_seeds() {
   write_seed("rows", 'w', rows);
   write_seed("snapshot_chunk", 'n', bytes_of(SnapshotChunk{1, rows, fnv1a(rows), true}));
   SnapshotReply reply;
-  reply.status = SnapshotReply::Status::kGoOn;
+  reply.status = SnapshotReply::Status::kContinue;
   reply.after_key = "k";
   reply.received_chunk = 1;
   write_seed("snapshot_reply", 'p', bytes_of(reply));

@@ -16,7 +16,7 @@ using Registers = HyperLogLog::Registers;
 // Null: the value is damaged.
 std::unique_ptr<Registers> registers_of(std::string_view bytes) {
   const Exact value(bytes);
-  check(HyperLogLog::is_one(value.view()), "a HyperLogLog must remain one");
+  check(HyperLogLog::has_valid_header(value.view()), "a HyperLogLog must remain one");
   auto registers = std::make_unique<Registers>();
   return HyperLogLogView(value.view()).merge_into(*registers) ? std::move(registers) : nullptr;
 }
@@ -27,7 +27,7 @@ void hyperloglog(std::string_view input) {
   const std::size_t end = std::min(input.find('\n'), input.size());
   const Exact element(input.substr(0, end));
   const Exact value(input.substr(std::min(end + 1, input.size())));
-  if (!HyperLogLog::is_one(value.view())) return;
+  if (!HyperLogLog::has_valid_header(value.view())) return;
   const auto before = registers_of(value.view());
   HyperLogLog counter(value.view());
   const HyperLogLog::Change change = counter.add(element.view());

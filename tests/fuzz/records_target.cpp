@@ -84,7 +84,7 @@ void check_value(std::string_view, const CallRequest& request) {
         "an action that is none");
 }
 void check_value(std::string_view, const CallReply& reply) {
-  check(reply.status <= CallStatus::kUnderWay, "a status that is none");
+  check(reply.status <= CallStatus::kInProgress, "a status that is none");
   if (reply.membership) check_value({}, *reply.membership);
 }
 void check_value(std::string_view, const SnapshotReply& reply) {

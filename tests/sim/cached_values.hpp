@@ -54,7 +54,7 @@ class CachedValues {
     Rows rows;
     for (auto row = records.lower_bound(std::string(1, kValuePrefix)); row != records.end();
          ++row) {
-      const auto place = place_of_row(row->first);
+      const auto place = parse_value_key(row->first);
       if (!place) break;
       const auto database = state.databases.database_of(place->number);
       if (database && !absent.has(unit_of(*database, slot_of(place->key))))

@@ -740,7 +740,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
   std::string row;
   for (const auto& [key, bytes] : records) {
     const bool is_index = key[0] == kExpiryPrefix || key[0] == kNumberedExpiryPrefix;
-    const std::optional<ValuePlace> place = place_of_row(is_index ? value_key_of(key) : key);
+    const std::optional<ValueKeyParts> place = parse_value_key(is_index ? value_key_of(key) : key);
     if (!place) continue;
     const std::optional<std::uint32_t> database = counts.database_of(place->number);
     if (!database) continue;  // it was emptied

@@ -46,8 +46,8 @@ class RecordMap final : public OrderedMap {
     value = found->second;
     return Lookup::kFound;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     std::string skip_to;
     for (auto row = records_.lower_bound(from); row != records_.end() && row->first < to;) {
       if (!visit(row->first, row->second, skip_to)) break;
@@ -87,8 +87,8 @@ class ChangeBatch final : public Batch {
     value = *changed->second;
     return Lookup::kFound;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     return scan_with_changes(RecordMap(records_), changes_in(latest_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {

@@ -31,14 +31,14 @@ class LostMajority final : private StorageObserver {
     const std::map<GroupId, Records> before = replayed();
     write(plan);
     const RoutingTable routing(
-        completed(**read_shard_map(RecordMap(image_.groups.at(kSystemGroup).records))));
+        with_missing_groups(**read_shard_map(RecordMap(image_.groups.at(kSystemGroup).records))));
     const Contents kept = compare(plan, before, replayed(), routing);
     start();
     expect_served(kept);
     expect_reshard();
     expect_served(kept);
     ++counters.recoveries;
-    if (plan.losses.are_grave()) ++counters.refused_recoveries;
+    if (plan.losses.include_old_data()) ++counters.refused_recoveries;
   }
 
  private:
@@ -135,8 +135,9 @@ class LostMajority final : private StorageObserver {
     for (const auto& [key, value] : kept) {
       if (key.find(" account{") != key.npos) sum += std::stoll(value.substr(2));
     }
-    must(sum == 0 || !has_whole_logs_ || plan.losses.are_grave() || !plan.losses.torn.empty(),
-         "recovery", "the accounts have the sum " + std::to_string(sum) + ", without a warning");
+    must(
+        sum == 0 || !has_whole_logs_ || plan.losses.include_old_data() || !plan.losses.torn.empty(),
+        "recovery", "the accounts have the sum " + std::to_string(sum) + ", without a warning");
     return kept;
   }
 

@@ -227,7 +227,7 @@ inline void Process::begin_recording(Recording& recording) {
     return EventWriter::Time{environment_.world.now_us(), machine_.clock.now_ms()};
   };
   events_.emplace(machine_.id, now, recording);
-  node_->recorder().pass_on_to(&*events_);
+  node_->recorder().forward_events_to(&*events_);
   for (const GroupId group : environment_.scenario.groups()) {
     if (recording.includes(group)) events_->on_start(group, raft(group));
   }

@@ -44,9 +44,9 @@ class WatchedStore final : public tests::FakeStore {
   }
 
   // ---- unchanged
-  void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
-                        Waiter& waiter) override {
-    node_.propose_in_parts(operation, waited_ms, waiter);
+  void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
+                           Waiter& waiter) override {
+    node_.propose_multi_shard(operation, waited_ms, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
     return node_.last_commit_step(group);

@@ -69,7 +69,7 @@ class SimulatedServer final : public ServerControl {
   }
   void pause_changed() override {}
   std::size_t publish(const PublishedMessage&) override { return 0; }
-  [[nodiscard]] bool hear_other_nodes() override { return true; }
+  [[nodiscard]] bool subscribe_to_other_nodes() override { return true; }
   void begin_save() override {}
   [[nodiscard]] const SaveStatus& save_status() const override { return save_; }
   void shut_down() override {}
@@ -106,7 +106,7 @@ class Sessions final {
     [[nodiscard]] ReplicatedStore& store() override { return sessions_.store_; }
     [[nodiscard]] ServerControl& control() override { return sessions_.server_; }
     [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-    void wants_attention(std::uint64_t) override { sessions_.attention_ = true; }
+    void schedule_connection(std::uint64_t) override { sessions_.attention_ = true; }
     [[nodiscard]] BlockedClients* blocked_clients() override { return &sessions_.blocked_; }
 
    private:

@@ -69,7 +69,7 @@ class SimulatedStorage final : public Storage {
   }
   void set_cluster_id(std::string cluster_id) override;
   void set_removed() override;
-  void set_recovers(std::vector<GroupId> shards) override {
+  void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
   }
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
@@ -86,7 +86,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return cached_.at(group); }
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override;
-  void freeze(GroupId group, const Frozen& done) override {
+  void freeze(GroupId group, const FreezeCallback& done) override {
     struct Copy {
       explicit Copy(Records from) : records(std::move(from)) {}
       Records records;
@@ -118,7 +118,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override;
   void open_snapshot(GroupId group, Index index, Opened done) override;
   void remove_snapshot(GroupId group, Index index) override;
-  void receive_snapshot(SnapshotMetadata metadata, Receiving done) override;
+  void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override;
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   void discard_snapshot(std::shared_ptr<SnapshotWriter> /*snapshot*/) override {}
 
@@ -587,7 +587,7 @@ inline void SimulatedStorage::remove_snapshot(GroupId group, Index index) {
   if (is_this) shelf_.remove(group);
 }
 
-inline void SimulatedStorage::receive_snapshot(SnapshotMetadata metadata, Receiving done) {
+inline void SimulatedStorage::receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) {
   after(stretched(random_.between(50, 2000)),
         [this, metadata = std::move(metadata), done = std::move(done)] {
           if (failed_) return done(Error{"the storage has failed"});

@@ -66,13 +66,13 @@ class SimulatedNetwork final : public Network {
   void set_security(PeerSecurity /*security*/) override {}
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   void send(GroupId group, raft::Message message) override;
-  PeerLink::Pushed forward(NodeId to, Forwarded forwarded) override;
-  PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) override {
+  PeerLink::PushResult forward(NodeId to, Forwarded forwarded) override;
+  PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
     Peer& peer = peers_[to];
-    if (peer.out == 0) return PeerLink::Pushed::kLost;
+    if (peer.out == 0) return PeerLink::PushResult::kLost;
     peer.has_forwarded = true;
     peer.forwarded.encoded.push_back(std::move(message));
-    return PeerLink::Pushed::kQueued;
+    return PeerLink::PushResult::kQueued;
   }
   [[nodiscard]] std::size_t queued_bytes(NodeId, MessageKind) const override { return 0; }
   void send_status(NodeStatus status) override;
@@ -122,8 +122,8 @@ class SimulatedNetwork final : public Network {
     bool has_forwarded = false;
     bool status_due = false;
     // With a limited rate
-    std::unique_ptr<PeerLink> link = nullptr;                   // of `out`
-    std::unique_ptr<peer_detail::Assembly> assembly = nullptr;  // of `in`
+    std::unique_ptr<PeerLink> link = nullptr;                         // of `out`
+    std::unique_ptr<peer_detail::FrameAssembler> assembly = nullptr;  // of `in`
   };
 
   void after(std::uint64_t delay_us, std::function<void()> work) {
@@ -304,7 +304,7 @@ inline void SimulatedNetwork::answer(NodeId to, std::uint64_t number, std::uint6
   const bool accepted = reply.accepted;
   if (accepted) {
     peer.in = number;
-    peer.assembly = std::make_unique<peer_detail::Assembly>(SIZE_MAX);
+    peer.assembly = std::make_unique<peer_detail::FrameAssembler>(SIZE_MAX);
     peer.incarnation = incarnation;
     peer.heard_at_ms = peer.spoke_at_ms = now_ms();
   }
@@ -390,16 +390,16 @@ inline void SimulatedNetwork::send(GroupId group, raft::Message message) {
   peer->second.messages.push_back({group, std::move(message)});
 }
 
-inline PeerLink::Pushed SimulatedNetwork::forward(NodeId to, Forwarded forwarded) {
+inline PeerLink::PushResult SimulatedNetwork::forward(NodeId to, Forwarded forwarded) {
   Peer& peer = peers_[to];
-  if (peer.out == 0) return PeerLink::Pushed::kLost;
+  if (peer.out == 0) return PeerLink::PushResult::kLost;
   peer.has_forwarded = true;
   if (auto* request = std::get_if<ForwardedRequest>(&forwarded)) {
     peer.forwarded.forwarded.push_back(std::move(*request));
   } else {
     peer.forwarded.forwarded_replies.push_back(std::get<ForwardedReply>(std::move(forwarded)));
   }
-  return PeerLink::Pushed::kQueued;
+  return PeerLink::PushResult::kQueued;
 }
 
 inline void SimulatedNetwork::send_status(NodeStatus status) {

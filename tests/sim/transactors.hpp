@@ -370,8 +370,8 @@ inline bool Transactors::is_over(const CallPtr& call, const SessionReply& reply)
   for (const resp::Value& value : reply.replies) {
     if (value.kind != resp::Kind::kError) continue;
     if (value.text.ends_with(kNeedsMoreMemory) ||
-        value.text.find(kRepliesTooMuch) != std::string::npos ||
-        value.text == kv::undone_text(Outcome::kOutOfMemory, nullptr, {})) {
+        value.text.find(kScriptRepliesTooLarge) != std::string::npos ||
+        value.text == kv::limit_error_text(Outcome::kOutOfMemory, nullptr, {})) {
       trace(*call, "EXEC -> too large, never done");
       ++world_.counters().too_large;
       finish(call);

@@ -192,7 +192,7 @@ inline void Transfers::receive(const Packet& packet, const SnapshotReply& reply)
       return finish(transfer, reply.index);
     case SnapshotReply::Status::kRefused:
       return finish(transfer, Error{reply.reason});
-    case SnapshotReply::Status::kGoOn:
+    case SnapshotReply::Status::kContinue:
       return send_rows(transfer, reply);
   }
 }
@@ -230,7 +230,7 @@ inline void Transfers::offered(const Packet& packet, const SnapshotOffer& offer)
 // arrived, the newer stream gets no reply, and its sender tries again later.
 inline void Transfers::accept(NodeId from, std::uint64_t number, GroupId group,
                               SnapshotAnswer answer) {
-  if (answer.reply.status == SnapshotReply::Status::kGoOn) {
+  if (answer.reply.status == SnapshotReply::Status::kContinue) {
     if (complete_.contains(answer.writer)) return;
     std::erase_if(incoming_,
                   [&](const auto& coming) { return coming.second.writer == answer.writer; });
@@ -266,7 +266,7 @@ inline void Transfers::take(const Packet& packet, const SnapshotChunk& chunk) {
   Result<void> written = coming.writer->write(chunk.rows);
   must(bool(written), "snapshot", "rows come out of order");
   SnapshotReply reply;
-  reply.status = SnapshotReply::Status::kGoOn;
+  reply.status = SnapshotReply::Status::kContinue;
   reply.after_key = coming.writer->last_key();
   reply.received_chunk = chunk.number;
   if (!chunk.last) return send(packet.from, packet.number, std::move(reply));

@@ -335,7 +335,7 @@ inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation o
   check_clock();
   operation.time_ms = node_->store().times(group, false).now_ms;
   const raft::Payload data = raft(group).log().at(index).data;
-  if (data && !is_plain(operation.type)) {
+  if (data && !is_set_or_delete(operation.type)) {
     operation.max_memory_bytes = codec::decode_operation(*data)->max_memory_bytes;
   }
   if (data) operation.cluster_version = codec::decode_operation(*data)->cluster_version;

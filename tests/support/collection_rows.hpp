@@ -22,8 +22,8 @@ class CountingBatch final : public Batch {
     value = found->second;
     return Lookup::kFound;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     std::string skip_to;
     for (auto row = rows.lower_bound(from); row != rows.end() && row->first < to;) {
       if (!visit(row->first, row->second, skip_to)) break;

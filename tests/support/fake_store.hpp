@@ -43,8 +43,8 @@ class FakeStore : public ReplicatedStore {
     waiter.failed(Refusal::kNotLeader);
   }
   [[nodiscard]] bool awaits_leader(GroupId /*group*/) const override { return true; }
-  void propose_in_parts(const Operation& /*operation*/, std::uint64_t /*waited_ms*/,
-                        Waiter& waiter) override {
+  void propose_multi_shard(const Operation& /*operation*/, std::uint64_t /*waited_ms*/,
+                           Waiter& waiter) override {
     waiter.failed(Refusal::kNotLeader);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId /*group*/) const override { return {}; }
@@ -60,7 +60,7 @@ class FakeStore : public ReplicatedStore {
     return false;
   }
   [[nodiscard]] ChangedUsers take_changed_users() override { return {}; }
-  [[nodiscard]] bool check_users() override { return true; }
+  [[nodiscard]] bool has_cluster_users() override { return true; }
   [[nodiscard]] const DatabaseNumbers& databases(GroupId /*group*/) const override {
     return shared_default<DatabaseNumbers>();
   }

@@ -68,9 +68,9 @@ class FixedServer : public ServerControl {
                         std::string(message.channel) + ": " + std::string(message.text));
     return on_publish ? on_publish(message) : 0;
   }
-  [[nodiscard]] bool hear_other_nodes() override { return hears_others; }
-  void ask_other_nodes(const std::string& question,
-                       const std::function<void(const Answers&)>& done) override {
+  [[nodiscard]] bool subscribe_to_other_nodes() override { return hears_others; }
+  void query_other_nodes(const std::string& question,
+                         const std::function<void(const Answers&)>& done) override {
     questions.push_back(question);
     done(answer ? Answers{answer(question)} : Answers{});
   }

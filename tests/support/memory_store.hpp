@@ -52,8 +52,8 @@ class ScannedMap final : public OrderedMap {
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return map_.get(key, value);
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     std::string skip_to;
     for (auto row = map_.bytes.lower_bound(from); row != map_.bytes.end() && row->first < to;) {
       ++visited;

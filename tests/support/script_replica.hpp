@@ -25,7 +25,7 @@ class ScriptReplica {
   // `times`: how often the transaction contains the command.
   Result<std::vector<Outcome>> try_to_apply(const Words& command, const ApplyOptions& options,
                                             std::uint32_t database = 0, std::size_t times = 1) {
-    const std::vector<PlacedCommand> commands(times, {database, &command});
+    const std::vector<CommandInDatabase> commands(times, {database, &command});
     std::vector<std::string> numbers;
     Operation operation;
     operation.type = OperationType::kScripts;

@@ -43,8 +43,8 @@ class StepOperation {
     operation.type = OperationType::kCommitStep;
     operation.awaits_locks = true;
     if (!words_.empty())
-      operation.arguments = write_transaction(std::vector<WatchedKey>(),
-                                              std::vector<PlacedCommand>{{0, &words_}}, numbers_);
+      operation.arguments = write_transaction(
+          std::vector<WatchedKey>(), std::vector<CommandInDatabase>{{0, &words_}}, numbers_);
     operation.arguments.insert(operation.arguments.begin(), head_);
     return operation;
   }

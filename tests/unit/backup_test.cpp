@@ -249,7 +249,7 @@ TEST_CASE("what root writes to the directory of another user belongs to that use
   (void)dir.write("data/rocksdb/CURRENT", "");
   constexpr uid_t kUser = 65534;
   REQUIRE(::chown((dir / "data").c_str(), kUser, kUser) == 0);
-  REQUIRE(backup::give_to_owner(dir / "data"));
+  REQUIRE(backup::chown_to_directory_owner(dir / "data"));
   for (const char* name : {"data/rocksdb", "data/rocksdb/CURRENT"}) {
     struct ::stat status{};
     REQUIRE(::stat((dir / name).c_str(), &status) == 0);

@@ -166,7 +166,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
-  void wants_attention(std::uint64_t) override {}
+  void schedule_connection(std::uint64_t) override {}
 
   seshat::tests::MemoryStore db;
   seshat::tests::FixedServer fixed_server;
@@ -317,9 +317,9 @@ TEST_CASE("a backup from the future does not keep the next one from being made",
   const std::string old = cli::detail::backup_name(now - 61min);
   const std::string recent = cli::detail::backup_name(now - 59min);
   const std::string future = cli::detail::backup_name(now + 1h);
-  CHECK_FALSE(cli::detail::has_recent({}, now, 1h));
-  CHECK_FALSE(cli::detail::has_recent({old, future}, now, 1h));
-  CHECK(cli::detail::has_recent({old, recent, future}, now, 1h));
+  CHECK_FALSE(cli::detail::has_recent_backup({}, now, 1h));
+  CHECK_FALSE(cli::detail::has_recent_backup({old, future}, now, 1h));
+  CHECK(cli::detail::has_recent_backup({old, recent, future}, now, 1h));
 }
 
 TEST_CASE("backups from the future are deleted before the one that was just made", "[cli]") {
@@ -564,7 +564,7 @@ TEST_CASE("where nobody listens it says so, with exit code 3", "[cli]") {
 TEST_CASE("when the answer to a change does not come, nothing is claimed about it", "[cli]") {
   const Saying node("");  // hangs up
   const Run change = run_at(node, {"leave", "3"});
-  CHECK(change.code == cli::kUnderWay);
+  CHECK(change.code == cli::kInProgress);
   CHECK(change.err == "seshat: no answer from " + node.address() +
                           ": the connection was closed; it may or may not have been done, see "
                           "`seshat status` and `seshat members`\n");
@@ -577,12 +577,12 @@ TEST_CASE("a change that may still happen is exit code 4, whatever is said after
   const std::string under_way = "-INPROGRESS the change is still in progress\r\n";
   const Saying slow(under_way);
   const Run given_up = run_at(slow, {"leave", "3", "--timeout", "0", "--json"});
-  CHECK(given_up.code == cli::kUnderWay);
+  CHECK(given_up.code == cli::kInProgress);
   CHECK_THAT(given_up.out, StartsWith("{\"ok\": false, \"exit_code\": 4"));
   for (const char* last : {"-ERR say FORCE\r\n", "+OK\r\n"}) {
     std::atomic<int> asked = 0;
     const FakeNode node([&](const Words&) { return asked++ == 0 ? under_way : last; });
-    CHECK(run_at(node, {"leave", "3"}).code == (last[0] == '+' ? cli::kDone : cli::kUnderWay));
+    CHECK(run_at(node, {"leave", "3"}).code == (last[0] == '+' ? cli::kDone : cli::kInProgress));
   }
 }
 

@@ -165,7 +165,7 @@ TEST_CASE("a node that alone opens its peer port stays the only member, under th
 TEST_CASE("every default is within its own range and breaks no rule") {
   for (const Key& key : seshat::config::keys()) {
     CAPTURE(key.path);
-    CHECK_FALSE(seshat::config::why_not(key, key.get(Config{})));
+    CHECK_FALSE(seshat::config::why_invalid(key, key.get(Config{})));
   }
   CHECK(seshat::config::broken_rules(Config{}, {}).empty());
 }
@@ -225,7 +225,7 @@ TEST_CASE("each choice takes its names") {
     for (const std::string_view choice : key.choices) {
       CAPTURE(key.path, choice);
       const Value value = std::string(choice);
-      CHECK_FALSE(seshat::config::why_not(key, value));
+      CHECK_FALSE(seshat::config::why_invalid(key, value));
       Config config;
       key.set(config, value);
       CHECK(key.get(config) == value);
@@ -796,9 +796,9 @@ TEST_CASE("a line knows where each key was set, for what is found wrong later") 
   const std::string file = dir.write("seshat.toml", "[client]\n\ntls_port = 0\n");
   const CommandLine line =
       seshat::parse_command_line({"--config", file}, {{"SESHAT_PEER_TLS_CERT_FILE", ""}});
-  CHECK(line.places.at("client.tls_port").source == file);
-  CHECK(line.places.at("client.tls_port").line == 3);
-  CHECK(line.places.at("peer_tls.cert_file").source == "SESHAT_PEER_TLS_CERT_FILE");
+  CHECK(line.locations.at("client.tls_port").source == file);
+  CHECK(line.locations.at("client.tls_port").line == 3);
+  CHECK(line.locations.at("peer_tls.cert_file").source == "SESHAT_PEER_TLS_CERT_FILE");
 }
 
 // ---- Members ---------------------------------------------------------------------------------
@@ -916,7 +916,7 @@ TEST_CASE("each rule between two integers holds at its edge and breaks one beyon
       left.set(config, number);
       const auto broken = seshat::config::broken_rules(config, {});
       return std::ranges::any_of(broken, [&](const auto& rule) {
-        return rule.key == limit.left && rule.partner == limit.right &&
+        return rule.key == limit.left && rule.related_key == limit.right &&
                rule.severity == seshat::config::BrokenRule::Severity::kError;
       });
     };
@@ -999,7 +999,7 @@ TEST_CASE("every setting of the profile exists and takes its value") {
     REQUIRE(key != nullptr);
     const Value value =
         choice.empty() ? Value(static_cast<std::int64_t>(number)) : Value(std::string(choice));
-    CHECK_FALSE(seshat::config::why_not(*key, value).has_value());
+    CHECK_FALSE(seshat::config::why_invalid(*key, value).has_value());
     CHECK(key->get(Config{}) != value);
   }
 }
@@ -1140,13 +1140,13 @@ TEST_CASE("seshat.toml.example sets nothing, so it cancels neither a profile nor
   CHECK(lines_of(example.problems).empty());
   for (const Key& key : seshat::config::keys()) {
     CAPTURE(key.path);
-    CHECK_FALSE(example.places.contains(key.path));
+    CHECK_FALSE(example.locations.contains(key.path));
   }
 }
 
 TEST_CASE("the defaults that seshat.toml.example shows load without a word and are the real ones") {
   const CommandLine example = load(example_with_defaults_set());
-  CHECK(example.places.contains("raft.lease_ms"));
+  CHECK(example.locations.contains("raft.lease_ms"));
   CHECK(lines_of(example.problems).empty());
   CHECK(lines_of(example.warnings).empty());
   CHECK(example.config == seshat::parse_command_line({}, {}).config);

@@ -16,7 +16,7 @@ TEST_CASE("the shares of files never exceed the limit, and the store is served f
     INFO(limit);
     const FileShares shares = file_shares(config, limit);
     REQUIRE(program + shares.without_clients() + shares.clients == limit);
-    REQUIRE((limit < 256 || shares.store >= FileShares::kSafeForStore));
+    REQUIRE((limit < 256 || shares.store >= FileShares::kSafeStoreFiles));
   }
 }
 

@@ -170,7 +170,7 @@ TEST_CASE(
   using Queued = TransactionQueue::Words;
   const auto taken = [&](const std::vector<WatchedKey>& watched,
                          const std::vector<Queued>& commands) {
-    std::vector<PlacedCommand> views;
+    std::vector<CommandInDatabase> views;
     for (const Queued& words : commands) views.push_back({0, &words});
     std::vector<std::string> numbers;
     Operation transaction = operation(OperationType::kTransaction, {});
@@ -194,20 +194,20 @@ TEST_CASE(
 
 TEST_CASE("an outcome from another node is accepted only if the operation can have it", "[kv]") {
   using Kind = Outcome::Kind;
-  CHECK(kv::is_outcome({Kind::kOk, 0, {}}, false, 1));
-  CHECK(kv::is_outcome({Kind::kInteger, 3, {}}, false, 1));
-  CHECK(kv::is_outcome({Kind::kReply, 0, "*2\r\n:1\r\n_\r\n"}, false, 1));
-  CHECK(kv::is_outcome({Kind::kReply, 0, "+OK\r\n:1\r\n"}, true, 2));
-  CHECK(kv::is_outcome({Kind::kReply, 0, ""}, true, 0));
-  CHECK(kv::is_outcome({Kind::kNone, 0, {}}, true, 2));
-  CHECK_FALSE(kv::is_outcome({Kind::kNone, 0, {}}, false, 1));
-  CHECK(kv::is_outcome({Kind::kTooLarge, 0, {}}, false, 1));
-  CHECK_FALSE(kv::is_outcome({Kind::kOk, 0, {}}, true, 1));
-  CHECK_FALSE(kv::is_outcome({Kind::kReply, 0, ""}, false, 1));
-  CHECK_FALSE(kv::is_outcome({Kind::kReply, 0, "*2\r\n:1\r\n"}, false, 1));
-  CHECK_FALSE(kv::is_outcome({Kind::kReply, 0, "+OK\r\n+OK\r\n"}, false, 1));
-  CHECK_FALSE(kv::is_outcome({Kind::kReply, 0, "+OK\r\n"}, true, 2));
-  CHECK_FALSE(kv::is_outcome({Kind::kReply, 0, "nonsense"}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kOk, 0, {}}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kInteger, 3, {}}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kReply, 0, "*2\r\n:1\r\n_\r\n"}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kReply, 0, "+OK\r\n:1\r\n"}, true, 2));
+  CHECK(kv::is_valid_outcome({Kind::kReply, 0, ""}, true, 0));
+  CHECK(kv::is_valid_outcome({Kind::kNone, 0, {}}, true, 2));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kNone, 0, {}}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kTooLarge, 0, {}}, false, 1));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kOk, 0, {}}, true, 1));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, ""}, false, 1));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, "*2\r\n:1\r\n"}, false, 1));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, "+OK\r\n+OK\r\n"}, false, 1));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, "+OK\r\n"}, true, 2));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, "nonsense"}, false, 1));
 }
 
 TEST_CASE("replies of log entries are translated to RESP2", "[kv]") {

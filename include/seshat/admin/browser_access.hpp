@@ -10,7 +10,7 @@
 //
 // The key of the signature (HMAC-SHA-256) is derived from the password that all nodes share. So each
 // node accepts the tokens of the others without asking them. With an old token, an attacker could
-// check guesses of the password. Deriving the key takes kIterations steps, which makes each guess slow.
+// check guesses of the password. Deriving the key takes kPbkdf2Iterations steps, which makes each guess slow.
 //
 // Threads: none inside. Needs: GnuTLS, which libmicrohttpd uses, too.
 #ifndef SESHAT_ADMIN_BROWSER_ACCESS_HPP
@@ -38,9 +38,9 @@ namespace seshat {
 class AccessTokens {
  public:
   // Maximum clock skew between the node that issues a token and the node that checks it.
-  static constexpr std::uint64_t kToleranceSecs = 10;
+  static constexpr std::uint64_t kMaxClockSkewSecs = 10;
 
-  // Returns a token that is valid for kTokenSecs, or an empty string if GnuTLS can't sign.
+  // Returns a token that is valid for kTokenLifetimeSecs, or an empty string if GnuTLS can't sign.
   // `password` must not be empty. If it has changed, the signing key is derived again, which takes
   // some tens of milliseconds.
   [[nodiscard]] std::string issue(const std::string& password, std::uint64_t now_secs);
@@ -48,13 +48,13 @@ class AccessTokens {
                              std::uint64_t now_secs);
 
  private:
-  static constexpr unsigned kIterations = 100'000;
+  static constexpr unsigned kPbkdf2Iterations = 100'000;
   static constexpr std::size_t kHashBytes = 32;
 
   // Derives `key_` from `password`, unless that was done already. Returns false if the password is
   // empty or GnuTLS fails.
   [[nodiscard]] bool derive_key(const std::string& password);
-  [[nodiscard]] std::string signature(std::string_view end) const;
+  [[nodiscard]] std::string signature(std::string_view expiry) const;
 
   std::string password_;  // the password that `key_` was derived from; empty: no key
   std::array<unsigned char, kHashBytes> key_{};
@@ -62,9 +62,9 @@ class AccessTokens {
 
 inline std::string AccessTokens::issue(const std::string& password, std::uint64_t now_secs) {
   if (!derive_key(password)) return {};
-  const std::string end = std::to_string(now_secs + kTokenSecs);
-  const std::string signed_end = signature(end);
-  return signed_end.empty() ? std::string() : end + "." + signed_end;
+  const std::string expiry = std::to_string(now_secs + kTokenLifetimeSecs);
+  const std::string expiry_signature = signature(expiry);
+  return expiry_signature.empty() ? std::string() : expiry + "." + expiry_signature;
 }
 
 // Returns whether `token` is correctly signed and has not expired. The signature is checked first,
@@ -73,11 +73,11 @@ inline bool AccessTokens::accepts(std::string_view token, const std::string& pas
                                   std::uint64_t now_secs) {
   const std::size_t dot = token.find('.');
   if (dot == std::string_view::npos || !derive_key(password)) return false;
-  const std::string_view end = token.substr(0, dot);
-  const std::string wanted = signature(end);
-  if (wanted.empty() || !same_secret(token.substr(dot + 1), wanted)) return false;
-  const auto end_secs = parse_number<std::uint64_t>(end);
-  return end_secs && now_secs <= *end_secs + kToleranceSecs;
+  const std::string_view expiry = token.substr(0, dot);
+  const std::string wanted = signature(expiry);
+  if (wanted.empty() || !constant_time_equals(token.substr(dot + 1), wanted)) return false;
+  const auto expires_at_secs = parse_number<std::uint64_t>(expiry);
+  return expires_at_secs && now_secs <= *expires_at_secs + kMaxClockSkewSecs;
 }
 
 inline bool AccessTokens::derive_key(const std::string& password) {
@@ -90,15 +90,16 @@ inline bool AccessTokens::derive_key(const std::string& password) {
   const gnutls_datum_t secret = datum(password);
   // All nodes must derive the same key, so the salt can't be random.
   const gnutls_datum_t salt = datum("seshat: tokens for event streams");
-  const bool done = !password.empty() && gnutls_pbkdf2(GNUTLS_MAC_SHA256, &secret, &salt,
-                                                       kIterations, key_.data(), key_.size()) == 0;
+  const bool done =
+      !password.empty() && gnutls_pbkdf2(GNUTLS_MAC_SHA256, &secret, &salt, kPbkdf2Iterations,
+                                         key_.data(), key_.size()) == 0;
   password_ = done ? password : std::string();
   return done;
 }
 
-inline std::string AccessTokens::signature(std::string_view end) const {
+inline std::string AccessTokens::signature(std::string_view expiry) const {
   std::array<unsigned char, kHashBytes> hash{};
-  if (gnutls_hmac_fast(GNUTLS_MAC_SHA256, key_.data(), key_.size(), end.data(), end.size(),
+  if (gnutls_hmac_fast(GNUTLS_MAC_SHA256, key_.data(), key_.size(), expiry.data(), expiry.size(),
                        hash.data()) != 0) {
     return {};
   }

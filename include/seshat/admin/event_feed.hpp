@@ -73,7 +73,7 @@ class EventFeed {
   }
 
   // Adds an empty SSE comment, which keeps idle connections alive.
-  void take_comment() { add({":\n\n", end_event_, end_event_}); }
+  void add_keepalive() { add({":\n\n", end_event_, end_event_}); }
 
   void clear() {
     (void)take();
@@ -91,7 +91,7 @@ class EventFeed {
 
  public:
   // How far a stream has read.
-  class Place {
+  class Cursor {
     friend class EventFeed;
     std::shared_ptr<const Batch> batch_;  // the batch being read; null before the first
     std::size_t offset_ = 0;              // read position in the text of `batch_`
@@ -100,21 +100,21 @@ class EventFeed {
   };
 
   // Returns the start of a new stream: the latest overview, or the end if that was discarded.
-  [[nodiscard]] Place begin() const {
-    Place place;
-    place.next_batch_ = overview_ >= first_batch_ ? overview_ : end();
-    return place;
+  [[nodiscard]] Cursor begin() const {
+    Cursor cursor;
+    cursor.next_batch_ = overview_batch_ >= first_batch_ ? overview_batch_ : end();
+    return cursor;
   }
 
   // Copies the next bytes of a stream to `out`. Returns their number, or 0 if none are available.
-  std::size_t read(Place& place, std::span<char> out) const {
-    while (place.batch_ == nullptr || place.offset_ == place.batch_->text.size()) {
-      if (!advance(place)) return 0;
+  std::size_t read(Cursor& cursor, std::span<char> out) const {
+    while (cursor.batch_ == nullptr || cursor.offset_ == cursor.batch_->text.size()) {
+      if (!advance(cursor)) return 0;
     }
-    const std::string_view rest = std::string_view(place.batch_->text).substr(place.offset_);
+    const std::string_view rest = std::string_view(cursor.batch_->text).substr(cursor.offset_);
     const std::size_t size = std::min(rest.size(), out.size());
     std::memcpy(out.data(), rest.data(), size);
-    place.offset_ += size;
+    cursor.offset_ += size;
     return size;
   }
 
@@ -122,7 +122,7 @@ class EventFeed {
   [[nodiscard]] std::uint64_t end() const { return first_batch_ + batches_.size(); }
 
   void add(Batch batch) {
-    if (batch.is_overview) overview_ = end();
+    if (batch.is_overview) overview_batch_ = end();
     end_event_ = batch.end_event;
     batches_.push_back(std::make_shared<const Batch>(std::move(batch)));
     if (batches_.size() <= kMaxBatches) return;
@@ -130,27 +130,28 @@ class EventFeed {
     ++first_batch_;
   }
 
-  [[nodiscard]] bool advance(Place& place) const {
-    std::uint64_t next = place.next_batch_;
-    if (next < first_batch_) next = std::max(overview_, first_batch_);  // the stream fell behind
+  [[nodiscard]] bool advance(Cursor& cursor) const {
+    std::uint64_t next = cursor.next_batch_;
+    if (next < first_batch_)
+      next = std::max(overview_batch_, first_batch_);  // the stream fell behind
     if (next == end()) return false;
     const std::shared_ptr<const Batch>& batch = batches_[next - first_batch_];
-    const bool is_new = place.batch_ == nullptr;
-    place.offset_ = 0;
-    place.next_batch_ = next;
-    if (!is_new && batch->first_event > place.next_event_) {
+    const bool is_new = cursor.batch_ == nullptr;
+    cursor.offset_ = 0;
+    cursor.next_batch_ = next;
+    if (!is_new && batch->first_event > cursor.next_event_) {
       const std::uint64_t missed =
-          batch->first_event - std::exchange(place.next_event_, batch->first_event);
-      place.batch_ = std::make_shared<const Batch>(Batch{left_out(missed)});
+          batch->first_event - std::exchange(cursor.next_event_, batch->first_event);
+      cursor.batch_ = std::make_shared<const Batch>(Batch{missed_events_notice(missed)});
       return true;
     }
-    ++place.next_batch_;
-    place.next_event_ = batch->end_event;
-    place.batch_ = batch;
+    ++cursor.next_batch_;
+    cursor.next_event_ = batch->end_event;
+    cursor.batch_ = batch;
     return true;
   }
 
-  [[nodiscard]] static std::string left_out(std::uint64_t count) {
+  [[nodiscard]] static std::string missed_events_notice(std::uint64_t count) {
     return "data: {\"time\":" + std::to_string(wall_clock_us() / 1000) +
            ",\"kind\":\"left_out\",\"count\":" + std::to_string(count) + "}\n\n";
   }
@@ -162,9 +163,9 @@ class EventFeed {
 
   // Used only by the reader's thread
   std::deque<std::shared_ptr<const Batch>> batches_;
-  std::uint64_t first_batch_ = 0;  // sequence number of the oldest batch in `batches_`
-  std::uint64_t overview_ = 0;     // number of the latest overview batch; may be discarded
-  std::uint64_t end_event_ = 0;    // `end_event` of the newest batch
+  std::uint64_t first_batch_ = 0;     // sequence number of the oldest batch in `batches_`
+  std::uint64_t overview_batch_ = 0;  // number of the latest overview batch; may be discarded
+  std::uint64_t end_event_ = 0;       // `end_event` of the newest batch
 };
 
 }  // namespace seshat

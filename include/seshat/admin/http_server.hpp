@@ -3,7 +3,7 @@
 //
 //   accept ──> read the request ──> refuse, or show the page ──> send ──> close
 //                                        │         ^
-//                                        v         │ publish(), or kPatienceMs have passed
+//                                        v         │ publish(), or kMetricsTimeoutMs have passed
 //                                   wait for metrics
 //
 // Bounds:  the size of a request, and the time from accept to close: a client that exceeds one is
@@ -65,7 +65,7 @@ namespace seshat {
 //
 //   open() ──> MHD_Response ── read() ──> browser
 //                                │ ^
-//     suspended: has read all    v │ serve(): there are new events, or a comment after kSilenceMs
+//     suspended: has read all    v │ serve(): there are new events, or a comment after kKeepaliveInterval
 //
 // The events are server-sent events
 // (https://html.spec.whatwg.org/multipage/server-sent-events.html). A browser that reads nothing
@@ -86,10 +86,10 @@ class EventStreams {
   [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
   // Opens a stream and returns its endless response, or null if libmicrohttpd is out of memory.
-  // `due` is when the browser will be disconnected. Each read postpones it, so the variable must
+  // `deadline` is when the browser will be disconnected. Each read postpones it, so the variable must
   // live as long as the connection.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
-                                   Clock::time_point& due) {
+                                   Clock::time_point& deadline) {
     if (!std::exchange(is_listening_, true)) {
       feed_.clear();
       last_event_at_ = Clock::now();
@@ -97,17 +97,17 @@ class EventStreams {
     }
     (void)::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kSocketBufferBytes,
                        sizeof(kSocketBufferBytes));
-    Stream& stream = streams_.emplace_back(Stream{*this, connection, due, feed_.begin()});
+    Stream& stream = streams_.emplace_back(Stream{*this, connection, deadline, feed_.begin()});
     MHD_Response* response = MHD_create_response_from_callback(
         MHD_SIZE_UNKNOWN, kBlockBytes, &EventStreams::read, &stream, &EventStreams::close);
     if (response == nullptr) streams_.pop_back();
     return response;
   }
 
-  // Delivers new events to the streams. Call it no later than next_serve().
+  // Delivers new events to the streams. Call it no later than next_serve_time().
   void serve() {
     const Clock::time_point now = Clock::now();
-    if (!is_listening_ || now < served_at_ + kInterval) return;
+    if (!is_listening_ || now < served_at_ + kDeliveryInterval) return;
     served_at_ = now;
     if (streams_.empty() && now > last_stream_at_ + kLinger) {
       is_listening_ = false;
@@ -115,24 +115,24 @@ class EventStreams {
     }
     if (feed_.take()) {
       last_event_at_ = now;
-    } else if (now > last_event_at_ + kSilenceMs) {
+    } else if (now > last_event_at_ + kKeepaliveInterval) {
       last_event_at_ = now;
-      feed_.take_comment();
+      feed_.add_keepalive();
     } else {
       return;
     }
     resume_all();
   }
 
-  [[nodiscard]] std::optional<Clock::time_point> next_serve() const {
+  [[nodiscard]] std::optional<Clock::time_point> next_serve_time() const {
     if (!is_listening_) return std::nullopt;
-    return served_at_ + kInterval;
+    return served_at_ + kDeliveryInterval;
   }
 
   // Sets the deadline of every stream to now, so that the server disconnects them.
   void end_all() {
     resume_all();
-    for (Stream& stream : streams_) stream.due = Clock::now();
+    for (Stream& stream : streams_) stream.deadline = Clock::now();
   }
 
   // Resumes all suspended connections. libmicrohttpd requires this before its daemon stops.
@@ -144,11 +144,11 @@ class EventStreams {
 
  private:
   // Events are delivered in batches at this interval, so that many streams cost little.
-  static constexpr std::chrono::milliseconds kInterval{100};
+  static constexpr std::chrono::milliseconds kDeliveryInterval{100};
   // How long events are still collected after the last stream has closed. This keeps browsers that
   // reconnect repeatedly from causing extra work on the event loop.
   static constexpr std::chrono::milliseconds kLinger{2000};
-  static constexpr std::chrono::milliseconds kSilenceMs{10'000};
+  static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
   static constexpr std::chrono::milliseconds kMaxStallMs{60'000};
   static constexpr std::size_t kBlockBytes = 8 * 1024;
   // Size of the kernel's send buffer for one stream. By default it can grow to several MB.
@@ -157,22 +157,22 @@ class EventStreams {
   struct Stream {
     EventStreams& owner;
     MHD_Connection* connection;
-    Clock::time_point& due;
-    EventFeed::Place place;
-    bool is_greeted = false;
+    Clock::time_point& deadline;
+    EventFeed::Cursor cursor;
+    bool has_sent_preamble = false;
     bool is_suspended = false;
   };
 
   // Copies the next bytes of a stream to `out`, or suspends the connection if there are none.
   // libmicrohttpd calls this when it can send more.
   static ssize_t read(void* stream, std::uint64_t /*position*/, char* out, std::size_t size) {
-    constexpr std::string_view kGreeting = "retry: 1000\n\n";  // ms until a browser connects again
+    constexpr std::string_view kPreamble = "retry: 1000\n\n";  // ms until a browser connects again
     auto& self = *static_cast<Stream*>(stream);
-    self.due = Clock::now() + kMaxStallMs;
-    if (!std::exchange(self.is_greeted, true)) {
-      return static_cast<ssize_t>(kGreeting.copy(out, size));
+    self.deadline = Clock::now() + kMaxStallMs;
+    if (!std::exchange(self.has_sent_preamble, true)) {
+      return static_cast<ssize_t>(kPreamble.copy(out, size));
     }
-    const std::size_t bytes = self.owner.feed_.read(self.place, std::span(out, size));
+    const std::size_t bytes = self.owner.feed_.read(self.cursor, std::span(out, size));
     if (bytes == 0) {
       self.is_suspended = true;
       MHD_suspend_connection(self.connection);
@@ -215,7 +215,7 @@ class HttpServer final : public HttpEndpoint {
     for (const Client* client : waiting_) MHD_resume_connection(client->connection);
     streams_.resume_all();
     if (daemon_ != nullptr) MHD_stop_daemon(daemon_);
-    if (wake_ >= 0) ::close(wake_);
+    if (wake_fd_ >= 0) ::close(wake_fd_);
   }
 
   HttpServer(const HttpServer&) = delete;
@@ -227,7 +227,7 @@ class HttpServer final : public HttpEndpoint {
       return started;
     }
 #if __has_include(<sys/eventfd.h>)
-    wake_ = ::eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
+    wake_fd_ = ::eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
 #endif
     thread_ = std::thread([this] { run(); });
     return {};
@@ -244,8 +244,8 @@ class HttpServer final : public HttpEndpoint {
     wake();
   }
 
-  void worked(std::uint64_t now_ms) override {
-    worked_ms_.store(now_ms, std::memory_order_relaxed);
+  void record_loop_activity(std::uint64_t now_ms) override {
+    loop_ran_at_ms_.store(now_ms, std::memory_order_relaxed);
   }
 
   void set_password(std::string password) override {
@@ -279,8 +279,8 @@ class HttpServer final : public HttpEndpoint {
     UnauthenticatedConnections::Id id;
     MHD_Connection* connection;
     MHD_socket socket;
-    Clock::time_point due;                           // when the client is disconnected
-    std::optional<Clock::time_point> asked_at = {};  // when it began to wait for metrics
+    Clock::time_point deadline;                           // when the client is disconnected
+    std::optional<Clock::time_point> waiting_since = {};  // when it began to wait for metrics
   };
   struct ResponseDeleter {
     void operator()(MHD_Response* response) const { MHD_destroy_response(response); }
@@ -354,7 +354,7 @@ class HttpServer final : public HttpEndpoint {
       // Run libmicrohttpd after resuming connections, so that it serves them at once.
       const unsigned wait_ms = has_waited ? 0 : std::min(max_wait_ms(), 20U);
       (void)MHD_run_wait(daemon_, static_cast<std::int32_t>(wait_ms));
-      end_overdue();
+      disconnect_overdue_clients();
       make_room();
     }
   }
@@ -364,11 +364,11 @@ class HttpServer final : public HttpEndpoint {
   [[nodiscard]] bool wait() {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
-    if (epoll == nullptr || epoll->epoll_fd < 0 || wake_ < 0) return false;
-    std::array<pollfd, 2> files = {pollfd{epoll->epoll_fd, POLLIN, 0}, pollfd{wake_, POLLIN, 0}};
+    if (epoll == nullptr || epoll->epoll_fd < 0 || wake_fd_ < 0) return false;
+    std::array<pollfd, 2> files = {pollfd{epoll->epoll_fd, POLLIN, 0}, pollfd{wake_fd_, POLLIN, 0}};
     (void)::poll(files.data(), files.size(), static_cast<int>(max_wait_ms()));
     eventfd_t ignored = 0;
-    (void)::eventfd_read(wake_, &ignored);
+    (void)::eventfd_read(wake_fd_, &ignored);
     return true;
 #else
     return false;
@@ -376,25 +376,27 @@ class HttpServer final : public HttpEndpoint {
   }
 
   [[nodiscard]] unsigned max_wait_ms() {
-    constexpr unsigned kLongestMs = 60'000;
-    MHD_UNSIGNED_LONG_LONG wait_ms = kLongestMs;
+    constexpr unsigned kMaxWaitMs = 60'000;
+    MHD_UNSIGNED_LONG_LONG wait_ms = kMaxWaitMs;
     (void)MHD_get_timeout(daemon_, &wait_ms);  // leaves `wait_ms` unchanged if there is no timeout
-    const auto until = [&](Clock::time_point due) {
-      const auto left = std::chrono::ceil<std::chrono::milliseconds>(due - Clock::now()).count();
+    const auto limit_wait_to = [&](Clock::time_point deadline) {
+      const auto left =
+          std::chrono::ceil<std::chrono::milliseconds>(deadline - Clock::now()).count();
       wait_ms =
           std::min(wait_ms, static_cast<MHD_UNSIGNED_LONG_LONG>(std::max<std::int64_t>(left, 0)));
     };
-    for (const Client& client : clients_) until(client.due);
-    if (const auto due = streams_.next_serve()) until(*due);
+    for (const Client& client : clients_) limit_wait_to(client.deadline);
+    if (const auto deadline = streams_.next_serve_time()) limit_wait_to(*deadline);
     if (!waiting_.empty()) {
-      until(*waiting_.front()->asked_at + std::chrono::milliseconds(kPatienceMs));
+      limit_wait_to(*waiting_.front()->waiting_since +
+                    std::chrono::milliseconds(kMetricsTimeoutMs));
     }
-    return static_cast<unsigned>(std::min<MHD_UNSIGNED_LONG_LONG>(wait_ms, kLongestMs));
+    return static_cast<unsigned>(std::min<MHD_UNSIGNED_LONG_LONG>(wait_ms, kMaxWaitMs));
   }
 
   void wake() const {
 #if __has_include(<sys/eventfd.h>)
-    (void)::eventfd_write(wake_, 1);
+    (void)::eventfd_write(wake_fd_, 1);
 #endif
   }
 
@@ -402,30 +404,31 @@ class HttpServer final : public HttpEndpoint {
     const std::lock_guard lock(mutex_);
     if (published_.metrics == nullptr) return;
     latest_ = std::exchange(published_, {});
-    has_asked_ = false;
+    has_requested_metrics_ = false;
     responses_.clear();
   }
 
   void resume_waiting() {
     const Clock::time_point now = Clock::now();
     std::erase_if(waiting_, [&](const Client* client) {
-      const bool has_waited = now >= *client->asked_at + std::chrono::milliseconds(kPatienceMs);
-      if (!has_waited && !has_metrics_for(*client, now)) return false;
+      const bool has_timed_out =
+          now >= *client->waiting_since + std::chrono::milliseconds(kMetricsTimeoutMs);
+      if (!has_timed_out && !has_metrics_for(*client, now)) return false;
       MHD_resume_connection(client->connection);
       return true;
     });
   }
 
-  void end_overdue() {
+  void disconnect_overdue_clients() {
     const Clock::time_point now = Clock::now();
     for (Client& client : clients_) {
-      if (client.due <= now) disconnect(client);
+      if (client.deadline <= now) disconnect(client);
     }
   }
 
   void end_streams() {
     streams_.end_all();
-    end_overdue();
+    disconnect_overdue_clients();
   }
 
   // Disconnects clients until a quarter of the connection limit is free, because libmicrohttpd
@@ -441,7 +444,7 @@ class HttpServer final : public HttpEndpoint {
   // Shuts the client's socket down. libmicrohttpd then reads EOF and closes the connection.
   void disconnect(Client& client) {
     (void)::shutdown(client.socket, SHUT_RDWR);
-    client.due = Clock::now() + max_time_;
+    client.deadline = Clock::now() + max_time_;
     unauthenticated_.remove(client.id);
     if (std::erase(waiting_, &client) != 0) MHD_resume_connection(client.connection);
   }
@@ -538,15 +541,15 @@ class HttpServer final : public HttpEndpoint {
       const Response response =
           page->is_stream() ? open_stream(client) : show_without_metrics(*page, access);
       if (response.response == nullptr) return MHD_NO;
-      if (page->whom == Page::For::kMembers) allow_origin(response, request.origin);
+      if (page->audience == Page::Audience::kMembers) allow_origin(response, request.origin);
       return send(client, response);
     }
     const bool has_metrics = has_metrics_for(client, Clock::now());
-    if (!has_metrics && !client.asked_at) {
-      client.asked_at = Clock::now();
+    if (!has_metrics && !client.waiting_since) {
+      client.waiting_since = Clock::now();
       waiting_.push_back(&client);
       MHD_suspend_connection(client.connection);
-      if (!std::exchange(has_asked_, true)) request_metrics_();
+      if (!std::exchange(has_requested_metrics_, true)) request_metrics_();
       return MHD_YES;
     }
     return send(client, show(*page, has_metrics));
@@ -562,23 +565,23 @@ class HttpServer final : public HttpEndpoint {
     }
     unauthenticated_.remove(client.id);
     Response response{200, {}};
-    response.response.reset(streams_.open(client.connection, client.socket, client.due));
+    response.response.reset(streams_.open(client.connection, client.socket, client.deadline));
     if (response.response != nullptr) add_headers(response, pages::kEvents);
     return response;
   }
 
   [[nodiscard]] bool has_metrics_for(const Client& client, Clock::time_point now) const {
-    return latest_.metrics != nullptr &&
-           latest_.at + std::chrono::milliseconds(kFreshMs) >= client.asked_at.value_or(now);
+    return latest_.metrics != nullptr && latest_.at + std::chrono::milliseconds(kMaxMetricsAgeMs) >=
+                                             client.waiting_since.value_or(now);
   }
 
   // Returns the response for a page that needs metrics. It is cached until new metrics arrive.
   [[nodiscard]] const Response& show(const Page& page, bool has_metrics) {
     AdminView view;
     view.metrics = has_metrics ? latest_.metrics.get() : nullptr;
-    view.has_started = worked_ms_.load(std::memory_order_relaxed) != 0;
+    view.has_started = loop_ran_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_metrics) {
-      return without_metrics_ = make_response(page.show(view), page.content_type);
+      return no_metrics_response_ = make_response(page.show(view), page.content_type);
     }
     Response& response = responses_[&page];
     if (response.response == nullptr) {
@@ -589,9 +592,9 @@ class HttpServer final : public HttpEndpoint {
 
   [[nodiscard]] Response show_without_metrics(const Page& page, const HttpAccess& access) {
     AdminView view;
-    const std::uint64_t worked_ms = worked_ms_.load(std::memory_order_relaxed);
-    view.has_started = worked_ms != 0;
-    view.silent_ms = clock_.now_ms() - std::min(worked_ms, clock_.now_ms());
+    const std::uint64_t loop_ran_at_ms = loop_ran_at_ms_.load(std::memory_order_relaxed);
+    view.has_started = loop_ran_at_ms != 0;
+    view.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
     if (page.needs == Page::Needs::kToken && !access.password.empty()) {
       view.token = tokens_.issue(access.password, now_secs());
     }
@@ -645,11 +648,11 @@ class HttpServer final : public HttpEndpoint {
   const std::chrono::milliseconds max_time_;
   const std::size_t max_connections_;
   MHD_Daemon* daemon_ = nullptr;
-  int wake_ = -1;
+  int wake_fd_ = -1;
   std::thread thread_;
   std::atomic<bool> is_stopping_{false};
   std::atomic<bool> has_new_password_{false};
-  std::atomic<std::uint64_t> worked_ms_{0};  // 0: the event loop has not started yet
+  std::atomic<std::uint64_t> loop_ran_at_ms_{0};  // 0: the event loop has not started yet
 
   std::mutex mutex_;  // guards the next three members
   HttpAccess access_;
@@ -665,9 +668,9 @@ class HttpServer final : public HttpEndpoint {
   UnauthenticatedConnections::Id last_id_ = 0;
   std::vector<Client*> waiting_;  // clients that wait for metrics, oldest first
   Published latest_;
-  bool has_asked_ = false;                     // metrics were requested and have not arrived
+  bool has_requested_metrics_ = false;         // metrics were requested and have not arrived
   std::map<const Page*, Response> responses_;  // responses rendered from `latest_`
-  Response without_metrics_;
+  Response no_metrics_response_;
   EventStreams streams_;
   AccessTokens tokens_;
   const std::string script_hashes_ = script_hashes(kRaftPage);

@@ -120,7 +120,7 @@ class Exposition {
   // Upper bounds of the buckets, as powers of two in microseconds: 16 µs to 8.4 s.
   static constexpr std::array<std::size_t, 16> kBounds = {4,  6,  7,  8,  9,  10, 11, 12,
                                                           13, 14, 15, 16, 17, 19, 21, 23};
-  static constexpr std::size_t kSeriesOfHistogram = kBounds.size() + 3;
+  static constexpr std::size_t kSeriesPerHistogram = kBounds.size() + 3;
 
   explicit Exposition(std::string& out) : out_(out) {}
 
@@ -194,8 +194,8 @@ inline constexpr std::size_t kMaxCommands = 150;
 
 // A command has two counters and a histogram, a peer a histogram, a group six values. All other
 // metrics together have fewer than 200 series.
-static_assert((kMaxCommands + 2) * (2 + Exposition::kSeriesOfHistogram) +
-                  (kMaxPeers + 1) * Exposition::kSeriesOfHistogram + (kMaxGroups + 1) * 6 + 200 <
+static_assert((kMaxCommands + 2) * (2 + Exposition::kSeriesPerHistogram) +
+                  (kMaxPeers + 1) * Exposition::kSeriesPerHistogram + (kMaxGroups + 1) * 6 + 200 <
               kMaxSeries);
 
 template <class Metrics>
@@ -204,16 +204,16 @@ struct Labeled {
   Metrics metrics;
 };
 
-// Returns the `most` items with the largest `size`, plus the sum of the rest, labeled "other".
+// Returns the `max_count` items with the largest `size`, plus the sum of the rest, labeled "other".
 template <class Metrics, class Size>
-std::vector<Labeled<Metrics>> busiest(std::vector<Labeled<Metrics>> all, std::size_t most,
-                                      Size size) {
-  if (all.size() <= most) return all;
+std::vector<Labeled<Metrics>> keep_busiest(std::vector<Labeled<Metrics>> all, std::size_t max_count,
+                                           Size size) {
+  if (all.size() <= max_count) return all;
   std::ranges::stable_sort(all, std::greater(),
                            [&](const Labeled<Metrics>& one) { return size(one.metrics); });
   Labeled<Metrics> others{"other", {}};
-  for (std::size_t i = most; i < all.size(); ++i) others.metrics.add(all[i].metrics);
-  all.resize(most);
+  for (std::size_t i = max_count; i < all.size(); ++i) others.metrics.add(all[i].metrics);
+  all.resize(max_count);
   all.push_back(std::move(others));
   return all;
 }
@@ -225,8 +225,8 @@ class MetricsPage {
     for (const GroupMetrics& group : node_.groups) {
       groups_.push_back({std::to_string(group.id.value), group});
     }
-    groups_ = busiest(std::move(groups_), kMaxGroups,
-                      [](const GroupMetrics& group) { return group.commit_index; });
+    groups_ = keep_busiest(std::move(groups_), kMaxGroups,
+                           [](const GroupMetrics& group) { return group.commit_index; });
   }
 
   void write() {
@@ -242,14 +242,14 @@ class MetricsPage {
 
  private:
   void write_groups() {
-    write_of_groups("raft_term", "gauge", "The current term", &GroupMetrics::term);
-    write_of_groups("raft_is_leader", "gauge", "1 if this node leads the group",
+    write_per_group("raft_term", "gauge", "The current term", &GroupMetrics::term);
+    write_per_group("raft_is_leader", "gauge", "1 if this node leads the group",
                     &GroupMetrics::leads);
-    write_of_groups("raft_commit_index", "gauge", "The last committed log entry",
+    write_per_group("raft_commit_index", "gauge", "The last committed log entry",
                     &GroupMetrics::commit_index);
-    write_of_groups("raft_applied_index", "gauge", "The last log entry that this node has applied",
+    write_per_group("raft_applied_index", "gauge", "The last log entry that this node has applied",
                     &GroupMetrics::applied_index);
-    write_of_groups("raft_log_size_bytes", "gauge", "The size of the log on disk",
+    write_per_group("raft_log_size_bytes", "gauge", "The size of the log on disk",
                     &GroupMetrics::log_size_bytes);
     page_.begin("storage_num_keys", "gauge",
                 "Keys, including expired ones that were not removed yet");
@@ -264,8 +264,8 @@ class MetricsPage {
     for (const CommandMetrics& command : metrics_.commands) {
       commands.push_back({std::string(command.name), command});
     }
-    commands = busiest(std::move(commands), kMaxCommands,
-                       [](const CommandMetrics& command) { return command.took.count(); });
+    commands = keep_busiest(std::move(commands), kMaxCommands,
+                            [](const CommandMetrics& command) { return command.took.count(); });
     page_.begin("requests_total", "counter",
                 "Answered requests; those refused before a command ran count as command=unknown");
     for (const auto& [label, command] : commands) {
@@ -320,7 +320,7 @@ class MetricsPage {
     for (const auto& [peer, times] : node_.round_trips) {
       peers.push_back({std::to_string(peer.value), times});
     }
-    peers = busiest(std::move(peers), kMaxPeers, [](const Histogram& h) { return h.count(); });
+    peers = keep_busiest(std::move(peers), kMaxPeers, [](const Histogram& h) { return h.count(); });
     page_.begin("seshat_peer_round_trip_time_seconds", "histogram",
                 "From a heartbeat of this leader to the reply of a peer");
     for (const auto& [label, times] : peers) page_.histogram({{"to", label}}, times);
@@ -457,7 +457,7 @@ class MetricsPage {
     page_.sample({{"version", kVersion}}, std::uint64_t{1});
   }
 
-  void write_of_groups(std::string_view name, std::string_view type, std::string_view help,
+  void write_per_group(std::string_view name, std::string_view type, std::string_view help,
                        std::uint64_t GroupMetrics::* value) {
     page_.begin(name, type, help);
     for (const auto& [label, group] : groups_) {

@@ -75,7 +75,7 @@ struct HttpAccess {
 struct AdminView {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
   bool has_started = true;                 // the event loop runs
-  std::uint64_t silent_ms = 0;             // time since the event loop last ran
+  std::uint64_t loop_inactive_ms = 0;      // time since the event loop last ran
   // Each of these fields is set only for the page that needs it (Page::Needs).
   std::string token = {};
   std::string_view cluster_page = {};
@@ -83,7 +83,7 @@ struct AdminView {
 };
 
 struct Page {
-  enum class For : std::uint8_t {
+  enum class Audience : std::uint8_t {
     kEveryone,
     kUsers,    // clients with the password and a certificate, where these are required
     kMembers,  // like kUsers, but web pages of other nodes may make cross-origin requests
@@ -92,7 +92,7 @@ struct Page {
   enum class Needs : std::uint8_t { kNothing, kMetrics, kToken, kClusterPage };
 
   std::string_view path;
-  For whom;
+  Audience audience;
   Needs needs;  // the part of AdminView that must be filled in for this page
   std::string_view content_type;
   HttpAnswer (*show)(const AdminView& view);  // null: a stream of events
@@ -101,11 +101,11 @@ struct Page {
 };
 
 // /live fails if the event loop has not run for this long. Normally it runs at least once a second.
-inline constexpr std::uint64_t kHangingMs = 10'000;
+inline constexpr std::uint64_t kHangTimeoutMs = 10'000;
 // /ready fails if the node's replication lag reaches this limit.
-inline constexpr std::uint64_t kMaxBehindMs = 1000;
+inline constexpr std::uint64_t kMaxReadyLagMs = 1000;
 // How long an access token for event streams is valid.
-inline constexpr std::uint64_t kTokenSecs = 60;
+inline constexpr std::uint64_t kTokenLifetimeSecs = 60;
 
 // =================================================================================================
 // Pages
@@ -129,9 +129,9 @@ inline HttpAnswer no_metrics(const AdminView& view) {
 // Answers /live: 503 if the event loop hangs. A starting node counts as alive, because loading its
 // data may take long and a restart would not help.
 inline HttpAnswer live(const AdminView& view) {
-  if (!view.has_started || view.silent_ms < kHangingMs) return {200, "alive\n"};
+  if (!view.has_started || view.loop_inactive_ms < kHangTimeoutMs) return {200, "alive\n"};
   return unavailable("the event loop of this node has not run for " +
-                     std::to_string(view.silent_ms / 1000) + " s");
+                     std::to_string(view.loop_inactive_ms / 1000) + " s");
 }
 
 inline HttpAnswer health(const AdminView& view) {
@@ -146,9 +146,9 @@ inline HttpAnswer ready(const AdminView& view) {
   if (view.metrics->is_stopping) return unavailable("this node is stopping");
   if (!node.not_serving.empty()) return unavailable(node.not_serving);
   const auto& sql = view.metrics->sql;
-  if (sql && !sql->not_current.empty()) return unavailable(sql->not_current);
+  if (sql && !sql->not_current_reason.empty()) return unavailable(sql->not_current_reason);
   const std::string behind = std::to_string(node.entries_behind) + " entries behind";
-  if (node.behind_ms < kMaxBehindMs) return {200, "ready, " + behind + "\n"};
+  if (node.behind_ms < kMaxReadyLagMs) return {200, "ready, " + behind + "\n"};
   return unavailable("this node is catching up: " + behind);
 }
 
@@ -173,22 +173,23 @@ inline HttpAnswer cluster(const AdminView& view) {
 }
 
 inline HttpAnswer token(const AdminView& view) {
-  return {200,
-          "{\"token\":\"" + view.token + "\",\"seconds\":" + std::to_string(kTokenSecs) + "}\n"};
+  return {200, "{\"token\":\"" + view.token +
+                   "\",\"seconds\":" + std::to_string(kTokenLifetimeSecs) + "}\n"};
 }
 
 }  // namespace pages
 
 // All pages of the endpoint. Those for kEveryone need no password, and so must not show secrets.
 inline constexpr std::array kPages = {
-    Page{"/live", Page::For::kEveryone, Page::Needs::kNothing, pages::kText, &pages::live},
-    Page{"/health", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::health},
-    Page{"/ready", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::ready},
-    Page{"/sql", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::sql},
-    Page{"/metrics", Page::For::kUsers, Page::Needs::kMetrics, pages::kPrometheus, &pages::metrics},
-    Page{"/", Page::For::kUsers, Page::Needs::kClusterPage, pages::kHtml, &pages::cluster},
-    Page{"/events", Page::For::kMembers, Page::Needs::kNothing, pages::kEvents, nullptr},
-    Page{"/token", Page::For::kMembers, Page::Needs::kToken, pages::kJson, &pages::token},
+    Page{"/live", Page::Audience::kEveryone, Page::Needs::kNothing, pages::kText, &pages::live},
+    Page{"/health", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::health},
+    Page{"/ready", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::ready},
+    Page{"/sql", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::sql},
+    Page{"/metrics", Page::Audience::kUsers, Page::Needs::kMetrics, pages::kPrometheus,
+         &pages::metrics},
+    Page{"/", Page::Audience::kUsers, Page::Needs::kClusterPage, pages::kHtml, &pages::cluster},
+    Page{"/events", Page::Audience::kMembers, Page::Needs::kNothing, pages::kEvents, nullptr},
+    Page{"/token", Page::Audience::kMembers, Page::Needs::kToken, pages::kJson, &pages::token},
 };
 
 // Returns the page at `path`, or null if there is none.
@@ -240,7 +241,7 @@ inline bool is_member(std::string_view origin, const std::vector<std::string>& m
 
 // Returns whether another site caused the request without CORS, for example with an <img> tag. Such
 // a request has no Origin header, and the site can't read the response.
-inline bool is_blind(const HttpRequest& request) {
+inline bool is_cross_site_without_cors(const HttpRequest& request) {
   return request.origin.empty() &&
          (request.fetch_site == "cross-site" || request.fetch_site == "same-site");
 }
@@ -277,19 +278,20 @@ inline std::string credentials_of(std::string_view header) {
                                                       const HttpAccess& access) {
   if (request.method != "GET") return HttpAnswer{405, "only GET is allowed\n"};
   const bool knows_password =
-      !access.password.empty() && same_secret(admin_detail::credentials_of(request.authorization),
-                                              "default:" + access.password);
+      !access.password.empty() &&
+      constant_time_equals(admin_detail::credentials_of(request.authorization),
+                           "default:" + access.password);
   if (!knows_password && !request.host.empty() &&
       !admin_detail::is_own_host(request.host, access.host_names)) {
     return HttpAnswer{403,
                       "the request names a host that is not known as this node: use its address, "
                       "or the host of node.advertise_addr or node.advertise_client_addr\n"};
   }
-  const bool may_be_member = page != nullptr && page->whom == Page::For::kMembers;
+  const bool may_be_member = page != nullptr && page->audience == Page::Audience::kMembers;
   const bool is_allowed =
       request.origin.empty() || admin_detail::is_own_origin(request.origin, request.host) ||
       (may_be_member && admin_detail::is_member(request.origin, access.members));
-  if (!is_allowed || (may_be_member && admin_detail::is_blind(request))) {
+  if (!is_allowed || (may_be_member && admin_detail::is_cross_site_without_cors(request))) {
     return HttpAnswer{403, "pages of other web sites may not use this endpoint\n"};
   }
   if (page == nullptr) {
@@ -297,7 +299,7 @@ inline std::string credentials_of(std::string_view header) {
     for (const Page& existing : kPages) text.append(" ").append(existing.path);
     return HttpAnswer{404, text + "\n"};
   }
-  if (page->whom == Page::For::kEveryone) return std::nullopt;
+  if (page->audience == Page::Audience::kEveryone) return std::nullopt;
   if (access.needs_certificate && !request.has_certificate) {
     return HttpAnswer{403, "needs a client certificate signed by client.tls_ca_file\n"};
   }

@@ -121,7 +121,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
 
 // Changes the owner of everything in `directory` to the owner of the directory, so that a node that
 // runs as that user can open the files. Does nothing unless this process runs as root.
-[[nodiscard]] inline Result<void> give_to_owner(const std::filesystem::path& directory) {
+[[nodiscard]] inline Result<void> chown_to_directory_owner(const std::filesystem::path& directory) {
   struct ::stat owner{};
   if (::stat(directory.c_str(), &owner) != 0) {
     return detail::file_error(directory.string(), "can't be read");
@@ -176,32 +176,33 @@ class NewFile {
     if (!is_locked) {
       return Error{partial + " is in use: another backup to the same file is under way"};
     }
-    created.partial_ = std::move(partial);
+    created.partial_path_ = std::move(partial);
     (void)::fchmod(fd, 0600);  // the file may have existed
-    if (::ftruncate(fd, 0) != 0) return detail::file_error(created.partial_, "can't be written");
+    if (::ftruncate(fd, 0) != 0)
+      return detail::file_error(created.partial_path_, "can't be written");
     return created;
   }
 
   NewFile(NewFile&& other) noexcept
       : path_(std::move(other.path_)),
-        partial_(std::exchange(other.partial_, {})),
+        partial_path_(std::exchange(other.partial_path_, {})),
         file_(std::move(other.file_)) {}
   NewFile& operator=(NewFile&&) = delete;
   ~NewFile() {
-    if (!partial_.empty()) ::unlink(partial_.c_str());
+    if (!partial_path_.empty()) ::unlink(partial_path_.c_str());
   }
 
   [[nodiscard]] Result<void> write(std::string_view bytes) {
-    return write_all(file_.fd(), bytes, partial_);
+    return write_all(file_.fd(), bytes, partial_path_);
   }
 
   // Makes the file durable, and renames it to its final path.
   [[nodiscard]] Result<void> commit() {
-    if (!sync_file(file_.fd())) return detail::file_error(partial_, "can't be made durable");
-    if (::rename(partial_.c_str(), path_.c_str()) != 0) {
-      return detail::file_error(partial_, "can't be renamed to " + path_);
+    if (!sync_file(file_.fd())) return detail::file_error(partial_path_, "can't be made durable");
+    if (::rename(partial_path_.c_str(), path_.c_str()) != 0) {
+      return detail::file_error(partial_path_, "can't be renamed to " + path_);
     }
-    partial_.clear();
+    partial_path_.clear();
     return sync_directory(std::filesystem::path(path_).parent_path());
   }
 
@@ -209,7 +210,7 @@ class NewFile {
   explicit NewFile(std::string path) : path_(std::move(path)) {}
 
   std::string path_;
-  std::string partial_;  // the temporary path; empty: there is no file to remove
+  std::string partial_path_;  // the temporary path; empty: there is no file to remove
   FileHandle file_;
 };
 

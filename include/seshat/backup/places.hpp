@@ -18,25 +18,25 @@ inline constexpr std::string_view kPartialSuffix = ".partial";
 
 class InputFile {
  public:
-  [[nodiscard]] static Result<InputFile> open(const std::string& place) {
-    InputFile input(place == "-" ? "the standard input" : place);
-    if (is_url(place)) {
-      auto rclone = Rclone::start({"cat", place});
-      if (!rclone) return Error{place + ": " + rclone.error().text};
+  [[nodiscard]] static Result<InputFile> open(const std::string& location) {
+    InputFile input(location == "-" ? "the standard input" : location);
+    if (is_url(location)) {
+      auto rclone = Rclone::start({"cat", location});
+      if (!rclone) return Error{location + ": " + rclone.error().text};
       input.rclone_ = *std::move(rclone);
     } else {
-      input.file_ = FileHandle(place == "-" ? ::dup(STDIN_FILENO)
-                                            : ::open(place.c_str(), O_RDONLY | O_CLOEXEC));
+      input.file_ = FileHandle(location == "-" ? ::dup(STDIN_FILENO)
+                                               : ::open(location.c_str(), O_RDONLY | O_CLOEXEC));
       struct ::stat status{};
       if (input.file_.fd() < 0 || ::fstat(input.file_.fd(), &status) != 0)
         return detail::file_error(input.name_, "can't be opened");
-      if (S_ISDIR(status.st_mode)) return Error{place + " is a directory, not a backup"};
+      if (S_ISDIR(status.st_mode)) return Error{location + " is a directory, not a backup"};
       if (S_ISREG(status.st_mode)) input.size_bytes_ = static_cast<std::uint64_t>(status.st_size);
     }
     std::string beginning(16, '\0');
     const Result<std::size_t> got = input.read(beginning.data(), beginning.size());
-    if (!got) return Error{place + ": " + got.error().text};
-    if (*got == 0 && input.rclone_) return Error{place + ": " += Rclone::kNotFound};
+    if (!got) return Error{location + ": " + got.error().text};
+    if (*got == 0 && input.rclone_) return Error{location + ": " += Rclone::kNotFound};
     input.beginning_ = beginning.substr(0, *got);
     input.read_bytes_ = 0;
     return input;
@@ -44,13 +44,14 @@ class InputFile {
 
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
-    const std::size_t known =
+    const std::size_t buffered_bytes =
         read_bytes_ < beginning_.size() ? beginning_.copy(into, size, read_bytes_) : 0;
-    Result<std::size_t> got = rclone_ ? rclone_->read(into + known, size - known)
-                                      : read_up_to(file_.fd(), into + known, size - known, name_);
+    Result<std::size_t> got =
+        rclone_ ? rclone_->read(into + buffered_bytes, size - buffered_bytes)
+                : read_up_to(file_.fd(), into + buffered_bytes, size - buffered_bytes, name_);
     if (!got) return got;
-    read_bytes_ += known + *got;
-    return known + *got;
+    read_bytes_ += buffered_bytes + *got;
+    return buffered_bytes + *got;
   }
 
   // Restarts reading at the first byte. To read a pipe or a URL twice, also call this before the
@@ -101,18 +102,18 @@ class InputFile {
 // commit(), because rclone can't tell a killed writer from one that has finished.
 class OutputFile {
  public:
-  // Opens `place` for writing. `partial` is the temporary name of a local file (NewFile::create()).
-  [[nodiscard]] static Result<OutputFile> create(const std::string& place,
+  // Opens `location` for writing. `partial` is the temporary name of a local file (NewFile::create()).
+  [[nodiscard]] static Result<OutputFile> create(const std::string& location,
                                                  const std::string& partial) {
     OutputFile output;
-    output.place_ = place;
-    if (is_url(place)) {
-      auto rclone = Rclone::start({"rcat", place + std::string(kPartialSuffix)});
-      if (!rclone) return Error{place + ": " + rclone.error().text};
+    output.location_ = location;
+    if (is_url(location)) {
+      auto rclone = Rclone::start({"rcat", location + std::string(kPartialSuffix)});
+      if (!rclone) return Error{location + ": " + rclone.error().text};
       output.rclone_ = *std::move(rclone);
-    } else if (place != "-") {
-      if (Result<void> checked = check_path(place); !checked) return checked.error();
-      Result<NewFile> file = NewFile::create(place, partial);
+    } else if (location != "-") {
+      if (Result<void> checked = check_path(location); !checked) return checked.error();
+      Result<NewFile> file = NewFile::create(location, partial);
       if (!file) return file.error();
       output.file_.emplace(*std::move(file));
     }
@@ -120,16 +121,16 @@ class OutputFile {
   }
 
   [[nodiscard]] Result<void> write(std::string_view bytes) {
-    if (rclone_) return named(rclone_->write(bytes));
+    if (rclone_) return with_location_in_error(rclone_->write(bytes));
     return file_ ? file_->write(bytes) : write_all(STDOUT_FILENO, bytes, "the standard output");
   }
 
   [[nodiscard]] Result<void> commit() {
     if (!rclone_) return file_ ? file_->commit() : Result<void>();
-    if (Result<void> sent = rclone_->finish(); !sent) return named(sent);
-    const auto moved =
-        Rclone::run({"moveto", "--ignore-times", place_ + std::string(kPartialSuffix), place_});
-    return moved ? Result<void>() : named(moved.error());
+    if (Result<void> sent = rclone_->finish(); !sent) return with_location_in_error(sent);
+    const auto moved = Rclone::run(
+        {"moveto", "--ignore-times", location_ + std::string(kPartialSuffix), location_});
+    return moved ? Result<void>() : with_location_in_error(moved.error());
   }
 
  private:
@@ -149,21 +150,21 @@ class OutputFile {
     return Error{path + " exists, and is no backup: choose another name, or delete it"};
   }
 
-  [[nodiscard]] Result<void> named(const Result<void>& done) const {
-    return done ? done : Error{place_ + ": " + done.error().text};
+  [[nodiscard]] Result<void> with_location_in_error(const Result<void>& done) const {
+    return done ? done : Error{location_ + ": " + done.error().text};
   }
 
-  std::string place_;
+  std::string location_;
   std::optional<NewFile> file_;
   std::unique_ptr<Rclone> rclone_;
 };
 
-[[nodiscard]] inline std::string place_in(const std::string& folder, std::string_view name) {
+[[nodiscard]] inline std::string join_path(const std::string& folder, std::string_view name) {
   return folder + (folder.ends_with('/') ? "" : "/") += name;
 }
 
 // Returns the names in a folder, sorted; none if it does not exist.
-[[nodiscard]] inline Result<std::vector<std::string>> names_in(const std::string& folder) {
+[[nodiscard]] inline Result<std::vector<std::string>> list_folder(const std::string& folder) {
   std::vector<std::string> names;
   if (is_url(folder)) {
     Result<std::string> lines = Rclone::run({"lsf", "--files-only", folder});
@@ -182,13 +183,13 @@ class OutputFile {
   return names;
 }
 
-[[nodiscard]] inline Result<void> remove_file(const std::string& place) {
-  if (!is_url(place))
-    return ::unlink(place.c_str()) == 0 || errno == ENOENT
+[[nodiscard]] inline Result<void> remove_file(const std::string& location) {
+  if (!is_url(location))
+    return ::unlink(location.c_str()) == 0 || errno == ENOENT
                ? Result<void>()
-               : detail::file_error(place, "can't be deleted");
-  const auto removed = Rclone::run({"deletefile", place});
-  return removed ? Result<void>() : Error{place + " can't be deleted: " + removed.error().text};
+               : detail::file_error(location, "can't be deleted");
+  const auto removed = Rclone::run({"deletefile", location});
+  return removed ? Result<void>() : Error{location + " can't be deleted: " + removed.error().text};
 }
 
 }  // namespace seshat::backup

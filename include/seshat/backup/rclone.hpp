@@ -25,7 +25,9 @@ extern "C" char** environ;  // NOLINT(readability-redundant-declaration): not on
 
 namespace seshat::backup {
 
-[[nodiscard]] inline bool is_url(std::string_view place) { return place.find("://") != place.npos; }
+[[nodiscard]] inline bool is_url(std::string_view location) {
+  return location.find("://") != location.npos;
+}
 
 // Converts a URL to rclone's "remote:path" syntax.
 [[nodiscard]] inline Result<std::string> rclone_path(const std::string& url) {
@@ -65,12 +67,12 @@ class Rclone {
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
       return detail::file_error("rclone", "can't be started");
     auto rclone = std::make_unique<Rclone>(FileHandle(ends[0]), *std::move(errors));
-    const FileHandle theirs(ends[1]);
+    const FileHandle child_socket(ends[1]);
     ::fcntl(ends[0], F_SETFD, FD_CLOEXEC);
     posix_spawn_file_actions_t files{};
     ::posix_spawn_file_actions_init(&files);
     for (const int fd : {0, 1, 2})
-      ::posix_spawn_file_actions_adddup2(&files, fd == 2 ? rclone->errors_.fd() : ends[1], fd);
+      ::posix_spawn_file_actions_adddup2(&files, fd == 2 ? rclone->stderr_file_.fd() : ends[1], fd);
     const int error =
         ::posix_spawn(&rclone->pid_, "/bin/sh", &files, nullptr, arguments.data(), environ);
     ::posix_spawn_file_actions_destroy(&files);
@@ -94,7 +96,7 @@ class Rclone {
   }
 
   Rclone(FileHandle socket, FileHandle errors)
-      : socket_(std::move(socket)), errors_(std::move(errors)) {}
+      : socket_(std::move(socket)), stderr_file_(std::move(errors)) {}
   Rclone(const Rclone&) = delete;
   Rclone& operator=(const Rclone&) = delete;
   ~Rclone() {
@@ -129,7 +131,7 @@ class Rclone {
     }
     pid_ = 0;
     const int code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
-    if (code != 0) result_ = Error{"rclone has failed: " + last_complaint()};
+    if (code != 0) result_ = Error{"rclone has failed: " + last_error_message()};
     if (code == 3 || code == 4) result_ = Error{std::string(kNotFound)};
     if (code == 127)
       result_ = Error{"a URL needs the program rclone: install it, or name a local file"};
@@ -137,11 +139,11 @@ class Rclone {
   }
 
  private:
-  [[nodiscard]] std::string last_complaint() const {
-    const off_t end = ::lseek(errors_.fd(), 0, SEEK_END);
+  [[nodiscard]] std::string last_error_message() const {
+    const off_t end = ::lseek(stderr_file_.fd(), 0, SEEK_END);
     const off_t size = std::clamp<off_t>(end, 0, 1000);
     std::string text(static_cast<std::size_t>(size), '\0');
-    if (::pread(errors_.fd(), text.data(), text.size(), end - size) <= 0)
+    if (::pread(stderr_file_.fd(), text.data(), text.size(), end - size) <= 0)
       return "it gave no reason";
     if (const std::size_t last = text.rfind("Failed to"); last != text.npos) text.erase(0, last);
     std::ranges::replace(text, '\n', ' ');
@@ -149,7 +151,7 @@ class Rclone {
   }
 
   FileHandle socket_;
-  FileHandle errors_;
+  FileHandle stderr_file_;
   pid_t pid_ = 0;  // 0: the process has exited
   Result<void> result_;
 };

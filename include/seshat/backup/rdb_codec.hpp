@@ -30,7 +30,7 @@
 // Numbers in them are little-endian. Nothing here trusts a length.
 //
 // After the first error, every function of RdbInput returns 0 or nothing. So a caller can read
-// several parts and check once. Loops over a count from the file must check is_fine() in each
+// several parts and check once. Loops over a count from the file must check is_valid() in each
 // round.
 //
 // Memory:  64 kB, and the string that is read. It grows with the bytes that are really there,
@@ -72,7 +72,7 @@ inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
 
 // Returns the size (1 to 5 bytes) of the "backlen" field after a listpack element. That field
 // stores the element's size, 7 bits per byte, so that a listpack can be read backwards.
-inline int back_size_bytes(std::size_t element_size_bytes) {
+inline int backlen_size_bytes(std::size_t element_size_bytes) {
   int bytes = 1;
   for (const std::size_t limit : {127U, 16'382U, 2'097'150U, 268'435'454U}) {
     bytes += element_size_bytes > limit ? 1 : 0;
@@ -119,7 +119,7 @@ inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
     if (first == kEndOfPacked) return;
     std::size_t size_bytes = 0;
     out.push_back(listpack_element(in, first, size_bytes));
-    (void)in.take(static_cast<std::uint64_t>(back_size_bytes(size_bytes)));
+    (void)in.take(static_cast<std::uint64_t>(backlen_size_bytes(size_bytes)));
   }
 }
 
@@ -207,10 +207,10 @@ class Listpack {
 
   [[nodiscard]] std::string bytes() const {
     constexpr std::size_t kHeadBytes = 6;
-    constexpr std::uint64_t kMostCounted = 65'535;  // also stored for any higher count
+    constexpr std::uint64_t kMaxStoredCount = 65'535;  // also stored for any higher count
     std::string bytes;
     append_little_endian(bytes, kHeadBytes + elements_.size() + 1, 4);
-    append_little_endian(bytes, count_ < kMostCounted ? count_ : kMostCounted, 2);
+    append_little_endian(bytes, count_ < kMaxStoredCount ? count_ : kMaxStoredCount, 2);
     bytes += elements_;
     return bytes += '\xff';
   }
@@ -219,7 +219,7 @@ class Listpack {
   // Appends the "backlen" field: the element's size, for reading backwards. It has 7 bits in each
   // byte, the lowest last. All bytes but the first have the highest bit set.
   void end_element(std::size_t size_bytes) {
-    const int bytes = back_size_bytes(size_bytes);
+    const int bytes = backlen_size_bytes(size_bytes);
     for (int i = bytes - 1; i >= 0; --i) {
       const std::size_t bits = size_bytes >> (7 * i) & 127;
       elements_ += static_cast<char>(i == bytes - 1 ? bits : bits | 128);
@@ -291,8 +291,8 @@ class RdbInput {
   explicit RdbInput(Read read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
       : read_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
-  [[nodiscard]] bool is_fine() const { return !problem_; }
-  // Returns the first error. Call it only if !is_fine().
+  [[nodiscard]] bool is_valid() const { return !problem_; }
+  // Returns the first error. Call it only if !is_valid().
   [[nodiscard]] const Error& problem() const { return *problem_; }
 
   void fail(Error problem) {
@@ -300,7 +300,7 @@ class RdbInput {
   }
 
   void fail_damaged(std::string_view why) {
-    fail(Error{"the file is damaged near byte " + std::to_string(earlier_bytes_ + taken_bytes_) +
+    fail(Error{"the file is damaged near byte " + std::to_string(buffer_offset_ + consumed_bytes_) +
                ": " + std::string(why) + "; use another copy of it, or make a new dump"});
   }
 
@@ -317,10 +317,10 @@ class RdbInput {
   // work limit is exceeded.
   [[nodiscard]] bool unpack(void (*format)(Unpacker&, std::vector<std::string>&),
                             std::string_view packed, std::vector<std::string>& out) {
-    if (!is_fine()) return false;
+    if (!is_valid()) return false;
     Unpacker in(packed, (max_work_bytes_ - work_bytes_) / kWorkPerElement);
     format(in, out);
-    count_work(kWorkPerElement * in.takes());
+    count_work(kWorkPerElement * in.take_count());
     return !in.is_damaged() && in.is_at_end();
   }
 
@@ -336,18 +336,18 @@ class RdbInput {
   }
 
   [[nodiscard]] std::uint64_t read_length() {
-    const Start start = read_start();
-    if (start.is_encoding) fail_damaged("a length is missing");
-    return is_fine() ? start.number : 0;
+    const LengthPrefix prefix = read_length_prefix();
+    if (prefix.is_encoding) fail_damaged("a length is missing");
+    return is_valid() ? prefix.number : 0;
   }
 
   void read_string(std::string& out) {
     out.clear();
-    const Start start = read_start();
-    if (!start.is_encoding) return read_bytes(start.number, out);
-    if (start.number == 3) return read_compressed(out);
-    if (start.number > 3) return fail_damaged("a string has an unknown encoding");
-    const std::size_t size_bytes = std::size_t{1} << start.number;
+    const LengthPrefix prefix = read_length_prefix();
+    if (!prefix.is_encoding) return read_bytes(prefix.number, out);
+    if (prefix.number == 3) return read_compressed(out);
+    if (prefix.number > 3) return fail_damaged("a string has an unknown encoding");
+    const std::size_t size_bytes = std::size_t{1} << prefix.number;
     const std::size_t unused_bits = 64 - 8 * size_bytes;
     const std::uint64_t bits = read_little_endian(size_bytes) << unused_bits;
     // The shift extends the sign.
@@ -359,22 +359,22 @@ class RdbInput {
     if (size_bytes > max_string_size_bytes_) {
       return fail_damaged("a string has an impossible length");
     }
-    while (size_bytes > 0 && is_fine()) {
-      const std::string_view some = take_some(size_bytes);
-      out += some;
-      size_bytes -= some.size();
+    while (size_bytes > 0 && is_valid()) {
+      const std::string_view chunk = take_some(size_bytes);
+      out += chunk;
+      size_bytes -= chunk.size();
     }
   }
 
   void skip_bytes(std::uint64_t size_bytes) {
-    while (size_bytes > 0 && is_fine()) size_bytes -= take_some(size_bytes).size();
+    while (size_bytes > 0 && is_valid()) size_bytes -= take_some(size_bytes).size();
   }
 
   void skip_string() {
-    const Start start = read_start();
-    if (!start.is_encoding) return skip_bytes(start.number);
-    if (start.number > 3) return fail_damaged("a string has an unknown encoding");
-    if (start.number < 3) return skip_bytes(std::uint64_t{1} << start.number);
+    const LengthPrefix prefix = read_length_prefix();
+    if (!prefix.is_encoding) return skip_bytes(prefix.number);
+    if (prefix.number > 3) return fail_damaged("a string has an unknown encoding");
+    if (prefix.number < 3) return skip_bytes(std::uint64_t{1} << prefix.number);
     const std::uint64_t compressed_size_bytes = read_length();
     (void)read_length();
     skip_bytes(compressed_size_bytes);
@@ -382,27 +382,27 @@ class RdbInput {
 
   // Returns whether the input is at its end. It may have to refill the buffer to find out.
   [[nodiscard]] bool find_end() {
-    if (is_fine() && taken_bytes_ == buffer_.size()) refill();
-    return taken_bytes_ == buffer_.size();
+    if (is_valid() && consumed_bytes_ == buffer_.size()) refill();
+    return consumed_bytes_ == buffer_.size();
   }
 
   // Returns the CRC-64 of everything that was read so far.
   [[nodiscard]] std::uint64_t checksum() {
-    const std::string_view taken = std::string_view(buffer_).substr(0, taken_bytes_);
-    checksum_ = crc64(taken.substr(checked_bytes_), checksum_);
-    checked_bytes_ = taken_bytes_;
+    const std::string_view taken = std::string_view(buffer_).substr(0, consumed_bytes_);
+    checksum_ = crc64(taken.substr(checksummed_bytes_), checksum_);
+    checksummed_bytes_ = consumed_bytes_;
     return checksum_;
   }
 
  private:
   static constexpr std::size_t kBufferSizeBytes = 65'536;
   // The prefix of an RDB string: either its length, or the number of a special encoding.
-  struct Start {
+  struct LengthPrefix {
     std::uint64_t number = 0;
     bool is_encoding = false;
   };
 
-  [[nodiscard]] Start read_start() {
+  [[nodiscard]] LengthPrefix read_length_prefix() {
     const std::uint8_t first = read_byte();
     const std::uint64_t low_bits = first & 0x3fU;
     if (first < 0x40) return {low_bits, false};
@@ -428,7 +428,7 @@ class RdbInput {
     count_work(2 * size_bytes);
     std::string compressed;
     read_bytes(compressed_size_bytes, compressed);
-    if (is_fine() && !decompress_lzf(compressed, size_bytes, out)) {
+    if (is_valid() && !decompress_lzf(compressed, size_bytes, out)) {
       fail_damaged("a string can't be decompressed");
     }
   }
@@ -438,25 +438,25 @@ class RdbInput {
   [[nodiscard]] std::string_view take_some(std::uint64_t at_most) {
     constexpr std::uint64_t kWorkPerRead = 20;
     count_work(kWorkPerRead);
-    if (is_fine() && taken_bytes_ == buffer_.size()) refill();
-    if (is_fine() && buffer_.empty()) {
-      fail(Error{"the file is incomplete: it ends after " + std::to_string(earlier_bytes_) +
+    if (is_valid() && consumed_bytes_ == buffer_.size()) refill();
+    if (is_valid() && buffer_.empty()) {
+      fail(Error{"the file is incomplete: it ends after " + std::to_string(buffer_offset_) +
                  " bytes; use another copy of it, or make a new dump"});
     }
-    if (!is_fine()) return {};
-    const std::string_view some = std::string_view(buffer_).substr(taken_bytes_, at_most);
-    taken_bytes_ += some.size();
-    return some;
+    if (!is_valid()) return {};
+    const std::string_view chunk = std::string_view(buffer_).substr(consumed_bytes_, at_most);
+    consumed_bytes_ += chunk.size();
+    return chunk;
   }
 
   void refill() {
     (void)checksum();
-    earlier_bytes_ += buffer_.size();
+    buffer_offset_ += buffer_.size();
     buffer_.resize(kBufferSizeBytes);
     Result<std::size_t> got = read_(buffer_.data(), buffer_.size());
     buffer_.resize(got ? *got : 0);
-    taken_bytes_ = 0;
-    checked_bytes_ = 0;
+    consumed_bytes_ = 0;
+    checksummed_bytes_ = 0;
     if (!got) fail(got.error());
   }
 
@@ -464,10 +464,10 @@ class RdbInput {
   const std::uint64_t max_string_size_bytes_;
   std::optional<Error> problem_;
   std::string buffer_;
-  std::size_t taken_bytes_ = 0;    // bytes of `buffer_` that were consumed
-  std::size_t checked_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
+  std::size_t consumed_bytes_ = 0;     // bytes of `buffer_` that were consumed
+  std::size_t checksummed_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
   std::uint64_t checksum_ = 0;
-  std::uint64_t earlier_bytes_ = 0;  // offset of `buffer_` in the input
+  std::uint64_t buffer_offset_ = 0;  // offset of `buffer_` in the input
   std::uint64_t work_bytes_ = 0;
   std::uint64_t max_work_bytes_ = ~std::uint64_t{0};
 };

@@ -55,13 +55,13 @@ namespace seshat::backup {
 namespace detail {
 
 enum RdbCode : std::uint8_t {
-  kFirstPart = 240,  // smaller codes are value types
+  kFirstOpcode = 240,  // smaller codes are value types
   kSlotSize = 244,
   kLibrary = kRdbLibrary,
-  kModuleFacts = 247,
+  kModuleAux = 247,
   kIdleTime = 248,
   kUseFrequency = 249,
-  kFact = 250,
+  kAuxField = 250,
   kTableSizes = 251,
   kExpiryMs = 252,
   kExpirySecs = 253,
@@ -79,7 +79,7 @@ inline void skip_lengths(RdbInput& input, int count) {
 
 // Skips the data of a Redis module: a series of items, each after its opcode, ended by opcode 0.
 inline void skip_module(RdbInput& input) {
-  while (input.is_fine()) {
+  while (input.is_valid()) {
     switch (input.read_length()) {
       case 0:
         return;
@@ -116,7 +116,7 @@ inline std::string module_type(std::uint64_t id) {
 inline void skip_array(RdbInput& input) {
   std::uint64_t left = input.read_length();
   if (input.read_length() != 0) skip_lengths(input, 1);
-  for (; left > 0 && input.is_fine(); --left) {
+  for (; left > 0 && input.is_valid(); --left) {
     skip_lengths(input, 1);
     const std::uint64_t kind = input.read_length();
     kind == 1 || kind == 2 ? input.skip_bytes(8) : input.skip_string();
@@ -136,8 +136,8 @@ class RdbReader final : public Source {
   // name.
   [[nodiscard]] static Result<std::unique_ptr<RdbReader>> open(RdbInput::Read read) {
     std::unique_ptr<RdbReader> reader(new RdbReader(std::move(read)));
-    reader->read_beginning();
-    if (!reader->input_.is_fine()) return reader->input_.problem();
+    reader->read_header();
+    if (!reader->input_.is_valid()) return reader->input_.problem();
     return reader;
   }
 
@@ -148,22 +148,22 @@ class RdbReader final : public Source {
   // Reads the next record. Returns false only at the end of a complete, undamaged file. Unsupported
   // types are an error at the end, unless skip_unsupported() was called.
   [[nodiscard]] Result<bool> next(Record& record) override {
-    while (input_.is_fine() && !has_ended_) {
+    while (input_.is_valid() && !has_ended_) {
       if (elements_) {
         if (next_elements(record)) return true;
         continue;
       }
       const std::uint8_t code =
           next_code_ ? *std::exchange(next_code_, std::nullopt) : input_.read_byte();
-      if (!input_.is_fine()) break;
+      if (!input_.is_valid()) break;
       if (code == detail::kLibrary) {
         input_.read_string(value_);
-        if (!input_.is_fine()) break;
+        if (!input_.is_valid()) break;
         record = {0, Type::kLibrary, {}, value_};
         return true;
       }
-      if (code >= detail::kFirstPart) {
-        read_part(code);
+      if (code >= detail::kFirstOpcode) {
+        read_opcode_data(code);
         continue;
       }
       input_.read_string(key_);
@@ -175,44 +175,44 @@ class RdbReader final : public Source {
         continue;
       }
       if (code != 0) {
-        refuse_value(code);
+        skip_unsupported_value(code);
         continue;
       }
       input_.read_string(value_);
-      if (!input_.is_fine()) break;
+      if (!input_.is_valid()) break;
       record = {database_, Type::kString, key_, value_, expires_at_ms};
       return true;
     }
-    if (!input_.is_fine()) return input_.problem();
+    if (!input_.is_valid()) return input_.problem();
     return end();
   }
-  [[nodiscard]] std::string unsupported() const override { return refused_.text(); }
+  [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
 
  private:
   explicit RdbReader(RdbInput::Read read) : input_(std::move(read)) {}
 
-  void read_beginning() {
-    constexpr std::size_t kBeginningBytes = 9;
+  void read_header() {
+    constexpr std::size_t kHeaderBytes = 9;
     std::string beginning;
-    input_.read_bytes(kBeginningBytes, beginning);
+    input_.read_bytes(kHeaderBytes, beginning);
     if (!is_rdb(beginning)) {
       return input_.fail(Error{"this is not a dump of Redis"});
     }
-    if (!input_.is_fine()) return;
+    if (!input_.is_valid()) return;
     const char* end = beginning.data() + beginning.size();
     const auto parsed = std::from_chars(end - (beginning.starts_with('R') ? 4 : 3), end, version_);
     if (parsed.ptr != end) return input_.fail_damaged("the version of the format is not a number");
-    while (input_.is_fine()) {
+    while (input_.is_valid()) {
       const std::uint8_t code = input_.read_byte();
-      if (code != detail::kFact) {
+      if (code != detail::kAuxField) {
         next_code_ = code;
         return;
       }
-      read_fact();
+      read_aux_field();
     }
   }
 
-  void read_fact() {
+  void read_aux_field() {
     input_.read_string(key_);
     input_.read_string(value_);
     if (key_ == "redis-ver" || key_ == "valkey-ver" || key_ == "seshat-ver") info_.version = value_;
@@ -224,10 +224,10 @@ class RdbReader final : public Source {
   }
 
   // Reads the data that follows the opcode `code`, such as an expiry time or a database number.
-  void read_part(std::uint8_t code) {
+  void read_opcode_data(std::uint8_t code) {
     switch (code) {
-      case detail::kFact:
-        return read_fact();
+      case detail::kAuxField:
+        return read_aux_field();
       case detail::kDatabase: {
         const std::uint64_t database = input_.read_length();
         if (database > std::numeric_limits<std::int32_t>::max()) {
@@ -254,7 +254,7 @@ class RdbReader final : public Source {
         return detail::skip_lengths(input_, 1);
       case detail::kUseFrequency:
         return input_.skip_bytes(1);
-      case detail::kModuleFacts:
+      case detail::kModuleAux:
         detail::skip_lengths(input_, 3);  // the module's id, and when it loads this data
         return detail::skip_module(input_);
       case detail::kEndOfFile:
@@ -272,11 +272,11 @@ class RdbReader final : public Source {
     if (version_ >= kFirstVersionWithChecksum) {
       const std::uint64_t computed = input_.checksum();
       const std::uint64_t stored = input_.read_little_endian(8);
-      if (input_.is_fine() && stored != 0 && stored != computed) {
+      if (input_.is_valid() && stored != 0 && stored != computed) {
         return input_.fail_damaged("its checksum is wrong");
       }
     }
-    if (input_.is_fine() && !input_.find_end()) {
+    if (input_.is_valid() && !input_.find_end()) {
       input_.fail_damaged("something follows the end of the dump");
     }
   }
@@ -289,16 +289,16 @@ class RdbReader final : public Source {
     const bool has_any = elements_->count() != before;
     record = {database_, elements_->type(), key_, value_, elements_expire_at_ms_};
     if (!has_more) elements_.reset();
-    return input_.is_fine() && has_any;
+    return input_.is_valid() && has_any;
   }
 
-  void refuse_value(std::uint8_t type) {
+  void skip_unsupported_value(std::uint8_t type) {
     if (type == detail::kModule) {
-      refused_.add(detail::module_type(input_.read_length()), key_);
+      unsupported_types_.add(detail::module_type(input_.read_length()), key_);
       return detail::skip_module(input_);
     }
     if (type == detail::kArray && version_ < kFirstValkeyVersion) {
-      refused_.add("array", key_);
+      unsupported_types_.add("array", key_);
       return detail::skip_array(input_);
     }
     input_.fail(
@@ -317,7 +317,7 @@ class RdbReader final : public Source {
   std::string value_;
   std::optional<RdbElements> elements_;  // set while the current key has unread elements
   std::optional<std::uint64_t> elements_expire_at_ms_;
-  RefusedTypes refused_;
+  UnsupportedTypes unsupported_types_;
   bool has_ended_ = false;
 };
 
@@ -327,8 +327,8 @@ class RdbWriter final : public Sink {
 
   RdbWriter(const Info& info, Write write)
       : write_(std::move(write)), buffer_("REDIS0010"), taken_at_ms_(info.taken_at_ms) {
-    append_fact("seshat-ver", info.version);
-    append_fact("ctime", std::to_string(info.taken_at_ms / 1000));
+    append_aux_field("seshat-ver", info.version);
+    append_aux_field("ctime", std::to_string(info.taken_at_ms / 1000));
   }
 
   [[nodiscard]] Result<void> add(const Record& record) override {
@@ -414,7 +414,7 @@ class RdbWriter final : public Sink {
     return {};
   }
 
-  void append_fact(std::string_view name, std::string_view value) {
+  void append_aux_field(std::string_view name, std::string_view value) {
     buffer_ += '\xfa';
     append_rdb_string(name, buffer_);
     append_rdb_string(value, buffer_);

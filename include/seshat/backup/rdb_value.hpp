@@ -143,33 +143,33 @@ class RdbStreamReader {
   // Reads the next StreamPart (backup/record.hpp), serialized, into `part`. Returns false at the
   // end of the stream or after an error.
   [[nodiscard]] bool next(std::string& part) {
-    while (parts_.empty() && input_.is_fine()) {
+    while (parts_.empty() && input_.is_valid()) {
       if (node_ && !node_->is_at_end()) {
         read_entry(*node_);
       } else if (nodes_left_ > 0) {
         --nodes_left_;
         read_node();
-      } else if (!has_head_) {
-        read_head();
+      } else if (!has_read_metadata_) {
+        read_metadata();
       } else if (pending_left_ > 0) {
         --pending_left_;
         read_pending();
       } else if (consumers_left_ > 0) {
         --consumers_left_;
         read_consumer();
-      } else if (std::exchange(has_released_, false)) {
+      } else if (std::exchange(has_unread_nacks_, false)) {
         consumer_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
         pending_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
         read_group();
-      } else if (std::exchange(has_producers_, false)) {
+      } else if (std::exchange(has_unread_producers_, false)) {
         skip_producers();
       } else {
         return false;
       }
     }
-    if (!input_.is_fine()) return false;
+    if (!input_.is_valid()) return false;
     part = std::move(parts_.front());
     parts_.pop_front();
     return true;
@@ -198,10 +198,10 @@ class RdbStreamReader {
     const EntryId id{node_id_.time_ms + time_ms, node_id_.sequence + in.number()};
     const std::string id_text = text_of(id);
     StreamPart part = entry_part(id_text);
-    const bool has_same = (flags & rdb_stream_detail::kSameFields) != 0;
-    const std::uint64_t count = has_same ? fields_.size() : in.count();
+    const bool has_same_fields = (flags & rdb_stream_detail::kSameFields) != 0;
+    const std::uint64_t count = has_same_fields ? fields_.size() : in.count();
     for (std::uint64_t i = 0; i < count; ++i) {
-      part.push_back(has_same ? fields_[i] : in.next());
+      part.push_back(has_same_fields ? fields_[i] : in.next());
       part.push_back(in.next());
     }
     (void)in.number();  // skip the number of listpack elements in this entry
@@ -213,8 +213,8 @@ class RdbStreamReader {
     ++entries_;
   }
 
-  void read_head() {
-    has_head_ = true;
+  void read_metadata() {
+    has_read_metadata_ = true;
     const std::uint64_t length = input_.read_length();
     const EntryId last_id = read_id();
     std::string deleted_id = "0-0";
@@ -225,7 +225,7 @@ class RdbStreamReader {
       added = input_.read_length();
     }
     groups_left_ = input_.read_length();
-    if (!input_.is_fine()) return;
+    if (!input_.is_valid()) return;
     if (length != entries_ || last_id < last_id_) return fail();
     if (length == 0) add(empty_stream_part());
     add(head_part(text_of(last_id), std::to_string(added), deleted_id));
@@ -241,13 +241,13 @@ class RdbStreamReader {
     if (!groups_.insert(group_).second) return fail();
     add(group_part(group_, last_id, entries_read));
     pending_.clear();
-    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_fine(); --left) {
+    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
       const EntryId id = read_raw_id();
       const std::uint64_t delivered_ms = input_.read_little_endian(8);
       pending_[id] = {delivered_ms, input_.read_length()};
     }
     consumers_left_ = input_.read_length();
-    has_released_ = type_ >= kStreamOfRedis88;
+    has_unread_nacks_ = type_ >= kStreamOfRedis88;
   }
 
   void read_consumer() {
@@ -270,9 +270,9 @@ class RdbStreamReader {
   // with their ids), and two counters.
   void skip_producers() {
     (void)read_id();
-    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_fine(); --left) {
+    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
       input_.skip_string();
-      for (std::uint64_t ids = input_.read_length(); ids > 0 && input_.is_fine(); --ids) {
+      for (std::uint64_t ids = input_.read_length(); ids > 0 && input_.is_valid(); --ids) {
         input_.skip_string();
         (void)read_id();
       }
@@ -313,9 +313,9 @@ class RdbStreamReader {
   std::uint64_t entries_ = 0;
   EntryId last_id_;
   std::set<std::string> groups_;
-  bool has_head_ = false;
-  bool has_producers_ = type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
-  bool has_released_ = false;                       // the group's XNACK entries are still unread
+  bool has_read_metadata_ = false;
+  bool has_unread_producers_ = type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
+  bool has_unread_nacks_ = false;  // the group's XNACK entries are still unread
   std::uint64_t groups_left_ = 0;
   // The current group and consumer
   std::string group_;
@@ -334,7 +334,7 @@ class RdbStreamWriter {
   // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
   RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_ms, std::string& out)
       : type_(type), length_(length), seen_ms_(seen_ms) {
-    append_rdb_length((length + kNodeEntries - 1) / kNodeEntries, out);
+    append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
   // Adds a serialized StreamPart, and appends any completed node to `out`. Returns false if the
@@ -343,7 +343,7 @@ class RdbStreamWriter {
     const std::optional<StreamPart> part = read_part(bytes);
     if (!part) return false;
     if (part->front() == "XADD") return (*part)[1] == "MAXLEN" || add_entry(*part, out);
-    if (part->front() == "XSETID") return set_head(*part);
+    if (part->front() == "XSETID") return set_metadata(*part);
     return add_to_group(*part);
   }
 
@@ -355,8 +355,8 @@ class RdbStreamWriter {
     rdb_stream_detail::append_id(*last_id_, out);
     if (type_ != kStreamOfRedis5) {
       rdb_stream_detail::append_id(first_id_, out);
-      rdb_stream_detail::append_id(deleted_id_, out);
-      append_rdb_length(added_, out);
+      rdb_stream_detail::append_id(max_deleted_id_, out);
+      append_rdb_length(entries_added_, out);
     }
     append_rdb_length(groups_.size(), out);
     for (const auto& [name, group] : groups_) write_group(name, group, out);
@@ -364,7 +364,7 @@ class RdbStreamWriter {
   }
 
  private:
-  static constexpr std::uint64_t kNodeEntries = 100;
+  static constexpr std::uint64_t kEntriesPerNode = 100;
 
   struct Pending {
     std::uint64_t delivered_ms = 0;
@@ -379,8 +379,8 @@ class RdbStreamWriter {
 
   [[nodiscard]] bool add_entry(const StreamPart& part, std::string& out) {
     const std::optional<EntryId> id = parse_entry_id(part[1]);
-    if (!id || part.size() % 2 != 0 || written_ == length_ || last_id_) return false;
-    if (written_ == 0) first_id_ = *id;
+    if (!id || part.size() % 2 != 0 || entry_count_ == length_ || last_id_) return false;
+    if (entry_count_ == 0) first_id_ = *id;
     if (node_entries_ == 0) node_id_ = *id;
     const std::uint64_t fields = part.size() / 2 - 1;
     node_.add_integer(0);  // flags
@@ -389,8 +389,8 @@ class RdbStreamWriter {
     node_.add_integer(static_cast<std::int64_t>(fields));
     for (std::size_t i = 2; i < part.size(); ++i) node_.add_string(part[i]);
     node_.add_integer(static_cast<std::int64_t>(4 + 2 * fields));
-    ++written_;
-    if (++node_entries_ == kNodeEntries || written_ == length_) write_node(out);
+    ++entry_count_;
+    if (++node_entries_ == kEntriesPerNode || entry_count_ == length_) write_node(out);
     return true;
   }
 
@@ -408,13 +408,13 @@ class RdbStreamWriter {
     node_entries_ = 0;
   }
 
-  [[nodiscard]] bool set_head(const StreamPart& part) {
-    if (part.size() != 6 || written_ != length_) return false;
+  [[nodiscard]] bool set_metadata(const StreamPart& part) {
+    if (part.size() != 6 || entry_count_ != length_) return false;
     last_id_ = parse_entry_id(part[1]);
     const auto added = parse_number<std::uint64_t>(part[3]);
     const auto deleted_id = parse_entry_id(part[5]);
-    added_ = added.value_or(0);
-    deleted_id_ = deleted_id.value_or(EntryId{});
+    entries_added_ = added.value_or(0);
+    max_deleted_id_ = deleted_id.value_or(EntryId{});
     return last_id_ && added && deleted_id;
   }
 
@@ -465,14 +465,14 @@ class RdbStreamWriter {
   const RdbStreamType type_;
   const std::uint64_t length_;
   const std::uint64_t seen_ms_;
-  std::uint64_t written_ = 0;  // number of entries added so far
+  std::uint64_t entry_count_ = 0;  // number of entries added so far
   Listpack node_;
   EntryId node_id_;  // id of the first entry in `node_`
   std::uint64_t node_entries_ = 0;
   EntryId first_id_;
   std::optional<EntryId> last_id_;  // set once the XSETID part was added
-  EntryId deleted_id_;
-  std::uint64_t added_ = 0;
+  EntryId max_deleted_id_;
+  std::uint64_t entries_added_ = 0;
   std::map<std::string, Group, std::less<>> groups_;
 };
 
@@ -491,7 +491,7 @@ inline constexpr std::uint8_t kBinaryScores = 5;
 inline constexpr std::uint8_t kQuicklist = 14;
 inline constexpr std::uint8_t kQuicklist2 = 18;
 inline constexpr std::uint8_t kExpiringFields = 22;
-inline constexpr std::uint8_t kFirstWithBaseTime = 24;
+inline constexpr std::uint8_t kFirstTypeWithBaseTime = 24;
 // Up to this number, Redis and Valkey have the same types. Valkey's own formats begin at version 80.
 inline constexpr std::uint8_t kLastCommonType = 21;
 inline constexpr std::uint64_t kFirstValkeyVersion = 80;
@@ -535,9 +535,9 @@ class RdbElements {
       stream_.emplace(input, type);
       return;
     }
-    if (type >= kFirstWithBaseTime) base_ms_ = input_.read_little_endian(8);
-    const bool has_many = encoding_.unpack == nullptr || type == kQuicklist || type == kQuicklist2;
-    left_ = has_many ? input_.read_length() : 1;
+    if (type >= kFirstTypeWithBaseTime) base_ms_ = input_.read_little_endian(8);
+    const bool has_count = encoding_.unpack == nullptr || type == kQuicklist || type == kQuicklist2;
+    items_left_ = has_count ? input_.read_length() : 1;
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
@@ -561,7 +561,7 @@ class RdbElements {
     }
     const bool has_time = type() == Type::kExpiringHash;
     const bool is_time_first = has_time && encoding_.unpack == nullptr && !is_valkey_;
-    const std::uint64_t after_base_ms = is_time_first && left_ > 0 ? input_.read_length() : 0;
+    const std::uint64_t after_base_ms = is_time_first && items_left_ > 0 ? input_.read_length() : 0;
     if (!next_string(name_)) return false;
     element = {name_};
     if (is_hash(type())) {
@@ -572,7 +572,7 @@ class RdbElements {
     if (has_time && !is_time_first) element.expires_at_ms = next_time();
     if (type() == Type::kSortedSet) element.score = next_score();
     if (std::isnan(element.score)) fail();
-    return input_.is_fine();
+    return input_.is_valid();
   }
 
   // Encodes the next batch of elements into `value`, as for Record::value (backup/record.hpp).
@@ -580,7 +580,7 @@ class RdbElements {
   [[nodiscard]] bool next_record(std::string& value) {
     value.clear();
     begin_elements(count_, 0, value);
-    for (Element element; value.size() < kElementsSizeBytes; ++count_) {
+    for (Element element; value.size() < kTargetRecordSizeBytes; ++count_) {
       if (!next(element)) return false;
       append_element(type(), element, value);
     }
@@ -596,19 +596,19 @@ class RdbElements {
     return found == kRdbEncodings.end() ? std::nullopt : std::optional(*found);
   }
   [[nodiscard]] bool next_string(std::string& out) {
-    while (input_.is_fine()) {
-      if (taken_ < unpacked_.size()) {
-        out = std::move(unpacked_[taken_++]);
+    while (input_.is_valid()) {
+      if (unpacked_index_ < unpacked_.size()) {
+        out = std::move(unpacked_[unpacked_index_++]);
         return true;
       }
-      if (left_ == 0) return false;
+      if (items_left_ == 0) return false;
       if (encoding_.unpack == nullptr) {
         const bool is_field = is_hash(type()) && &out == &name_;
-        if (!is_field) --left_;  // a field and its value are one element
+        if (!is_field) --items_left_;  // a field and its value are one element
         input_.read_string(out);
-        return input_.is_fine();
+        return input_.is_valid();
       }
-      --left_;
+      --items_left_;
       unpack_next();
     }
     return false;
@@ -651,7 +651,7 @@ class RdbElements {
 
   // Reads the next packed string, such as a listpack, and puts its elements into `unpacked_`.
   void unpack_next() {
-    taken_ = 0;
+    unpacked_index_ = 0;
     unpacked_.clear();
     constexpr std::uint64_t kIsOneElement = 1;
     const bool is_single = encoding_.number == kQuicklist2 && input_.read_length() == kIsOneElement;
@@ -666,11 +666,11 @@ class RdbElements {
   const RdbEncoding encoding_;
   const bool is_valkey_;
   std::uint64_t base_ms_ = 1;
-  std::uint64_t left_ = 0;  // elements or packed strings still to be read from `input_`
+  std::uint64_t items_left_ = 0;  // elements or packed strings still to be read from `input_`
   std::uint64_t count_ = 0;
   // The elements of the current packed string
   std::vector<std::string> unpacked_;
-  std::size_t taken_ = 0;
+  std::size_t unpacked_index_ = 0;
   std::string name_;
   std::string value_;
   std::optional<RdbStreamReader> stream_;
@@ -690,7 +690,7 @@ class RdbElements {
 }
 
 // Counts the keys of an import whose types Seshat does not support.
-class RefusedTypes {
+class UnsupportedTypes {
  public:
   void add(std::string_view type, std::string_view key) {
     const auto found = types_.find(type);

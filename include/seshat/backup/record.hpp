@@ -42,7 +42,7 @@ enum class Type : std::uint8_t {
   kStream = 6,
   kLibrary = 7,       // a function library: the key is empty, and the value is the code
   kExpiringHash = 8,  // a hash in which some fields expire
-  kUser = 9,  // an ACL user: the key is the name, and the value has one rule per line
+  kUser = 9,          // an ACL user: the key is the name, and the value has one rule per line
 };
 
 [[nodiscard]] constexpr bool is_hash(Type type) {
@@ -160,7 +160,7 @@ class Sink {
 // Size limit for a record that is read. It leaves room for Redis' largest value, 512 MB.
 inline constexpr std::size_t kMaxRecordSizeBytes = std::size_t{1} << 30;
 
-enum class Taken : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
+enum class ParseStatus : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
 
 // Appends a varint as in Protocol Buffers: seven bits in each byte, the lowest first.
 inline void append_varint(std::uint64_t number, std::string& out) {
@@ -196,20 +196,20 @@ inline std::size_t varint_size(std::uint64_t number) {
 }
 
 // Parses the bytes of a record that follow its size prefix. `body` must not be empty.
-inline Taken parse_record(std::string_view body, Record& record) {
+inline ParseStatus parse_record(std::string_view body, Record& record) {
   record.type = static_cast<Type>(body.front());
-  if (record.type < Type::kString || record.type > Type::kUser) return Taken::kUnknownType;
+  if (record.type < Type::kString || record.type > Type::kUser) return ParseStatus::kUnknownType;
   body.remove_prefix(1);
   const auto database = take_varint(body);
   const auto expires_at_ms = take_varint(body);
   const auto key_size = take_varint(body);
-  if (!database || *database >= kDatabases || !expires_at_ms) return Taken::kDamaged;
-  if (!key_size || *key_size > body.size()) return Taken::kDamaged;
+  if (!database || *database >= kDatabases || !expires_at_ms) return ParseStatus::kDamaged;
+  if (!key_size || *key_size > body.size()) return ParseStatus::kDamaged;
   record.database = static_cast<std::uint32_t>(*database);
   record.expires_at_ms = *expires_at_ms == 0 ? std::nullopt : expires_at_ms;
   record.key = body.substr(0, *key_size);
   record.value = body.substr(*key_size);
-  return Taken::kRecord;
+  return ParseStatus::kRecord;
 }
 
 }  // namespace detail
@@ -231,15 +231,15 @@ inline void append_record(const Record& record, std::string& out) {
 
 // Parses the first record in `bytes` and removes it, unless it is incomplete. The views in `record`
 // point into the same memory as `bytes`.
-[[nodiscard]] inline Taken take_record(std::string_view& bytes, Record& record) {
+[[nodiscard]] inline ParseStatus take_record(std::string_view& bytes, Record& record) {
   std::string_view rest = bytes;
   const auto size = take_varint(rest);
-  if (!size) return bytes.size() < 10 ? Taken::kIncomplete : Taken::kDamaged;
-  if (*size == 0 || *size > kMaxRecordSizeBytes) return Taken::kDamaged;
-  if (rest.size() < *size) return Taken::kIncomplete;
-  const Taken taken = detail::parse_record(rest.substr(0, *size), record);
+  if (!size) return bytes.size() < 10 ? ParseStatus::kIncomplete : ParseStatus::kDamaged;
+  if (*size == 0 || *size > kMaxRecordSizeBytes) return ParseStatus::kDamaged;
+  if (rest.size() < *size) return ParseStatus::kIncomplete;
+  const ParseStatus status = detail::parse_record(rest.substr(0, *size), record);
   bytes = rest.substr(*size);
-  return taken;
+  return status;
 }
 
 // ---- The value of a record with a collection or a stream ----------------------------------------
@@ -271,9 +271,7 @@ inline void append_record(const Record& record, std::string& out) {
 using StreamPart = std::vector<std::string_view>;
 
 // Returns the XADD part of a stream entry. The caller appends its fields and values.
-[[nodiscard]] inline StreamPart entry_part(std::string_view id) {
-  return {"XADD", id};
-}
+[[nodiscard]] inline StreamPart entry_part(std::string_view id) { return {"XADD", id}; }
 [[nodiscard]] inline StreamPart empty_stream_part() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
@@ -306,9 +304,9 @@ using StreamPart = std::vector<std::string_view>;
 
 // Parses a serialized StreamPart, whose views point into `bytes`. Returns nullopt if it is damaged.
 [[nodiscard]] inline std::optional<StreamPart> read_part(std::string_view bytes) {
-  constexpr std::size_t kFewestWords = 4;
+  constexpr std::size_t kMinWords = 4;
   const auto count = take_varint(bytes);
-  if (!count || *count < kFewestWords || *count > bytes.size()) return std::nullopt;
+  if (!count || *count < kMinWords || *count > bytes.size()) return std::nullopt;
   StreamPart part;
   part.reserve(*count);
   for (std::uint64_t i = 0; i < *count; ++i) {
@@ -344,7 +342,7 @@ struct EntryId {
 // ---- Elements -----------------------------------------------------------------------------------
 
 // Target size of a collection's record. Once it is reached, further elements go to a new record.
-inline constexpr std::size_t kElementsSizeBytes = 64 << 10;
+inline constexpr std::size_t kTargetRecordSizeBytes = 64 << 10;
 
 struct Element {
   std::string_view name;        // a field, a member, an element of a list, or a part of a stream
@@ -386,17 +384,17 @@ class Unpacker {
  public:
   // Reads from `packed`. Calls of take() beyond `max_takes` fail, which bounds the work.
   explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
-      : rest_(packed), max_takes_(max_takes) {}
-  [[nodiscard]] std::uint64_t takes() const { return takes_; }
+      : unread_(packed), max_takes_(max_takes) {}
+  [[nodiscard]] std::uint64_t take_count() const { return take_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
-  [[nodiscard]] bool is_at_end() const { return rest_.empty(); }
+  [[nodiscard]] bool is_at_end() const { return unread_.empty(); }
   void fail() { is_damaged_ = true; }
 
   [[nodiscard]] std::string_view take(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > rest_.size() || ++takes_ > max_takes_;
+    is_damaged_ = is_damaged_ || size > unread_.size() || ++take_count_ > max_takes_;
     if (is_damaged_) return {};
-    const std::string_view bytes = rest_.substr(0, size);
-    rest_.remove_prefix(size);
+    const std::string_view bytes = unread_.substr(0, size);
+    unread_.remove_prefix(size);
     return bytes;
   }
   [[nodiscard]] std::uint8_t byte() {
@@ -404,7 +402,7 @@ class Unpacker {
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
   }
   [[nodiscard]] std::uint64_t varint() {
-    const auto number = take_varint(rest_);
+    const auto number = take_varint(unread_);
     is_damaged_ = is_damaged_ || !number;
     return number.value_or(0);
   }
@@ -416,18 +414,21 @@ class Unpacker {
   }
 
  private:
-  std::string_view rest_;
+  std::string_view unread_;
   std::uint64_t max_takes_;
-  std::uint64_t takes_ = 0;
+  std::uint64_t take_count_ = 0;
   bool is_damaged_ = false;
 };
 
 class ElementReader {
  public:
   explicit ElementReader(const Record& record)
-      : type_(record.type), in_(record.value), before_(in_.varint()), total_(in_.varint()) {}
+      : type_(record.type),
+        in_(record.value),
+        elements_before_(in_.varint()),
+        total_(in_.varint()) {}
 
-  [[nodiscard]] std::uint64_t before() const { return before_; }
+  [[nodiscard]] std::uint64_t before() const { return elements_before_; }
   [[nodiscard]] std::uint64_t total() const { return total_; }
   [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
 
@@ -448,7 +449,7 @@ class ElementReader {
  private:
   Type type_;
   Unpacker in_;
-  std::uint64_t before_;
+  std::uint64_t elements_before_;
   std::uint64_t total_;
 };
 
@@ -465,7 +466,7 @@ struct Contents {
   std::size_t longest_record_bytes = 0;  // counts only streams, whose entries have many values
 };
 
-inline void note(const Record& record, Contents& contents) {
+inline void add_to_contents(const Record& record, Contents& contents) {
   if (record.type == Type::kUser) {
     ++contents.user_count;
     return;
@@ -500,7 +501,7 @@ inline void note(const Record& record, Contents& contents) {
     const Result<bool> more = source.next(record);
     if (!more) return more.error();
     if (!*more) return contents;
-    note(record, contents);
+    add_to_contents(record, contents);
     if (on_record) on_record(contents.key_count);
   }
 }

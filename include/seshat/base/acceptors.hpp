@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/acceptors.hpp - listening sockets, and a thread that accepts their connections.
 //
-//   listen_tcp(), listen_unix() ──> start() ──> take(listener, socket), for each connection
+//   listen_tcp(), listen_unix() ──> start() ──> on_accept(listener, socket), for each connection
 //
 // For ports whose connections are served without asio: by gRPC, or by threads of their own.
 //
@@ -45,7 +45,7 @@ class Acceptors {
   using Socket = Protocol::socket;
   // A callback for each accepted connection. `socket` is in blocking mode, and is closed afterwards
   // unless the callback calls release(). `listener` is the listening file descriptor.
-  using Take = std::function<void(int listener, Socket& socket)>;
+  using OnAccept = std::function<void(int listener, Socket& socket)>;
 
   Acceptors() = default;
   ~Acceptors() { stop(); }
@@ -55,12 +55,12 @@ class Acceptors {
   // Listens on all addresses of `host` that this machine has; "::" includes IPv4. Returns the port,
   // which the system chooses if `port` is 0. An error has only the system's message, no context.
   [[nodiscard]] Result<std::uint16_t> listen_tcp(const std::string& host, const std::string& port,
-                                                 const Take& take);
+                                                 const OnAccept& on_accept);
   // Listens on a Unix socket at `path`, replacing any existing file.
-  [[nodiscard]] Result<void> listen_unix(const std::string& path, const Take& take) {
+  [[nodiscard]] Result<void> listen_unix(const std::string& path, const OnAccept& on_accept) {
     if (path.size() >= sizeof(sockaddr_un::sun_path)) return Error{"its name is too long"};
     ::unlink(path.c_str());
-    const asio::error_code error = listen(asio::local::stream_protocol::endpoint(path), take);
+    const asio::error_code error = listen(asio::local::stream_protocol::endpoint(path), on_accept);
     return error ? Error{error.message()} : Result<void>();
   }
 
@@ -92,11 +92,12 @@ class Acceptors {
  private:
   struct Listener {
     asio::basic_socket_acceptor<Protocol> acceptor;
-    asio::steady_timer pause;
-    Take take;
+    asio::steady_timer retry_timer;
+    OnAccept on_accept;
   };
 
-  [[nodiscard]] asio::error_code listen(const Protocol::endpoint& address, const Take& take);
+  [[nodiscard]] asio::error_code listen(const Protocol::endpoint& address,
+                                        const OnAccept& on_accept);
   void await_connection(Listener& listener) {
     listener.acceptor.async_wait(Socket::wait_read, [this, &listener](asio::error_code error) {
       if (error != asio::error::operation_aborted) accept(listener);
@@ -116,14 +117,14 @@ class Acceptors {
 
 // Fails if any address of `host` is in use, because some clients would then reach another program.
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
-                                                   const Take& take) {
+                                                   const OnAccept& on_accept) {
   asio::error_code error = asio::error::host_not_found;
   asio::ip::tcp::resolver resolver(io_);
   std::uint16_t number = 0;
   std::list<asio::ip::tcp::endpoint> tried;
   for (const auto& found : resolver.resolve(host, port, asio::ip::tcp::resolver::passive, error)) {
     if (std::find(tried.begin(), tried.end(), found.endpoint()) != tried.end()) continue;
-    error = listen(tried.emplace_back(found.endpoint()), take);
+    error = listen(tried.emplace_back(found.endpoint()), on_accept);
     if (error == asio::error::address_in_use) return Error{error.message()};
     if (error || number != 0) continue;
     number = as_tcp(listeners_.back().acceptor.local_endpoint(error)).port();
@@ -132,7 +133,8 @@ inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, cons
   return number;
 }
 
-inline asio::error_code Acceptors::listen(const Protocol::endpoint& address, const Take& take) {
+inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
+                                          const OnAccept& on_accept) {
   try {
     asio::basic_socket_acceptor<Protocol> acceptor(io_, address.protocol());
     (void)::fcntl(acceptor.native_handle(), F_SETFD, FD_CLOEXEC);
@@ -141,7 +143,7 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address, con
     acceptor.bind(address);
     acceptor.listen();
     acceptor.non_blocking(true);
-    listeners_.push_back({std::move(acceptor), asio::steady_timer(io_), take});
+    listeners_.push_back({std::move(acceptor), asio::steady_timer(io_), on_accept});
     return {};
   } catch (const std::system_error& failure) {
     return failure.code();
@@ -157,11 +159,11 @@ inline void Acceptors::accept(Listener& listener) {
   if (!error) {
     (void)::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
     socket.native_non_blocking(false, error);  // some systems inherit O_NONBLOCK from the listener
-    listener.take(listener.acceptor.native_handle(), socket);
+    listener.on_accept(listener.acceptor.native_handle(), socket);
     return await_connection(listener);
   }
-  listener.pause.expires_after(std::chrono::milliseconds(1));
-  listener.pause.async_wait([this, &listener](asio::error_code aborted) {
+  listener.retry_timer.expires_after(std::chrono::milliseconds(1));
+  listener.retry_timer.async_wait([this, &listener](asio::error_code aborted) {
     if (!aborted) await_connection(listener);
   });
 }

@@ -29,14 +29,14 @@ namespace seshat {
 
 // Cost of a lookup, excluding the size of its result; also the cost to store, sort or find an
 // element. The unit of cost is the time to read one byte, about a nanosecond.
-inline constexpr std::uint64_t kLookupBytes = 256;
+inline constexpr std::uint64_t kLookupCostBytes = 256;
 // Returns the cost for a log entry to read a row that it has not changed, which may have to come
 // from RocksDB. A missing row costs more, because RocksDB checks all its tables for it.
 [[nodiscard]] constexpr std::uint64_t cost_of_first_read(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
 // Cost for a log entry to write or remove a row, in addition to the row's size.
-inline constexpr std::uint64_t kFirstChangeBytes = 1000;
+inline constexpr std::uint64_t kFirstChangeCostBytes = 1000;
 // Cost of one step: a simple Lua instruction. Scripts and settings express work in steps.
 inline constexpr std::uint64_t kWorkPerStep = 4;
 
@@ -74,16 +74,16 @@ class LimitedRows : public Rows {
   // Looks up `key` and charges the budget. A value whose size exceeds the budget is still returned;
   // the next lookup fails.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
-    if (!spend(kLookupBytes)) return Lookup::kNotInMemory;
+    if (!spend(kLookupCostBytes)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
     work_bytes_ += extra_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return spend(bytes); }
   // Scans without charging the budget, because scans have their own limits.
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const OrderedMap::VisitOrSkip& visit) const final {
-    return rows_.scan_parts(from, to, visit);
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const OrderedMap::VisitOrSkip& visit) const final {
+    return rows_.scan_with_skips(from, to, visit);
   }
 
  protected:
@@ -111,15 +111,16 @@ class LimitedMap final : public LimitedRows<const OrderedMap> {
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
                                const VisitRow& visit) const override {
     const Lookup lookup = rows_.get_all(keys, [&](Lookup found, std::string_view value) {
-      const bool may_continue = spend(kLookupBytes);
+      const bool may_continue = spend(kLookupCostBytes);
       work_bytes_ += value.size();
       return may_continue && visit(found, value);
     });
     return is_exceeded_ ? Lookup::kNotInMemory : lookup;
   }
   [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
-                                    const VisitOrSkip& visit, const Passed& passed) const override {
-    return rows_.scan_bounded(from, to, visit, passed);
+                                    const VisitOrSkip& visit,
+                                    const OnTombstoneRun& on_tombstone_run) const override {
+    return rows_.scan_bounded(from, to, visit, on_tombstone_run);
   }
 };
 
@@ -133,62 +134,64 @@ class LimitedBatch final : public LimitedRows<Batch> {
   // Charges memory that is needed besides the changed rows. Returns false if the budget is
   // exceeded.
   bool count_memory(std::uint64_t bytes) {
-    needed_bytes_ += bytes;
-    return check();
+    extra_memory_bytes_ += bytes;
+    return check_memory_limit();
   }
   // Counts the memory for a change of this key, without its value.
   void count_change(std::string_view key) {
     if (budget_.change_overhead_bytes != 0)
       (void)count_memory(budget_.change_overhead_bytes + key.size());
   }
-  void exceed() { is_exceeded_ = true; }
+  void mark_exceeded() { is_exceeded_ = true; }
   void set_budget(const Budget& budget) { budget_ = budget; }
   // Returns the total size of the current values of all changed rows.
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    const auto [changed, is_first] = sizes_.try_emplace(id_of(key));
+    const auto [changed, is_first] = changed_row_sizes_.try_emplace(id_of(key));
     std::size_t& size_bytes = changed->second;
-    (void)spend(is_first ? kFirstChangeBytes + value.size() : kLookupBytes + value.size() / 4);
+    (void)spend(is_first ? kFirstChangeCostBytes + value.size()
+                         : kLookupCostBytes + value.size() / 4);
     if (is_first) count_change(key);
     changed_bytes_ += value.size();
     changed_bytes_ -= size_bytes;
     size_bytes = value.size();
     // The changes of an entry that is too large are discarded. Keeping them could take much memory.
-    if (check()) rows_.put(key, value);
+    if (check_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto changed = sizes_.find(id_of(key)); changed != sizes_.end()) {
+    if (const auto changed = changed_row_sizes_.find(id_of(key));
+        changed != changed_row_sizes_.end()) {
       changed_bytes_ -= changed->second;
-      sizes_.erase(changed);
+      changed_row_sizes_.erase(changed);
     }
-    (void)spend(kFirstChangeBytes);
+    (void)spend(kFirstChangeCostBytes);
     count_change(key);
     rows_.erase(key);
   }
   void undo() override {
-    sizes_.clear();
+    changed_row_sizes_.clear();
     changed_bytes_ = 0;
     rows_.undo();
   }
 
  private:
   [[nodiscard]] std::uint64_t extra_cost(std::string_view key, Lookup lookup) const override {
-    return sizes_.contains(id_of(key)) ? 0 : cost_of_first_read(lookup);
+    return changed_row_sizes_.contains(id_of(key)) ? 0 : cost_of_first_read(lookup);
   }
-  // Returns the hash that identifies a row in `sizes_`. Colliding rows count as one, so all
+  // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows count as one, so all
   // replicas must use the same SipHash key. With FNV-1a, a client could make thousands of rows
   // collide.
   [[nodiscard]] static std::uint64_t id_of(std::string_view key) { return sip_hash(key, {}); }
-  bool check() {
-    is_exceeded_ = is_exceeded_ || changed_bytes_ + needed_bytes_ > budget_.memory_bytes;
+  bool check_memory_limit() {
+    is_exceeded_ = is_exceeded_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;
   }
 
   // The value size of each changed row, by id_of() its key.
-  HashMap<std::uint64_t, std::size_t> sizes_;
+  HashMap<std::uint64_t, std::size_t> changed_row_sizes_;
   std::uint64_t changed_bytes_ = 0;
-  std::uint64_t needed_bytes_ = 0;
+  std::uint64_t extra_memory_bytes_ = 0;
 };
 
 }  // namespace seshat

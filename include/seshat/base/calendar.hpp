@@ -41,20 +41,20 @@ namespace seshat {
     return has;
   };
   const auto has_digit = [&] { return !text.empty() && text[0] >= '0' && text[0] <= '9'; };
-  const auto take = [&](std::size_t digits, unsigned most) {
-    const unsigned number = parse_number<unsigned>(text.substr(0, digits)).value_or(most + 1);
-    ok = ok && text.size() >= digits && number <= most;
+  const auto take = [&](std::size_t digits, unsigned max_value) {
+    const unsigned number = parse_number<unsigned>(text.substr(0, digits)).value_or(max_value + 1);
+    ok = ok && text.size() >= digits && number <= max_value;
     text.remove_prefix(std::min(digits, text.size()));
     return number;
   };
-  const auto take_sixtieths = [&] { return skip(":") || has_digit() ? take(2, 59) : 0; };
+  const auto take_minutes_or_seconds = [&] { return skip(":") || has_digit() ? take(2, 59) : 0; };
   const std::chrono::year year(static_cast<int>(take(4, 9999)));
   const std::chrono::month month(skip("-") ? take(2, 12) : 0);
   const std::chrono::year_month_day date(year, month,
                                          std::chrono::day(skip("-") ? take(2, 31) : 0));
   if (!date.ok()) return std::nullopt;
   std::int64_t secs = skip("T") || skip(" ") ? take(2, 23) : 0;
-  for (int i = 0; i < 2; ++i) secs = 60 * secs + take_sixtieths();
+  for (int i = 0; i < 2; ++i) secs = 60 * secs + take_minutes_or_seconds();
   std::uint64_t us = 0;
   if (skip(".")) {
     for (std::uint64_t unit = 100'000; has_digit(); unit /= 10) us += unit * take(1, 9);
@@ -62,7 +62,7 @@ namespace seshat {
   skip(" ");
   if (const bool is_east = skip("+"); is_east || skip("-")) {
     const std::int64_t hours = take(2, 15);
-    secs += (is_east ? -60 : 60) * (60 * hours + take_sixtieths());
+    secs += (is_east ? -60 : 60) * (60 * hours + take_minutes_or_seconds());
   } else if (!skip("Z")) {
     skip("UTC");
   }

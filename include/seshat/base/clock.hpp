@@ -86,24 +86,24 @@ class PeerClock {
 
   // Starts the clock at 0. It advances by at most `step_ms` between two reads.
   explicit PeerClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
-      : step_(step_ms), asked_(now) {}
+      : max_step_(step_ms), last_read_at_(now) {}
 
   // Returns the time since construction, without pauses. `now` must not decrease, except for races
   // between threads.
   std::uint64_t now_ms(Steady::time_point now = Steady::now()) {
     const std::lock_guard lock(mutex_);
-    if (now > asked_) {
-      counted_ += std::min<Steady::duration>(now - asked_, step_);
-      asked_ = now;
+    if (now > last_read_at_) {
+      elapsed_ += std::min<Steady::duration>(now - last_read_at_, max_step_);
+      last_read_at_ = now;
     }
-    return to_us(counted_) / 1000;
+    return to_us(elapsed_) / 1000;
   }
 
  private:
-  const std::chrono::milliseconds step_;
+  const std::chrono::milliseconds max_step_;
   std::mutex mutex_;  // guards the members below
-  Steady::time_point asked_;
-  Steady::duration counted_{0};
+  Steady::time_point last_read_at_;
+  Steady::duration elapsed_{0};
 };
 
 }  // namespace seshat

@@ -20,9 +20,9 @@
 namespace seshat {
 
 // Returns the checksum of `bytes`. For data in several pieces, pass the checksum of the previous
-// pieces as `before`.
-[[nodiscard]] std::uint32_t crc32c(std::string_view bytes, std::uint32_t before = 0);
-[[nodiscard]] std::uint64_t crc64(std::string_view bytes, std::uint64_t before = 0);
+// pieces as `previous_crc`.
+[[nodiscard]] std::uint32_t crc32c(std::string_view bytes, std::uint32_t previous_crc = 0);
+[[nodiscard]] std::uint64_t crc64(std::string_view bytes, std::uint64_t previous_crc = 0);
 
 // =================================================================================================
 // Bodies
@@ -62,10 +62,10 @@ Sum add(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
     return std::uint64_t{static_cast<unsigned char>(bytes[i])};
   };
   for (; bytes.size() >= 8; bytes.remove_prefix(8)) {
-    const std::uint64_t before = sum;
+    const std::uint64_t previous_crc = sum;
     sum = 0;
     for (std::size_t i = 0; i < 8; ++i) {
-      sum ^= tables[7 - i][(before >> (8 * i) ^ byte_at(i)) & 0xff];
+      sum ^= tables[7 - i][(previous_crc >> (8 * i) ^ byte_at(i)) & 0xff];
     }
   }
   for (std::size_t i = 0; i < bytes.size(); ++i) {
@@ -76,12 +76,12 @@ Sum add(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
 
 }  // namespace crc_detail
 
-inline std::uint32_t crc32c(std::string_view bytes, std::uint32_t before) {
-  return ~crc_detail::add(bytes, ~before, crc_detail::kCrc32c);
+inline std::uint32_t crc32c(std::string_view bytes, std::uint32_t previous_crc) {
+  return ~crc_detail::add(bytes, ~previous_crc, crc_detail::kCrc32c);
 }
 
-inline std::uint64_t crc64(std::string_view bytes, std::uint64_t before) {
-  return crc_detail::add(bytes, before, crc_detail::kCrc64);
+inline std::uint64_t crc64(std::string_view bytes, std::uint64_t previous_crc) {
+  return crc_detail::add(bytes, previous_crc, crc_detail::kCrc64);
 }
 
 }  // namespace seshat

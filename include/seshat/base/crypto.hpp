@@ -41,7 +41,7 @@ template <std::size_t kWords>
 
 // Returns whether `given` equals `wanted`. It compares every byte of `given`, also after a
 // difference, so the time depends only on the length of `given`.
-[[nodiscard]] inline bool same_secret(std::string_view given, std::string_view wanted) {
+[[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view wanted) {
   std::size_t difference = given.size() ^ wanted.size();
   const std::string_view against = wanted.empty() ? std::string_view("\0", 1) : wanted;
   std::size_t at = 0;

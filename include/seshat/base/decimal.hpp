@@ -38,10 +38,10 @@ class Decimal {
  private:
   __extension__ using Units = __int128;
 
-  static constexpr int kPlaces = 17;
+  static constexpr int kDecimalPlaces = 17;
   static constexpr double kExactBelow = 1e20;  // the sum of two smaller numbers fits in Units
 
-  [[nodiscard]] static std::optional<Units> exact(std::string_view digits, int exponent);
+  [[nodiscard]] static std::optional<Units> to_units(std::string_view digits, int exponent);
 
   bool is_exact_ = true;
   Units units_ = 0;
@@ -54,11 +54,11 @@ class Decimal {
 
 // Returns `digits` times 10^exponent in units of 10^-17, rounded, or nullopt on overflow. `digits`
 // may contain a decimal point.
-inline std::optional<Decimal::Units> Decimal::exact(std::string_view digits, int exponent) {
+inline std::optional<Decimal::Units> Decimal::to_units(std::string_view digits, int exponent) {
   Units units = 0;
   const std::size_t point = std::min(digits.find('.'), digits.size());
-  int place =
-      kPlaces + exponent + static_cast<int>(point);  // the next digit is worth 10^(place - 1)
+  int place = kDecimalPlaces + exponent +
+              static_cast<int>(point);  // the next digit is worth 10^(place - 1)
   for (const char c : digits) {
     if (c == '.') continue;
     --place;
@@ -104,7 +104,7 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
       std::from_chars(power.data(), power.data() + power.size(), exponent);
     }
     const std::optional<Units> units =
-        std::abs(exponent) > 400 ? std::optional<Units>(0) : exact(rest.substr(0, e), exponent);
+        std::abs(exponent) > 400 ? std::optional<Units>(0) : to_units(rest.substr(0, e), exponent);
     decimal.is_exact_ = units.has_value();
     decimal.units_ = units.value_or(0);
   }
@@ -134,8 +134,8 @@ inline std::string Decimal::text() const {
   }
   Units left = units_ < 0 ? -units_ : units_;
   std::string digits;  // from the last digit to the first
-  for (int place = 0; place <= kPlaces || left > 0; ++place, left /= 10) {
-    if (place == kPlaces) digits += '.';
+  for (int place = 0; place <= kDecimalPlaces || left > 0; ++place, left /= 10) {
+    if (place == kDecimalPlaces) digits += '.';
     digits += static_cast<char>('0' + static_cast<int>(left % 10));
   }
   const std::size_t last = digits.find_first_not_of('0');

@@ -28,7 +28,7 @@ class GlobMatcher {
  public:
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
   // A step limit that is low enough for the event loop: about 2 ms.
-  static constexpr std::uint64_t kFewSteps = 1'000'000;
+  static constexpr std::uint64_t kEventLoopSteps = 1'000'000;
 
   constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
 
@@ -41,7 +41,7 @@ class GlobMatcher {
   [[nodiscard]] constexpr std::uint64_t steps() const { return steps_; }
 
  private:
-  static constexpr std::uint64_t kStepsToBegin = 4;
+  static constexpr std::uint64_t kSetupSteps = 4;
 
   std::uint64_t max_steps_;
   std::uint64_t steps_ = 0;
@@ -121,7 +121,7 @@ constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view t
   std::size_t i = 0;
   std::size_t star = kNone;  // pattern position after the last star seen
   std::size_t star_i = 0;    // end of the text that the last star matches
-  steps_ += kStepsToBegin;
+  steps_ += kSetupSteps;
   while (!is_exhausted()) {
     if (at < pattern.size() && pattern[at] == '*') {
       star = ++at;

@@ -53,21 +53,23 @@ using SipKey = std::array<std::uint64_t, 2>;
 
 struct KeyedHash {
   [[nodiscard]] std::size_t operator()(std::string_view text) const {
-    return sip_hash(text, secret().of_texts);
+    return sip_hash(text, secret().sip_key);
   }
   // Hashes a number by multiply-add-shift (Dietzfelbinger), which is pairwise independent.
   [[nodiscard]] std::size_t operator()(std::uint64_t number) const noexcept {
-    const Secret& known = secret();
-    return static_cast<std::size_t>((known.factor * number + known.summand) >> 64);
+    const Secret& keys = secret();
+    return static_cast<std::size_t>((keys.factor * number + keys.summand) >> 64);
   }
 
  private:
   __extension__ using Wide = unsigned __int128;
   struct Secret {
-    [[nodiscard]] static Wide draw() { return Wide{system_random()} << 64 | system_random(); }
-    SipKey of_texts = {system_random(), system_random()};
-    Wide factor = draw();
-    Wide summand = draw();
+    [[nodiscard]] static Wide random_wide() {
+      return Wide{system_random()} << 64 | system_random();
+    }
+    SipKey sip_key = {system_random(), system_random()};
+    Wide factor = random_wide();
+    Wide summand = random_wide();
   };
   [[nodiscard]] static const Secret& secret() {
     static const Secret kSecret;

@@ -151,11 +151,11 @@ class Logger {
 
  private:
   // Further distinct messages share a counter.
-  static constexpr std::size_t kMaxCountedEvents = 256;
+  static constexpr std::size_t kMaxCountedMessages = 256;
 
   struct Repeats {
     std::uint64_t lines = 0;
-    std::uint64_t left_out = 0;
+    std::uint64_t suppressed_lines = 0;
     LogLevel level = LogLevel::kInfo;
     LogPart part = LogPart::kServer;
   };
@@ -348,9 +348,9 @@ inline void Logger::report_repeats() const {
     ended.swap(shared_->repeats);
   }
   for (const auto& [message, repeats] : ended) {
-    if (repeats.left_out == 0) continue;
+    if (repeats.suppressed_lines == 0) continue;
     write_line(repeats.level, repeats.part, "repeated lines were left out",
-               {{"event", message}, {"lines", repeats.left_out}});
+               {{"event", message}, {"lines", repeats.suppressed_lines}});
   }
 }
 
@@ -359,14 +359,14 @@ inline bool Logger::count_line(LogLevel level, std::string_view message) const {
   const std::lock_guard lock(shared_->mutex);
   auto found = shared_->repeats.find(message);
   if (found == shared_->repeats.end()) {
-    const bool has_room = shared_->repeats.size() < kMaxCountedEvents;
+    const bool has_room = shared_->repeats.size() < kMaxCountedMessages;
     found = shared_->repeats.try_emplace(has_room ? std::string(message) : "others").first;
   }
   Repeats& repeats = found->second;
   repeats.level = level;
   repeats.part = part_;
   if (++repeats.lines <= kMaxRepeatsPerSecond) return true;
-  ++repeats.left_out;
+  ++repeats.suppressed_lines;
   return false;
 }
 

@@ -82,7 +82,7 @@ class LogQueue {
 
   // Installs signal handlers that flush this queue if the process crashes. Only one queue per
   // process can use this.
-  void flush_in_crashes() const;
+  void flush_on_crash() const;
 
  private:
   struct State {
@@ -90,8 +90,8 @@ class LogQueue {
     Write write;
     std::mutex mutex;
     std::condition_variable changed;
-    std::string waiting;             // complete lines that are not written yet
-    std::uint64_t without_room = 0;  // lines that were dropped because `waiting` was full
+    std::string waiting;              // complete lines that are not written yet
+    std::uint64_t dropped_lines = 0;  // lines that were dropped because `waiting` was full
     bool is_closing = false;
     std::atomic<bool> is_idle = true;  // read by the crash handler, which must not lock
   };
@@ -115,11 +115,11 @@ class LogQueue {
 // Makes stderr non-blocking for code that writes to it directly, such as a library or a failed
 // assertion. Output that finds no room is lost. Other processes that share the pipe or terminal are
 // not affected. Has no effect on sockets, nor on the terminal of another user.
-void never_wait_for_stderr();
+void make_stderr_nonblocking();
 
 // Opens /dev/null for stdin, stdout and stderr where they are closed. Otherwise the next file that
 // is opened, such as a database file, could get the number of stderr and receive its output.
-void occupy_standard_files();
+void reserve_standard_fds();
 
 // =================================================================================================
 // Bodies
@@ -165,7 +165,7 @@ inline CrashHandling& crash_handling() {
 }  // namespace log_detail
 
 inline LogQueue::LogQueue(LogFormat format)
-    // Duplicate stderr, because never_wait_for_stderr() may replace the original.
+    // Duplicate stderr, because make_stderr_nonblocking() may replace the original.
     : LogQueue(format, [file = ::fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 3)](std::string_view text) {
         return log_detail::write_to_file(file, text);
       }) {}
@@ -177,8 +177,8 @@ inline void LogQueue::push(State& state, std::string_view line) {
   // keeps the order, and the count appears where the lines are missing. A single line may have any
   // length.
   const bool has_room = state.waiting.size() + line.size() <= kMaxWaitingBytes;
-  if (!state.waiting.empty() && (state.without_room != 0 || !has_room)) {
-    ++state.without_room;
+  if (!state.waiting.empty() && (state.dropped_lines != 0 || !has_room)) {
+    ++state.dropped_lines;
     return;
   }
   state.is_idle = false;
@@ -193,28 +193,29 @@ inline void LogQueue::write_lines(State& state) {
   std::uint64_t lost = 0;
   bool is_line_cut = false;
   std::string lines;
-  const Logger note(LogLevel::kWarn, state.format, [&](std::string_view line) { lines += line; });
+  const Logger loss_logger(LogLevel::kWarn, state.format,
+                           [&](std::string_view line) { lines += line; });
   std::unique_lock lock(state.mutex);
   while (true) {
     state.changed.wait(lock, [&] { return !state.waiting.empty() || state.is_closing; });
     if (state.waiting.empty()) return;
     lines.assign(is_line_cut ? 1 : 0, '\n');
-    if (lost != 0) note.warn("log lines were lost", {{"lines", lost}});
+    if (lost != 0) loss_logger.warn("log lines were lost", {{"lines", lost}});
     const std::size_t head = lines.size();
     lines += state.waiting;
     state.waiting.clear();
-    const std::uint64_t without_room = std::exchange(state.without_room, 0);
+    const std::uint64_t dropped_lines = std::exchange(state.dropped_lines, 0);
     lock.unlock();
     const std::size_t written = state.write(lines);
     if (written != 0) is_line_cut = lines[written - 1] != '\n';
-    lost = without_room + (written < head ? lost : 0) +
+    lost = dropped_lines + (written < head ? lost : 0) +
            log_detail::count_lines(std::string_view(lines).substr(std::max(written, head)));
     lock.lock();
     state.is_idle = state.waiting.empty();
   }
 }
 
-inline void LogQueue::flush_in_crashes() const {
+inline void LogQueue::flush_on_crash() const {
   log_detail::CrashHandling& handling = log_detail::crash_handling();
   handling.queue = state_;
   struct sigaction action{};
@@ -237,19 +238,19 @@ inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   if (info->si_code <= 0) (void)::raise(signal);
 }
 
-inline void never_wait_for_stderr() {
-  struct stat about{};
-  if (::fstat(STDERR_FILENO, &about) != 0) return;
-  if (!S_ISFIFO(about.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
+inline void make_stderr_nonblocking() {
+  struct stat status{};
+  if (::fstat(STDERR_FILENO, &status) != 0) return;
+  if (!S_ISFIFO(status.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
   // O_NONBLOCK belongs to the open file description, which other processes may share. So open a new
   // one.
-  const int own = ::open("/dev/fd/2", O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-  if (own < 0) return;
-  (void)::dup2(own, STDERR_FILENO);
-  (void)::close(own);
+  const int nonblocking_fd = ::open("/dev/fd/2", O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+  if (nonblocking_fd < 0) return;
+  (void)::dup2(nonblocking_fd, STDERR_FILENO);
+  (void)::close(nonblocking_fd);
 }
 
-inline void occupy_standard_files() {
+inline void reserve_standard_fds() {
   for (const int file : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
     // Reuses descriptor `file`.
     if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);

@@ -31,19 +31,19 @@ class Mailbox {
       : wake_(std::move(wake)), max_droppable_(max_droppable) {}
 
   void push(Item item) {
-    bool wakes = false;
+    bool must_wake = false;
     {
       const std::lock_guard lock(mutex_);
       items_.push_back(std::move(item));
-      wakes = claim_locked();
+      must_wake = claim_wake_up_locked();
     }
-    if (wakes) wake_();
+    if (must_wake) wake_();
   }
 
   // Pushes all items with one lock and at most one wake-up. `items` is empty afterwards.
   void push_all(std::vector<Item>& items) {
     if (items.empty()) return;
-    bool wakes = false;
+    bool must_wake = false;
     {
       const std::lock_guard lock(mutex_);
       if (items_.empty()) {
@@ -51,31 +51,31 @@ class Mailbox {
       } else {
         std::move(items.begin(), items.end(), std::back_inserter(items_));
       }
-      wakes = claim_locked();
+      must_wake = claim_wake_up_locked();
     }
     items.clear();
-    if (wakes) wake_();
+    if (must_wake) wake_();
   }
 
-  // Adds an item without waking the owner. Call claim() afterwards.
-  void leave(Item item) {
+  // Adds an item without waking the owner. Call claim_wake_up() afterwards.
+  void push_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
     items_.push_back(std::move(item));
   }
   // Adds an item that may be lost, without waking the owner. Drops it and returns false if
   // `max_droppable` such items are already queued.
-  [[nodiscard]] bool leave_droppable(Item item) {
+  [[nodiscard]] bool push_droppable_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
-    if (droppable_ >= max_droppable_) return false;
-    ++droppable_;
+    if (droppable_count_ >= max_droppable_) return false;
+    ++droppable_count_;
     items_.push_back(std::move(item));
     return true;
   }
   // Returns true if the caller must wake the owner: there are items, and no other call has taken on
   // the wake-up since the last take().
-  [[nodiscard]] bool claim() {
+  [[nodiscard]] bool claim_wake_up() {
     const std::lock_guard lock(mutex_);
-    return claim_locked();
+    return claim_wake_up_locked();
   }
 
   // Moves all items into `items`, whose memory is reused.
@@ -83,19 +83,21 @@ class Mailbox {
     items.clear();
     const std::lock_guard lock(mutex_);
     std::swap(items, items_);
-    droppable_ = 0;
-    claimed_ = false;
+    droppable_count_ = 0;
+    is_wake_up_claimed_ = false;
   }
 
  private:
-  [[nodiscard]] bool claim_locked() { return !items_.empty() && !std::exchange(claimed_, true); }
+  [[nodiscard]] bool claim_wake_up_locked() {
+    return !items_.empty() && !std::exchange(is_wake_up_claimed_, true);
+  }
 
   std::function<void()> wake_;
   std::size_t max_droppable_;
   std::mutex mutex_;
   std::vector<Item> items_;
-  std::size_t droppable_ = 0;
-  bool claimed_ = false;  // the owner was woken, or will be, since the last take
+  std::size_t droppable_count_ = 0;
+  bool is_wake_up_claimed_ = false;  // the owner was woken, or will be, since the last take
 };
 
 // A lock whose holder also does the work of other threads.
@@ -112,14 +114,14 @@ class CombiningLock {
  public:
   // Acquires the lock, waiting if necessary. Only the owner's thread may call it.
   void lock() {
-    waits_ = true;
+    is_owner_waiting_ = true;
     mutex_.lock();
-    waits_ = false;
+    is_owner_waiting_ = false;
   }
   // Releases the lock. Returns true if another thread has left work, which the caller must now run.
   [[nodiscard]] bool unlock() {
     mutex_.unlock();
-    return left_.exchange(false);
+    return has_pending_work_.exchange(false);
   }
 
   // Runs work() now, or leaves it to the thread that holds the lock. Returns true if there is more
@@ -128,18 +130,18 @@ class CombiningLock {
   [[nodiscard]] bool try_run(const Work& work) {
     // Set the flag before try_lock(). The holder checks the flag after unlocking, so either it sees
     // the flag, or it has unlocked before our try_lock().
-    left_.exchange(true);
-    if (waits_ || !mutex_.try_lock()) return false;
-    left_.exchange(false);
+    has_pending_work_.exchange(true);
+    if (is_owner_waiting_ || !mutex_.try_lock()) return false;
+    has_pending_work_.exchange(false);
     work();
     return unlock();
   }
 
  private:
   Mutex mutex_;
-  std::atomic<bool> waits_{false};
+  std::atomic<bool> is_owner_waiting_{false};
   // Another thread has left work. Accessed only by exchange(), which orders the threads.
-  std::atomic<bool> left_{false};
+  std::atomic<bool> has_pending_work_{false};
 };
 
 }  // namespace seshat

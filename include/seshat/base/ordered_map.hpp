@@ -39,30 +39,31 @@ class OrderedMap {
   using VisitRow = std::function<bool(Lookup lookup, std::string_view value)>;
   [[nodiscard]] virtual Lookup get_all(std::span<const std::string> keys,
                                        const VisitRow& visit) const;
-  // scan_parts() calls visit(key, value, skip_to) for the rows in [from, to), until that returns
+  // scan_with_skips() calls visit(key, value, skip_to) for the rows in [from, to), until that returns
   // false. If visit() sets `skip_to` to a later key, the scan seeks to it. The maps of a store scan
   // a consistent snapshot. Returns kFound on success, and kNotInMemory if this map can't scan.
   using VisitOrSkip =
       std::function<bool(std::string_view key, std::string_view value, std::string& skip_to)>;
-  [[nodiscard]] virtual Lookup scan_parts(std::string_view /*from*/, std::string_view /*to*/,
-                                          const VisitOrSkip& /*visit*/) const {
+  [[nodiscard]] virtual Lookup scan_with_skips(std::string_view /*from*/, std::string_view /*to*/,
+                                               const VisitOrSkip& /*visit*/) const {
     return Lookup::kNotInMemory;
   }
-  // scan_bounded() is like scan_parts(), but can stop within a long run of tombstones (deleted rows
-  // that are not compacted yet). After about a thousand of them, it calls passed(key) with its
+  // scan_bounded() is like scan_with_skips(), but can stop within a long run of tombstones (deleted rows
+  // that are not compacted yet). After about a thousand of them, it calls on_tombstone_run(key) with its
   // position, and stops if that returns false. All rows before that key have been visited.
-  using Passed = std::function<bool(std::string_view key)>;
+  using OnTombstoneRun = std::function<bool(std::string_view key)>;
   [[nodiscard]] virtual Lookup scan_bounded(std::string_view from, std::string_view to,
                                             const VisitOrSkip& visit,
-                                            const Passed& /*on_tombstone_run*/) const {
-    return scan_parts(from, to, visit);
+                                            const OnTombstoneRun& /*on_tombstone_run*/) const {
+    return scan_with_skips(from, to, visit);
   }
-  // Calls visit(key, value) for the rows in [from, to), until it returns false. See scan_parts().
+  // Calls visit(key, value) for the rows in [from, to), until it returns false. See scan_with_skips().
   template <class Visit>
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, Visit visit) const {
-    return scan_parts(from, to, [&](std::string_view key, std::string_view value, std::string&) {
-      return visit(key, value);
-    });
+    return scan_with_skips(from, to,
+                           [&](std::string_view key, std::string_view value, std::string&) {
+                             return visit(key, value);
+                           });
   }
   // Counts work that reads no row, such as a search in a row that was read before, as if it had
   // read this many bytes. Returns false if the request must end, because that exceeds its limit
@@ -87,8 +88,8 @@ class FailedMap final : public OrderedMap {
   [[nodiscard]] Lookup get(std::string_view /*key*/, std::string& /*value*/) const override {
     return Lookup::kFailed;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view /*from*/, std::string_view /*to*/,
-                                  const VisitOrSkip& /*visit*/) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view /*from*/, std::string_view /*to*/,
+                                       const VisitOrSkip& /*visit*/) const override {
     return Lookup::kFailed;
   }
 };
@@ -110,7 +111,7 @@ struct ChangedRow {
 
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
 using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
-// Scans `below` with a batch's changes laid over it. Batches implement scan_parts() with this.
+// Scans `below` with a batch's changes laid over it. Batches implement scan_with_skips() with this.
 [[nodiscard]] inline Lookup scan_with_changes(const OrderedMap& below,
                                               const FirstChange& first_change,
                                               std::string_view from, std::string_view to,
@@ -124,7 +125,7 @@ using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key
     if (next.empty()) next.assign(row.key) += '\0';
     if (change && change->key < next) change = first_change(next);
   };
-  const Lookup lookup = below.scan_parts(
+  const Lookup lookup = below.scan_with_skips(
       from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
         while (continues && change && change->key <= key) take(*change);
         if (continues && next <= key) take({key, value});
@@ -158,9 +159,9 @@ class HashedBatch final : public Batch {
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return batch_.get(key, value);
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return batch_.scan_parts(from, to, visit);
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
+    return batch_.scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     hash_ += fold_hash(value, fold_hash(key));

@@ -51,12 +51,13 @@ namespace seshat {
 
 // Returns how many files this process may have open (the soft limit).
 [[nodiscard]] inline std::size_t open_file_limit() {
-  constexpr std::size_t kPlenty = std::numeric_limits<int>::max();
+  constexpr std::size_t kUnlimitedFiles = std::numeric_limits<int>::max();
 #if __has_include(<sys/resource.h>)
   rlimit limit{};
-  if (getrlimit(RLIMIT_NOFILE, &limit) == 0) return std::min<rlim_t>(limit.rlim_cur, kPlenty);
+  if (getrlimit(RLIMIT_NOFILE, &limit) == 0)
+    return std::min<rlim_t>(limit.rlim_cur, kUnlimitedFiles);
 #endif
-  return kPlenty;
+  return kUnlimitedFiles;
 }
 
 // Raises the soft limit towards `wanted`, and the hard limit if that is permitted.
@@ -73,7 +74,7 @@ inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
 
 // Removes all permissions of the group and of other users. Does nothing if `path` is missing or
 // belongs to another user, or if its file system has no permissions.
-inline void keep_private(const std::string& path) {
+inline void restrict_to_owner(const std::string& path) {
   struct stat status{};
   if (::stat(path.c_str(), &status) != 0 || (status.st_mode & (S_IRWXG | S_IRWXO)) == 0) return;
   (void)::chmod(path.c_str(), status.st_mode & (S_IRWXU | S_ISGID));
@@ -143,21 +144,21 @@ inline void give_back_free_memory() {
 
 namespace machine_memory_detail {
 
-struct GroupMount {
+struct CgroupMount {
   std::string path;  // where the hierarchy is mounted
   std::string top;   // the cgroup that appears at `path`
   bool is_v2 = false;
 };
 
-[[nodiscard]] inline bool lists(std::string_view names, std::string_view name) {
+[[nodiscard]] inline bool list_contains(std::string_view names, std::string_view name) {
   const std::vector<std::string_view> all = split(names, ",");
   return std::ranges::find(all, name) != all.end();
 }
 
 // Returns the mounted cgroup hierarchies that can limit memory. A line of mountinfo has the form
 // "36 35 0:30 TOP PATH OPTIONS ... - TYPE SOURCE OPTIONS"; see proc_pid_mountinfo(5).
-[[nodiscard]] inline std::vector<GroupMount> group_mounts(const std::string& root) {
-  std::vector<GroupMount> mounts;
+[[nodiscard]] inline std::vector<CgroupMount> cgroup_mounts(const std::string& root) {
+  std::vector<CgroupMount> mounts;
   std::ifstream file(root + "/proc/self/mountinfo");
   for (std::string line; std::getline(file, line);) {
     const std::size_t dash = line.find(" - ");
@@ -165,18 +166,19 @@ struct GroupMount {
     std::istringstream front(line.substr(0, dash));
     std::istringstream back(line.substr(dash + 3));
     std::string skipped, type, options;
-    GroupMount mount;
+    CgroupMount mount;
     front >> skipped >> skipped >> skipped >> mount.top >> mount.path;
     back >> type >> skipped >> options;
     mount.is_v2 = type == "cgroup2";
-    if (mount.is_v2 || (type == "cgroup" && lists(options, "memory"))) mounts.push_back(mount);
+    if (mount.is_v2 || (type == "cgroup" && list_contains(options, "memory")))
+      mounts.push_back(mount);
   }
   return mounts;
 }
 
 // Returns the path of this process' cgroup, from a line "0::PATH" (v2) or "4:memory:PATH" (v1); see
 // cgroups(7).
-[[nodiscard]] inline std::string group_path(const std::string& root, bool is_v2) {
+[[nodiscard]] inline std::string cgroup_path(const std::string& root, bool is_v2) {
   std::ifstream file(root + "/proc/self/cgroup");
   for (std::string line; std::getline(file, line);) {
     const std::size_t first = line.find(':');
@@ -184,7 +186,8 @@ struct GroupMount {
     if (second == std::string::npos) continue;
     const std::string_view controllers =
         std::string_view(line).substr(first + 1, second - first - 1);
-    if (is_v2 ? controllers.empty() : lists(controllers, "memory")) return line.substr(second + 1);
+    if (is_v2 ? controllers.empty() : list_contains(controllers, "memory"))
+      return line.substr(second + 1);
   }
   return "/";
 }
@@ -207,8 +210,9 @@ struct GroupMount {
   return kUnlimitedMemory;
 }
 
-[[nodiscard]] inline std::uint64_t limit_in(const GroupMount& mount, const std::string& root) {
-  std::string group = group_path(root, mount.is_v2);
+[[nodiscard]] inline std::uint64_t memory_limit_in(const CgroupMount& mount,
+                                                   const std::string& root) {
+  std::string group = cgroup_path(root, mount.is_v2);
   if (mount.top != "/") {
     const bool is_visible = (group + "/").starts_with(mount.top + "/");
     group = is_visible ? group.substr(mount.top.size()) : "";
@@ -230,8 +234,8 @@ struct GroupMount {
 
 inline std::uint64_t control_group_memory_bytes(const std::string& root) {
   std::uint64_t limit_bytes = kUnlimitedMemory;
-  for (const auto& mount : machine_memory_detail::group_mounts(root)) {
-    limit_bytes = std::min(limit_bytes, machine_memory_detail::limit_in(mount, root));
+  for (const auto& mount : machine_memory_detail::cgroup_mounts(root)) {
+    limit_bytes = std::min(limit_bytes, machine_memory_detail::memory_limit_in(mount, root));
   }
   return limit_bytes;
 }
@@ -258,13 +262,13 @@ class CpuShortage {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // A shortage begins when the thread waits for more than kShortAbove of its runnable time, and
-  // ends below kEnoughBelow. Some waiting is normal: even on a free core, a woken thread waits a
+  // A shortage begins when the thread waits for more than kShortageBeginShare of its runnable time, and
+  // ends below kShortageEndShare. Some waiting is normal: even on a free core, a woken thread waits a
   // few microseconds and then runs for a few tens.
-  static constexpr double kShortAbove = 0.33;
-  static constexpr double kEnoughBelow = 0.25;
+  static constexpr double kShortageBeginShare = 0.33;
+  static constexpr double kShortageEndShare = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show a shortage.
-  static constexpr double kMinShare = 0.01;
+  static constexpr double kMinRunnableShare = 0.01;
   static constexpr std::chrono::milliseconds kInterval{100};
 
   explicit CpuShortage(const char* file = "/proc/thread-self/schedstat")
@@ -278,18 +282,19 @@ class CpuShortage {
   // Returns whether the thread often waits. Measures at most once per kInterval, and otherwise
   // returns the last result.
   [[nodiscard]] bool measure(Clock::time_point now) {
-    if (last_ && now - last_->at < kInterval) return short_;
+    if (last_sample_ && now - last_sample_->at < kInterval) return has_shortage_;
     const std::optional<Times> times = read();
-    if (!times) return short_ = false;
-    if (last_) {
-      const std::chrono::duration<double, std::nano> since = now - last_->at;
-      const double waited_ns = times->waited_ns - last_->times.waited_ns;
-      const double wanted_ns = waited_ns + times->ran_ns - last_->times.ran_ns;
-      short_ = wanted_ns > kMinShare * since.count() &&
-               waited_ns > (short_ ? kEnoughBelow : kShortAbove) * wanted_ns;
+    if (!times) return has_shortage_ = false;
+    if (last_sample_) {
+      const std::chrono::duration<double, std::nano> since = now - last_sample_->at;
+      const double waited_ns = times->waited_ns - last_sample_->times.waited_ns;
+      const double runnable_ns = waited_ns + times->ran_ns - last_sample_->times.ran_ns;
+      has_shortage_ =
+          runnable_ns > kMinRunnableShare * since.count() &&
+          waited_ns > (has_shortage_ ? kShortageEndShare : kShortageBeginShare) * runnable_ns;
     }
-    last_ = {now, *times};
-    return short_;
+    last_sample_ = {now, *times};
+    return has_shortage_;
   }
 
  private:
@@ -297,7 +302,7 @@ class CpuShortage {
     double ran_ns;
     double waited_ns;
   };
-  struct Look {
+  struct Sample {
     Clock::time_point at;
     Times times;
   };
@@ -314,8 +319,8 @@ class CpuShortage {
   }
 
   int file_;
-  std::optional<Look> last_;
-  bool short_ = false;
+  std::optional<Sample> last_sample_;
+  bool has_shortage_ = false;
 };
 
 }  // namespace seshat

@@ -52,8 +52,8 @@ inline bool notify(std::string_view state) {
   if (socket < 0) return false;
   // Pass the exact address length, because an abstract socket name is not null-terminated.
   const auto length = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + name.size());
-  const timeval patience{0, kMaxWaitMs * 1000};
-  (void)::setsockopt(socket, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof(patience));
+  const timeval timeout{0, kMaxWaitMs * 1000};
+  (void)::setsockopt(socket, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
   const ssize_t sent = ::sendto(socket, state.data(), state.size(), 0,
                                 reinterpret_cast<const sockaddr*>(&address), length);
   ::close(socket);

@@ -28,12 +28,12 @@ class UnauthenticatedConnections {
   using Id = std::uint64_t;
 
   void add(Id id, std::string_view host) {
-    const Hosts::iterator place = hosts_.try_emplace(std::string(host)).first;
-    std::set<Id>& ids = place->second;
+    const Hosts::iterator host_entry = hosts_.try_emplace(std::string(host)).first;
+    std::set<Id>& ids = host_entry->second;
     if (!ids.empty()) ranks_.erase(rank_of(ids));
     ids.insert(id);
     ranks_.insert(rank_of(ids));
-    host_of_.emplace(id, place);
+    host_of_.emplace(id, host_entry);
   }
   // Removes a connection that has authenticated or closed. An unknown id is ignored.
   void remove(Id id) {

@@ -96,23 +96,23 @@ class WorkPool {
 // std::lock_guard.
 class WorkLimit {
  public:
-  explicit WorkLimit(std::size_t threads) : free_(threads) {}
+  explicit WorkLimit(std::size_t threads) : free_permits_(threads) {}
 
   void lock() {
     std::unique_lock lock(mutex_);
-    freed_.wait(lock, [this] { return free_ > 0; });
-    --free_;
+    freed_.wait(lock, [this] { return free_permits_ > 0; });
+    --free_permits_;
   }
   void unlock() {
     const std::lock_guard lock(mutex_);
-    ++free_;
+    ++free_permits_;
     freed_.notify_one();
   }
 
  private:
   std::mutex mutex_;
   std::condition_variable freed_;
-  std::size_t free_;
+  std::size_t free_permits_;
 };
 
 // A thread that calls a function repeatedly and sleeps before each call. The owner calls start()

@@ -56,12 +56,12 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
 // Reads every WAL record in `directory` (an sql.archive_dir), and reports the time ranges that can
 // be restored, any gaps, and damaged files.
 [[nodiscard]] inline Result<ArchiveReport> check_archive(const std::string& directory) {
-  const auto names = backup::names_in(directory);
+  const auto names = backup::list_folder(directory);
   if (!names) return names.error();
   ArchiveReport report;
   for (const std::string& name : *names) {
     if (name.find_first_not_of("0123456789-") != name.npos) continue;
-    const std::string history = backup::place_in(directory, name);
+    const std::string history = backup::join_path(directory, name);
     const auto folders = postgres::node_folders(history);
     auto wal = folders ? postgres::ArchivedWal::open(*folders) : folders.error();
     if (!wal) return wal.error();

@@ -60,20 +60,21 @@ struct BackupSummary {
 // Reads the records of a backup from a running node, with SESHAT.BACKUP READ.
 class NodeRecords final : public backup::Source {
  public:
-  // Continues the backup that `client` has just started. `begun` is the reply to its SESHAT.BACKUP
+  // Continues the backup that `client` has just started. `begin_reply` is the reply to its SESHAT.BACKUP
   // BEGIN.
-  NodeRecords(std::shared_ptr<Client> client, const resp::Value& begun, const Options& options)
+  NodeRecords(std::shared_ptr<Client> client, const resp::Value& begin_reply,
+              const Options& options)
       : client_(std::move(client)), options_(options) {
-    info_.cluster_id = detail::cell(begun, "cluster");
-    info_.index = detail::number(begun, "index").value_or(0);
-    info_.term = detail::number(begun, "term").value_or(0);
-    info_.taken_at_ms = detail::number(begun, "taken-at-ms").value_or(0);
-    info_.key_count = detail::number(begun, "keys").value_or(0);
-    info_.version = detail::cell(begun, "version");
-    info_.has_high_databases = detail::cell(begun, "high-databases") == "yes";
-    const resp::Value* shards = detail::field(begun, "shards");
+    info_.cluster_id = detail::cell(begin_reply, "cluster");
+    info_.index = detail::number(begin_reply, "index").value_or(0);
+    info_.term = detail::number(begin_reply, "term").value_or(0);
+    info_.taken_at_ms = detail::number(begin_reply, "taken-at-ms").value_or(0);
+    info_.key_count = detail::number(begin_reply, "keys").value_or(0);
+    info_.version = detail::cell(begin_reply, "version");
+    info_.has_high_databases = detail::cell(begin_reply, "high-databases") == "yes";
+    const resp::Value* shards = detail::field(begin_reply, "shards");
     if (shards == nullptr) return;
-    info_.keeps_database_0 = detail::cell(begun, "keep-database-0") == "yes";
+    info_.keeps_database_0 = detail::cell(begin_reply, "keep-database-0") == "yes";
     for (const resp::Value& shard : shards->elements) {
       const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
       info_.shards.push_back({number("shard"), number("index"), number("term")});
@@ -83,21 +84,21 @@ class NodeRecords final : public backup::Source {
   [[nodiscard]] const backup::Info& info() const override { return info_; }
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
-    if (rest_.empty()) {
-      if (Result<void> done = read_piece(); !done) return done.error();
-      if (rest_.empty()) return false;
+    if (unparsed_.empty()) {
+      if (Result<void> done = read_chunk(); !done) return done.error();
+      if (unparsed_.empty()) return false;
     }
-    if (backup::take_record(rest_, record) == backup::Taken::kRecord) return true;
+    if (backup::take_record(unparsed_, record) == backup::ParseStatus::kRecord) return true;
     return Error{
         "the node sent records that this version of seshat does not know: use the version of "
         "the node"};
   }
 
  private:
-  [[nodiscard]] Result<void> read_piece() {
+  [[nodiscard]] Result<void> read_chunk() {
     const std::string address = join_address(options_.address.host, options_.address.port);
     Result<resp::Value> reply =
-        client_->ask({"SESHAT.BACKUP", "READ"}, detail::in_ms(options_.answer_timeout_ms));
+        client_->ask({"SESHAT.BACKUP", "READ"}, detail::deadline_in_ms(options_.answer_timeout_ms));
     if (!reply) {
       return Error{"the node at " + address + " did not finish the backup: " + reply.error().text +
                    "; try again, or ask another node with --addr HOST:PORT"};
@@ -106,16 +107,16 @@ class NodeRecords final : public backup::Source {
       return Error{"the node at " + address +
                    " did not finish the backup: " + detail::text_for_users(reply->text, address)};
     }
-    piece_ = std::move(reply->text);
-    rest_ = piece_;
+    chunk_ = std::move(reply->text);
+    unparsed_ = chunk_;
     return {};
   }
 
   std::shared_ptr<Client> client_;
   const Options& options_;
   backup::Info info_;
-  std::string piece_;
-  std::string_view rest_;  // the part of `piece_` that has not been parsed yet
+  std::string chunk_;
+  std::string_view unparsed_;  // the part of `chunk_` that has not been parsed yet
 };
 
 // ---- One backup ---------------------------------------------------------------------------------
@@ -180,20 +181,20 @@ inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
                              std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
   if (Result<void> paused = sql.copy_and_pause(err); !paused) return refusal(paused.error().text);
-  Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
-  if (begun.code != kDone) return begun;
+  Answer begin_reply = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+  if (begin_reply.code != kDone) return begin_reply;
   const Result<void> finished = sql.resume_and_finish();
-  return finished ? begun : refusal(finished.error().text);
+  return finished ? begin_reply : refusal(finished.error().text);
 }
 
-inline Result<void> take_step(const Options& options, Client& client, const char* step) {
-  const Deadline give_up = in_ms(options.timeout_ms);
-  for (;; std::this_thread::sleep_for(kFirstWait)) {
+inline Result<void> send_backup_step(const Options& options, Client& client, const char* step) {
+  const Deadline deadline = deadline_in_ms(options.timeout_ms);
+  for (;; std::this_thread::sleep_for(kMinRetryDelay)) {
     const Result<resp::Value> reply =
-        client.ask({"SESHAT.BACKUP", step}, in_ms(options.answer_timeout_ms));
+        client.ask({"SESHAT.BACKUP", step}, deadline_in_ms(options.answer_timeout_ms));
     if (!reply) return reply.error();
     if (reply->kind != resp::Kind::kError) return {};
-    if (!is_temporary(*reply) || SteadyClock::now() > give_up) return Error{reply->text};
+    if (!is_temporary(*reply) || SteadyClock::now() > deadline) return Error{reply->text};
   }
 }
 
@@ -210,43 +211,44 @@ inline Result<void> copy_records(NodeRecords& records, backup::Sink& writer, std
   return {};
 }
 
-// Writes one backup to `place` (a path, a URL or "-") and fills in `summary`. The file is created
+// Writes one backup to `location` (a path, a URL or "-") and fills in `summary`. The file is created
 // first, so that a wrong name is noticed at once. Scheduled backups share one temporary file name,
 // so that killed runs leave at most one partial file.
-inline Answer make_backup(const Options& options, const std::string& place, std::ostream& err,
+inline Answer make_backup(const Options& options, const std::string& location, std::ostream& err,
                           BackupSummary& summary) {
-  summary = {place, {}};
-  if (place == "-" && ::isatty(STDOUT_FILENO) == 1)
+  summary = {location, {}};
+  if (location == "-" && ::isatty(STDOUT_FILENO) == 1)
     return {kBadUsage, "a backup is not text: redirect the output, or name a file"};
   auto file = backup::OutputFile::create(
-      place, options.every_secs == 0 ? "" : backup::place_in(options.argument, "next.partial"));
+      location, options.every_secs == 0 ? "" : backup::join_path(options.argument, "next.partial"));
   if (!file) return refusal(file.error().text);
   const auto write = [&](std::string_view bytes) {
     summary.size_bytes += bytes.size();
     return file->write(bytes);
   };
   std::unique_ptr<Client> connected;
-  Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, connected, err);
-  if (begun.code != kDone) return begun;
-  const bool is_rdb = place.ends_with(".rdb");
-  const bool has_sql = cell(begun.reply, "sql") == "yes";
+  Answer begin_reply = ask(options, {"SESHAT.BACKUP", "BEGIN"}, connected, err);
+  if (begin_reply.code != kDone) return begin_reply;
+  const bool is_rdb = location.ends_with(".rdb");
+  const bool has_sql = cell(begin_reply.reply, "sql") == "yes";
   backup::Writer writer({}, write);
   if (has_sql && is_rdb) {
     err << "seshat: this backup has only the keys; for the SQL database, name a file that does not "
            "end in .rdb\n";
   } else if (has_sql && !options.without_sql) {
     SqlBackup sql(options, writer);
-    begun = begin_with_sql(options, sql, connected, err);
-    if (begun.code != kDone) return begun;
+    begin_reply = begin_with_sql(options, sql, connected, err);
+    if (begin_reply.code != kDone) return begin_reply;
     summary.sql_size_bytes = sql.size_bytes();
   }
 
   const std::shared_ptr<Client> client = std::move(connected);
-  const bool has_users = !is_rdb && !cell(begun.reply, "version").starts_with("1.0.");
-  if (const Result<void> asked = has_users ? take_step(options, *client, "USERS") : Result<void>();
+  const bool has_users = !is_rdb && !cell(begin_reply.reply, "version").starts_with("1.0.");
+  if (const Result<void> asked =
+          has_users ? send_backup_step(options, *client, "USERS") : Result<void>();
       !asked)
     return refusal("the ACL users can't be copied: " + asked.error().text);
-  NodeRecords records(client, begun.reply, options);
+  NodeRecords records(client, begin_reply.reply, options);
   writer.set_info(summary.info = records.info());
   std::optional<backup::RdbWriter> rdb;
   Result<void> done = is_rdb ? copy_records(records, rdb.emplace(summary.info, write), err, summary)
@@ -255,8 +257,8 @@ inline Answer make_backup(const Options& options, const std::string& place, std:
   if (!done) return refusal(done.error().text);
   if (!has_users && !is_rdb)
     err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
-  const bool is_whole_cluster = has_users && has_sql == (summary.sql_size_bytes != 0);
-  if (is_whole_cluster && !take_step(options, *client, "DONE"))
+  const bool is_full_backup = has_users && has_sql == (summary.sql_size_bytes != 0);
+  if (is_full_backup && !send_backup_step(options, *client, "DONE"))
     err << "seshat: the backup is complete, but the cluster could not record its time\n";
   return {kDone};
 }

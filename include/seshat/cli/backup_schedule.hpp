@@ -48,17 +48,17 @@ inline std::optional<std::string> series_of(const std::string& folder, const std
       !time_in_name_us(name))
     return std::nullopt;
   if (name.size() > plain_bytes) return name.substr(25, name.size() - plain_bytes);
-  Result<backup::InputFile> file = backup::InputFile::open(backup::place_in(folder, name));
+  Result<backup::InputFile> file = backup::InputFile::open(backup::join_path(folder, name));
   const auto reader =
       file ? backup::Reader::open(std::bind_front(&backup::InputFile::read, &*file)) : file.error();
   return reader ? "-" + (*reader)->info().cluster_id.substr(0, 8) : "";
 }
 
-// Returns whether one of the backups in `names` was made less than `every` ago. Ignores backups
+// Returns whether one of the backups in `names` was made less than `interval` ago. Ignores backups
 // dated in the future: they come from a wrong clock and must not delay the next backup.
-inline bool has_recent(const std::vector<std::string>& names, WallClock::time_point now,
-                       std::chrono::seconds every) {
-  const std::string earliest = backup_name(now - every);
+inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::time_point now,
+                              std::chrono::seconds interval) {
+  const std::string earliest = backup_name(now - interval);
   const std::string latest = backup_name(now);
   return std::ranges::any_of(
       names, [&](const std::string& name) { return name > earliest && name <= latest; });
@@ -74,30 +74,32 @@ inline std::vector<std::string> oldest_first(std::vector<std::string> names,
   return names;
 }
 
-// Returns the backup file to restore. If `place` is a file, that is `place` itself. If it is a
+// Returns the backup file to restore. If `location` is a file, that is `location` itself. If it is a
 // folder, that is its newest scheduled backup, ignoring those that began after `until_us`.
-inline Result<std::string> choose_backup(const std::string& place,
+inline Result<std::string> choose_backup(const std::string& location,
                                          std::optional<std::uint64_t> until_us) {
   std::error_code ignored;
-  if (!backup::is_url(place) && (place == "-" || !std::filesystem::is_directory(place, ignored)))
-    return place;
-  const auto names = backup::names_in(place);
+  if (!backup::is_url(location) &&
+      (location == "-" || !std::filesystem::is_directory(location, ignored)))
+    return location;
+  const auto names = backup::list_folder(location);
   if (!names) return names.error();
-  if (backup::is_url(place) && names->size() == 1 && place.ends_with("/" + names->front()))
-    return place;
+  if (backup::is_url(location) && names->size() == 1 && location.ends_with("/" + names->front()))
+    return location;
   std::map<std::string, std::string> newest;  // series -> name of its newest backup
   for (const std::string& name : *names) {
-    const auto series = series_of(place, name);
+    const auto series = series_of(location, name);
     if (series && (!until_us || time_in_name_us(name) <= until_us)) newest[*series] = name;
   }
-  if (newest.size() == 1) return backup::place_in(place, newest.begin()->second);
-  if (backup::is_url(place) && names->empty())
-    return Error{place + ": " += backup::Rclone::kNotFound};
+  if (newest.size() == 1) return backup::join_path(location, newest.begin()->second);
+  if (backup::is_url(location) && names->empty())
+    return Error{location + ": " += backup::Rclone::kNotFound};
   if (newest.empty())
-    return Error{place + " is a directory without backups of `seshat backup --every`" +
+    return Error{location + " is a directory without backups of `seshat backup --every`" +
                  (until_us ? " from before that time" : "") + ": name a file"};
-  std::string text = place + " has backups of several clusters or kinds. Name one of their newest:";
-  for (const auto& [series, name] : newest) text += "\n  " + backup::place_in(place, name);
+  std::string text =
+      location + " has backups of several clusters or kinds. Name one of their newest:";
+  for (const auto& [series, name] : newest) text += "\n  " + backup::join_path(location, name);
   return Error{text};
 }
 
@@ -114,15 +116,15 @@ inline Result<void> prune_archive(const std::string& archive, const std::string&
                                return Result<void>(Error{"the rest is not needed"});
                              });
   if (!origin) return {};
-  const auto folders = postgres::node_folders(backup::place_in(archive, origin->history));
+  const auto folders = postgres::node_folders(backup::join_path(archive, origin->history));
   if (!folders) return folders.error();
   if (folders->empty()) return Error{archive + " has no WAL of this cluster: check --archive"};
   for (const std::string& folder : *folders) {
-    const auto names = backup::names_in(folder);
+    const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
       if (postgres::segment_start(name).value_or(origin->start) >= origin->start) continue;
-      if (Result<void> removed = backup::remove_file(backup::place_in(folder, name)); !removed)
+      if (Result<void> removed = backup::remove_file(backup::join_path(folder, name)); !removed)
         return removed;
     }
   }
@@ -145,15 +147,16 @@ class BackupSchedule {
     if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
     if (!backup::is_url(folder_) && !std::filesystem::is_directory(folder_, ignored))
       return fail(folder_ + " is not a directory and can't be created");
-    if (const auto names = backup::names_in(folder_); !names) return fail(names.error().text);
+    if (const auto names = backup::list_folder(folder_); !names) return fail(names.error().text);
     for (;;) {
       const int code = try_all_nodes();
       if (options_.once || code == kBadUsage) return code;
-      const auto next_look = Clock::now() + std::min(every_, std::chrono::seconds(60));
+      const auto next_check = Clock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
         std::this_thread::sleep_for(std::chrono::seconds(1));
-      } while (Clock::now() < next_look &&
-               (code != kDone || detail::has_recent(own_, Clock::now(), every_)));
+      } while (
+          Clock::now() < next_check &&
+          (code != kDone || detail::has_recent_backup(series_backups_, Clock::now(), interval_)));
     }
   }
 
@@ -180,11 +183,11 @@ class BackupSchedule {
 
   // Learns the cluster's nodes and id from the current node, and sets `series_`. If the ACL user
   // may not run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
-  [[nodiscard]] detail::Answer meet_cluster() {
+  [[nodiscard]] detail::Answer discover_cluster() {
     std::unique_ptr<Client> client;
     detail::Answer answer = detail::connect(options_, client);
     if (answer.code != kDone) return answer;
-    if (const auto slots = client->ask({"CLUSTER", "SLOTS"}, detail::in_ms(10'000))) {
+    if (const auto slots = client->ask({"CLUSTER", "SLOTS"}, detail::deadline_in_ms(10'000))) {
       for (const HostPort& node : detail::nodes_in(*slots)) {
         if (std::ranges::count(nodes_, node) == 0) nodes_.push_back(node);
       }
@@ -201,55 +204,55 @@ class BackupSchedule {
   }
 
   [[nodiscard]] int back_up_if_due() {
-    if (const detail::Answer met = meet_cluster(); met.code != kDone)
-      return detail::fail(options_, met, out_, err_);
-    auto names = backup::names_in(folder_);
+    if (const detail::Answer discovered = discover_cluster(); discovered.code != kDone)
+      return detail::fail(options_, discovered, out_, err_);
+    auto names = backup::list_folder(folder_);
     if (!names) return fail(names.error().text);
-    own_ = names_ = *std::move(names);
-    std::erase_if(own_, [this](const std::string& name) { return !is_own(name); });
-    if (detail::has_recent(own_, Clock::now(), every_)) {
+    series_backups_ = folder_files_ = *std::move(names);
+    std::erase_if(series_backups_, [this](const std::string& name) { return !is_in_series(name); });
+    if (detail::has_recent_backup(series_backups_, Clock::now(), interval_)) {
       if (options_.once && !options_.json)
-        out_ << "no backup is due; the newest is " << backup::place_in(folder_, own_.back())
-             << "\n";
+        out_ << "no backup is due; the newest is "
+             << backup::join_path(folder_, series_backups_.back()) << "\n";
       return kDone;
     }
     BackupSummary summary;
     const std::string name = detail::backup_name(Clock::now(), series_);
     const detail::Answer answer =
-        detail::make_backup(options_, backup::place_in(folder_, name), err_, summary);
-    if (answer.code == kDone) own_.push_back(name);
+        detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
+    if (answer.code == kDone) series_backups_.push_back(name);
     return detail::report(options_, answer, summary, out_, err_);
   }
 
-  [[nodiscard]] bool is_own(const std::string& name) const {
+  [[nodiscard]] bool is_in_series(const std::string& name) const {
     return detail::series_of(folder_, name) == series_;
   }
 
   // Deletes all but the newest --keep backups, along with the separate SQL files that Seshat 1.0
   // wrote. Also deletes partial uploads older than a day and, with --archive, obsolete WAL.
   [[nodiscard]] Result<void> rotate() {
-    std::vector<std::string> old = detail::oldest_first(own_, Clock::now());
+    std::vector<std::string> old = detail::oldest_first(series_backups_, Clock::now());
     const auto first_kept =
         old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(options_.keep, old.size()));
     const std::string oldest = *std::min_element(first_kept, old.end());
     old.erase(first_kept, old.end());
     const std::string yesterday = detail::backup_name(Clock::now() - std::chrono::hours(24));
-    for (const std::string& name : names_) {
+    for (const std::string& name : folder_files_) {
       const std::string stem = name.substr(0, name.find('.')) + ".backup";
       const bool is_old = std::ranges::count(old, stem) != 0 &&
                           (name == stem || name == stem + std::string(backup::kSqlSuffix));
-      const bool is_given_up =
-          name == stem + std::string(backup::kPartialSuffix) && is_own(stem) && stem < yesterday;
-      if (!is_old && !is_given_up) continue;
-      if (Result<void> removed = backup::remove_file(backup::place_in(folder_, name)); !removed)
+      const bool is_abandoned_upload = name == stem + std::string(backup::kPartialSuffix) &&
+                                       is_in_series(stem) && stem < yesterday;
+      if (!is_old && !is_abandoned_upload) continue;
+      if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
         return removed;
       if (!options_.json)
-        out_ << "deleted " << backup::place_in(folder_, name) << "\n" << std::flush;
+        out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
-    if (options_.sql.archive_dir.empty() || oldest == pruned_for_) return {};
+    if (options_.sql.archive_dir.empty() || oldest == wal_pruned_up_to_) return {};
     Result<void> pruned =
-        detail::prune_archive(options_.sql.archive_dir, backup::place_in(folder_, oldest));
-    if (pruned) pruned_for_ = oldest;
+        detail::prune_archive(options_.sql.archive_dir, backup::join_path(folder_, oldest));
+    if (pruned) wal_pruned_up_to_ = oldest;
     return pruned;
   }
 
@@ -257,12 +260,13 @@ class BackupSchedule {
   std::ostream& out_;
   std::ostream& err_;
   const std::string folder_ = options_.argument;
-  const std::chrono::seconds every_{options_.every_secs};
+  const std::chrono::seconds interval_{options_.every_secs};
   std::vector<HostPort> nodes_;
   std::string series_;
-  std::vector<std::string> names_;  // all files in the folder, as listed before the last backup
-  std::vector<std::string> own_;    // file names of this cluster's backups
-  std::string pruned_for_;
+  std::vector<std::string>
+      folder_files_;  // all files in the folder, as listed before the last backup
+  std::vector<std::string> series_backups_;  // file names of this cluster's backups
+  std::string wal_pruned_up_to_;
 };
 
 }  // namespace seshat::cli

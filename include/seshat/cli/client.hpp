@@ -91,12 +91,12 @@ inline std::string percent_decoded(std::string_view text) {
 
 // Parses a redis:// or rediss:// URL. Errors do not quote it, because it may contain a password.
 [[nodiscard]] inline Result<ServerUrl> parse_server_url(std::string_view url) {
-  const Error wrong{
+  const Error invalid_url{
       "the URL must be redis://HOST:PORT, such as redis://127.0.0.1:6379. Possible additions are "
       "rediss://USER:PASSWORD@HOST:PORT/DATABASE"};
   ServerUrl parsed;
   parsed.has_tls = url.starts_with("rediss://");
-  if (!parsed.has_tls && !url.starts_with("redis://")) return wrong;
+  if (!parsed.has_tls && !url.starts_with("redis://")) return invalid_url;
   url.remove_prefix(url.find("://") + 3);
   if (const std::size_t at = url.rfind('@'); at != std::string_view::npos) {
     const std::string_view login = url.substr(0, at);
@@ -110,12 +110,12 @@ inline std::string percent_decoded(std::string_view text) {
   if (const std::size_t slash = url.find('/'); slash != std::string_view::npos) {
     const std::string_view digits = url.substr(slash + 1);
     if (!digits.empty()) parsed.database = parse_number<std::uint16_t>(digits);
-    if (!digits.empty() && !parsed.database) return wrong;
+    if (!digits.empty() && !parsed.database) return invalid_url;
     url = url.substr(0, slash);
   }
   auto address = split_address(url);
   if (!address) address = split_address(std::string(url) + ":6379");
-  if (!address) return wrong;
+  if (!address) return invalid_url;
   parsed.address = *address;
   return parsed;
 }
@@ -162,13 +162,14 @@ class Client {
     Tcp::resolver resolver(io_);
     const auto found = resolver.resolve(address.host, std::to_string(address.port), error);
     if (error) return Error{detail::reason_of(error)};
-    error = finish(deadline, [&](auto handler) { asio::async_connect(socket_, found, handler); });
+    error = run_with_deadline(deadline,
+                              [&](auto handler) { asio::async_connect(socket_, found, handler); });
     if (error) return Error{detail::reason_of(error)};
     socket_.set_option(Tcp::no_delay(true), error);
     if (tls_) {
       if (Result<void> done = do_handshake(deadline); !done) return done;
     }
-    const Result<resp::Value> greeting = greet(login, deadline);
+    const Result<resp::Value> greeting = send_hello(login, deadline);
     if (!greeting) return greeting.error();
     has_answered_ = true;
     if (greeting->kind != resp::Kind::kError) return {};
@@ -191,15 +192,16 @@ class Client {
     const std::vector<std::string_view> args(words.begin(), words.end());
     std::string request;
     resp::append_command(request, args);
-    Result<std::vector<resp::Value>> replies = ask_all(std::move(request), 1, deadline);
+    Result<std::vector<resp::Value>> replies = send_pipeline(std::move(request), 1, deadline);
     if (!replies) return replies.error();
     return std::move(replies->front());
   }
 
   // Sends RESP-encoded requests as one pipeline, and returns the next `count` replies. The replies
   // must be small in total, because they are read only after everything was sent.
-  [[nodiscard]] Result<std::vector<resp::Value>> ask_all(std::string requests, std::size_t count,
-                                                         Deadline deadline) {
+  [[nodiscard]] Result<std::vector<resp::Value>> send_pipeline(std::string requests,
+                                                               std::size_t count,
+                                                               Deadline deadline) {
     if (tls_ && !tls_->seal(requests)) return Error{tls_->problem()};
     if (Result<void> sent = send(requests, deadline); !sent) return sent.error();
     std::vector<resp::Value> replies;
@@ -229,7 +231,7 @@ class Client {
   // Starts an operation with `start(handler)` and waits until it ends. At the deadline, closes the
   // socket to end it.
   template <class Start>
-  [[nodiscard]] asio::error_code finish(Deadline deadline, Start start) {
+  [[nodiscard]] asio::error_code run_with_deadline(Deadline deadline, Start start) {
     std::optional<asio::error_code> result;
     start([&result](const asio::error_code& error, const auto&) { result = error; });
     io_.restart();
@@ -243,7 +245,7 @@ class Client {
   }
 
   // Logs in with HELLO 3. Falls back to AUTH or PING for Redis 5 and older, which lack HELLO.
-  [[nodiscard]] Result<resp::Value> greet(const Login& login, Deadline deadline) {
+  [[nodiscard]] Result<resp::Value> send_hello(const Login& login, Deadline deadline) {
     std::vector<std::string> hello = {"HELLO", "3"};
     // Any user other than "default" needs AUTH, even without a password.
     const bool logs_in = !login.password.empty() || login.user != "default";
@@ -282,7 +284,7 @@ class Client {
   }
 
   [[nodiscard]] Result<void> send(std::string& bytes, Deadline deadline) {
-    const asio::error_code error = finish(
+    const asio::error_code error = run_with_deadline(
         deadline, [&](auto handler) { asio::async_write(socket_, asio::buffer(bytes), handler); });
     if (error) return Error{detail::reason_of(error)};
     bytes.clear();
@@ -294,7 +296,7 @@ class Client {
     input_.erase(0, std::exchange(parsed_, 0));
     std::array<char, 65'536> bytes;
     std::size_t size = 0;
-    const asio::error_code error = finish(deadline, [&](auto handler) {
+    const asio::error_code error = run_with_deadline(deadline, [&](auto handler) {
       socket_.async_read_some(asio::buffer(bytes),
                               [&size, handler](const asio::error_code& ended, std::size_t read) {
                                 size = read;
@@ -335,7 +337,8 @@ struct Options {
   std::string password;  // empty: none
   // The files for a connection with TLS; nullopt: no TLS.
   std::optional<tls::Files> tls = std::nullopt;
-  bool checks_host = false;  // check that certificates of other machines contain the host name
+  bool verifies_host_name =
+      false;  // check that certificates of other machines contain the host name
   bool force = false;
   bool all = false;
   bool json = false;
@@ -390,8 +393,8 @@ using Deadline = SteadyClock::time_point;
 
 inline constexpr std::string_view kNoMembersYet =
     "no members are known yet, because the cluster has just started or has no leader";
-inline constexpr std::chrono::milliseconds kFirstWait{100};
-inline constexpr std::chrono::milliseconds kLongestWait{1000};
+inline constexpr std::chrono::milliseconds kMinRetryDelay{100};
+inline constexpr std::chrono::milliseconds kMaxRetryDelay{1000};
 
 inline std::string_view code_of(const resp::Value& error) {
   return std::string_view(error.text).substr(0, error.text.find(' '));
@@ -399,20 +402,20 @@ inline std::string_view code_of(const resp::Value& error) {
 
 // Returns whether `reply` is an empty list. Every cluster has a member, so this means that the node
 // does not know the members yet.
-inline bool knows_nobody(const resp::Value& reply) {
+inline bool is_empty_member_list(const resp::Value& reply) {
   return reply.kind == resp::Kind::kArray && reply.elements.empty();
 }
 
 // Returns whether `reply` reports a temporary condition, so that the request should be retried.
 // Retrying is then safe even for requests that change the cluster.
 inline bool is_temporary(const resp::Value& reply) {
-  if (reply.kind != resp::Kind::kError) return knows_nobody(reply);
+  if (reply.kind != resp::Kind::kError) return is_empty_member_list(reply);
   constexpr std::array<std::string_view, 5> kCodes = {"LOADING", "MOVED", "CLUSTERDOWN", "TRYAGAIN",
                                                       "INPROGRESS"};
   return std::ranges::find(kCodes, code_of(reply)) != kCodes.end();
 }
 
-inline std::vector<std::string> words_of(const Options& options) {
+inline std::vector<std::string> request_words(const Options& options) {
   std::vector<std::string> words = {std::string(options.subcommand->command)};
   if (!options.argument.empty()) words.push_back(options.argument);
   if (options.force) words.emplace_back("FORCE");
@@ -433,7 +436,7 @@ inline std::string text_for_users(const std::string& error, const std::string& a
   return error;
 }
 
-inline Deadline in_ms(std::uint64_t ms) {
+inline Deadline deadline_in_ms(std::uint64_t ms) {
   return SteadyClock::now() + std::chrono::milliseconds(ms);
 }
 
@@ -465,8 +468,8 @@ inline std::string name_to_check(const HostPort& address) {
 inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
   if (options.tls) {
-    const Result<void> ready =
-        client->use_tls(*options.tls, options.checks_host ? name_to_check(options.address) : "");
+    const Result<void> ready = client->use_tls(
+        *options.tls, options.verifies_host_name ? name_to_check(options.address) : "");
     if (!ready) return {kBadUsage, ready.error().text};
   }
   Login login{options.password, options.user};
@@ -476,7 +479,7 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
     login.name = std::string(kToolPrefix).append(options.subcommand->name);
   }
   const Result<void> reached = client->connect(
-      options.address, in_ms(std::max<std::uint64_t>(options.timeout_ms, 1000)), login);
+      options.address, deadline_in_ms(std::max<std::uint64_t>(options.timeout_ms, 1000)), login);
   if (reached) return {kDone};
   return {kNotReachable,
           "can't reach a node at " + join_address(options.address.host, options.address.port) +
@@ -484,29 +487,29 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
               " HOST:PORT names another node"};
 }
 
-inline Answer ask_once(const Options& options, const std::vector<std::string>& words,
-                       std::unique_ptr<Client>& client) {
+inline Answer request_once(const Options& options, const std::vector<std::string>& words,
+                           std::unique_ptr<Client>& client) {
   const std::string address = join_address(options.address.host, options.address.port);
   Answer answer = connect(options, client);
   if (answer.code != kDone) return answer;
   answer.code = kNotReachable;
   constexpr std::uint64_t kDayMs = 86'400'000;
-  const bool takes_long = options.subcommand != nullptr && options.subcommand->takes_long;
+  const bool is_long_running = options.subcommand != nullptr && options.subcommand->is_long_running;
   Result<resp::Value> reply =
-      client->ask(words, in_ms(takes_long ? kDayMs : options.answer_timeout_ms));
+      client->ask(words, deadline_in_ms(is_long_running ? kDayMs : options.answer_timeout_ms));
   if (!reply) {
     answer.problem = "no answer from " + address + ": " + reply.error().text;
-    if (!options.subcommand->done.empty()) {
-      answer.code = kUnderWay;
+    if (!options.subcommand->success_message.empty()) {
+      answer.code = kInProgress;
       answer.problem +=
           "; it may or may not have been done, see `seshat status` and `seshat members`";
     }
     return answer;
   }
   if (reply->kind == resp::Kind::kError) {
-    answer.code = code_of(*reply) == "INPROGRESS" ? kUnderWay : kRefused;
+    answer.code = code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
     answer.problem = text_for_users(reply->text, address);
-  } else if (knows_nobody(*reply)) {
+  } else if (is_empty_member_list(*reply)) {
     answer.code = kRefused;
     answer.problem = kNoMembersYet;
   } else {
@@ -520,31 +523,32 @@ inline Answer ask_once(const Options& options, const std::vector<std::string>& w
 // to the node that answered.
 inline Answer ask(const Options& options, const std::vector<std::string>& words,
                   std::unique_ptr<Client>& client, std::ostream& err) {
-  const Deadline give_up = in_ms(options.timeout_ms);
-  const std::string patience = std::to_string(options.timeout_ms / 1000) + " s";
-  auto wait = kFirstWait;
-  bool told = false;
+  const Deadline deadline = deadline_in_ms(options.timeout_ms);
+  const std::string timeout_text = std::to_string(options.timeout_ms / 1000) + " s";
+  auto wait = kMinRetryDelay;
+  bool has_reported_retry = false;
   bool may_still_happen = false;
   for (;;) {
-    Answer answer = ask_once(options, words, client);
+    Answer answer = request_once(options, words, client);
     if (answer.code == kDone) return answer;
-    may_still_happen = may_still_happen || answer.code == kUnderWay;
-    const bool is_over = SteadyClock::now() + wait > give_up;
-    if (!is_temporary(answer.reply) || is_over) {
-      const bool says_so = answer.code == kUnderWay && answer.reply.kind != resp::Kind::kError;
-      if (may_still_happen) answer.code = kUnderWay;
-      if (may_still_happen && !says_so) answer.problem += "; it may still happen";
+    may_still_happen = may_still_happen || answer.code == kInProgress;
+    const bool is_timed_out = SteadyClock::now() + wait > deadline;
+    if (!is_temporary(answer.reply) || is_timed_out) {
+      const bool mentions_unknown_outcome =
+          answer.code == kInProgress && answer.reply.kind != resp::Kind::kError;
+      if (may_still_happen) answer.code = kInProgress;
+      if (may_still_happen && !mentions_unknown_outcome) answer.problem += "; it may still happen";
       if (is_temporary(answer.reply)) {
-        answer.problem += "; gave up after " + patience +
+        answer.problem += "; gave up after " + timeout_text +
                           "; see the node's log, or wait longer with --timeout SECONDS";
       }
       return answer;
     }
-    if (!told)
-      err << "seshat: " << answer.problem << "; trying again for up to " << patience << "\n";
-    told = true;
+    if (!has_reported_retry)
+      err << "seshat: " << answer.problem << "; trying again for up to " << timeout_text << "\n";
+    has_reported_retry = true;
     std::this_thread::sleep_for(wait);
-    wait = std::min(2 * wait, kLongestWait);
+    wait = std::min(2 * wait, kMaxRetryDelay);
   }
 }
 
@@ -577,7 +581,7 @@ inline std::optional<std::uint64_t> number(const resp::Value& map, std::string_v
 
 // Returns one field of INFO, or an empty string if the node does not report it.
 inline std::string info_field(Client& client, const char* section, const std::string& name) {
-  const Result<resp::Value> info = client.ask({"INFO", section}, in_ms(10'000));
+  const Result<resp::Value> info = client.ask({"INFO", section}, deadline_in_ms(10'000));
   if (!info) return {};
   for (const std::string_view line : split(info->text, "\r\n")) {
     if (line.starts_with(name + ":")) return std::string(line.substr(name.size() + 1));

@@ -73,7 +73,7 @@ namespace seshat::cli {
 }
 
 // Returns whether the current user lacks permission to read and write the data directory.
-[[nodiscard]] inline bool is_forbidden(const std::string& data_dir) {
+[[nodiscard]] inline bool is_access_denied(const std::string& data_dir) {
   return ::faccessat(AT_FDCWD, data_dir.c_str(), R_OK | W_OK | X_OK, AT_EACCESS) != 0 &&
          errno == EACCES;
 }
@@ -114,9 +114,9 @@ namespace seshat::cli {
   ::unlink(name.c_str());  // so that even a crash leaves no file behind
   using Clock = std::chrono::steady_clock;
   constexpr std::size_t kWrites = 20;
-  const auto give_up = Clock::now() + std::chrono::seconds(2);
+  const auto deadline = Clock::now() + std::chrono::seconds(2);
   const std::array<char, 4096> block{};
-  while (disk.sync_us.size() < kWrites && Clock::now() < give_up) {
+  while (disk.sync_us.size() < kWrites && Clock::now() < deadline) {
     const auto began = Clock::now();
     const auto written = ::write(file, block.data(), block.size());
     if (written != static_cast<ssize_t>(block.size()) || !backup::sync_file(file)) {
@@ -158,13 +158,13 @@ class Doctor {
   [[nodiscard]] Findings examine() {
     self_.id = NodeId{config_.node.id};
     self_.joins = config_.joins() || config_.cluster.auto_join;
-    is_forbidden_ = is_forbidden(config_.node.data_dir);
-    is_running_ = !is_forbidden_ && is_in_use(config_.node.data_dir);
+    is_access_denied_ = is_access_denied(config_.node.data_dir);
+    is_running_ = !is_access_denied_ && is_in_use(config_.node.data_dir);
     check_settings();
     check_data_dir();
     check_ports();
     check_postgres();
-    check_others();
+    check_peers();
     check_wal_archive();
     check_leader();
     check_machine();
@@ -174,7 +174,7 @@ class Doctor {
   [[nodiscard]] const std::vector<std::string>& checked() const { return checked_; }
 
  private:
-  static constexpr std::chrono::seconds kPatience{3};
+  static constexpr std::chrono::seconds kRequestTimeout{3};
 
   void add(Findings findings) {
     for (Finding& finding : findings) findings_.push_back(std::move(finding));
@@ -191,7 +191,7 @@ class Doctor {
   }
 
   void check_machine() {
-    if (!is_forbidden_) {
+    if (!is_access_denied_) {
       checked_.emplace_back("the disk: free space, and the time of an fsync");
       add(check(measure_disk(config_.node.data_dir), config_));
     }
@@ -209,7 +209,7 @@ class Doctor {
   // ---- The data directory
 
   void check_data_dir() {
-    if (is_forbidden_) {
+    if (is_access_denied_) {
       findings_.push_back({Severity::kProblem,
                            "this user can't read and write " + config_.node.data_dir +
                                ", so the node's files and ports were not checked",
@@ -220,7 +220,7 @@ class Doctor {
     if (is_running_) {
       findings_.push_back({Severity::kNote, "the node is running, so its files were not checked"});
       const Result<resp::Value> members = ask(config_.node.client_addr, {"SESHAT.MEMBERS"});
-      if (members) return take_members(*members);
+      if (members) return record_members(*members);
       findings_.push_back({Severity::kProblem,
                            "the node is running, but does not answer clients at " +
                                config_.node.client_addr + ": " + members.error().text,
@@ -244,15 +244,15 @@ class Doctor {
 
   void check_postgres() {
     if (!config_.sql.enabled) return;
-    const std::uint32_t major = postgres::major_of_data(config_.node.data_dir + "/sql/data");
+    const std::uint32_t major = postgres::data_directory_major(config_.node.data_dir + "/sql/data");
     const auto found = postgres::find_installation(config_.sql.postgres_dir, major);
     if (!found) return add({{Severity::kProblem, found.error().text}});
     checked_.push_back("PostgreSQL " + found->version + " in " + found->bin);
     const auto account = postgres::find_account(config_.sql.user);
     if (!account) return add({{Severity::kProblem, account.error().text}});
-    const Result<std::string> wrong = postgres::check_settings(config_);
-    if (!wrong) return add({{Severity::kWarning, wrong.error().text}});
-    if (!wrong->empty()) add({{Severity::kProblem, *wrong}});
+    const Result<std::string> settings_error = postgres::check_settings(config_);
+    if (!settings_error) return add({{Severity::kWarning, settings_error.error().text}});
+    if (!settings_error->empty()) add({{Severity::kProblem, *settings_error}});
   }
 
   // Checks the WAL archive for gaps and damage. It first asks the running node for known archive
@@ -274,7 +274,7 @@ class Doctor {
   }
 
   void check_ports() {
-    if (is_running_ || is_forbidden_) return;
+    if (is_running_ || is_access_denied_) return;
     checked_.emplace_back("whether the node's ports are free");
     if (!config_.client.tls_only)
       add(check(try_port("node.client_addr", config_.node.client_addr)));
@@ -290,7 +290,7 @@ class Doctor {
       add(check(try_port("sql.addr", config_.sql.addr)));
       add(check(try_port("sql.replica_addr", config_.sql.replica_addr)));
     }
-    if (!kHasHttp || config_.admin.may_move()) return;
+    if (!kHasHttp || config_.admin.may_change_port()) return;
     Findings http = check(try_port("admin.http_addr", config_.admin.http_addr));
     // A node starts without metrics if another program uses the default address.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
@@ -302,7 +302,7 @@ class Doctor {
 
   // ---- The other nodes
 
-  void check_others() {
+  void check_peers() {
     if (members_.empty()) {
       for (const Config::Member& member : config_.cluster.initial_members) {
         members_[NodeId{member.id}].addr = member.addr;
@@ -312,9 +312,11 @@ class Doctor {
     std::vector<std::string> client_addrs;
     for (const auto& [id, info] : members_) {
       if (id == self_.id || info.state == MemberState::kRemoved) continue;
-      const auto instead = config_.cluster.dial.find(id.value);
+      const auto dial_override = config_.cluster.dial.find(id.value);
       peers.push_back(
-          {id, instead == config_.cluster.dial.end() ? info.addr : instead->second, {}});
+          {id,
+           dial_override == config_.cluster.dial.end() ? info.addr : dial_override->second,
+           {}});
       client_addrs.push_back(info.client_addr);
     }
     if (peers.empty() && self_.joins && config_.joins()) {
@@ -325,7 +327,7 @@ class Doctor {
     checked_.emplace_back("the other nodes: whether they answer and accept this one");
     call_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
-      if (peers[i].error.empty()) ask_clients_port(peers[i], client_addrs[i]);
+      if (peers[i].error.empty()) query_client_port(peers[i], client_addrs[i]);
     }
     add(check(peers, self_));
   }
@@ -350,7 +352,7 @@ class Doctor {
   }
 
   // Fills `members_` from the local node's reply to SESHAT.MEMBERS.
-  void take_members(const resp::Value& members) {
+  void record_members(const resp::Value& members) {
     self_.joins = false;
     for (const resp::Value& member : members.elements) {
       NodeInfo info;
@@ -374,7 +376,7 @@ class Doctor {
       if (!ready) return ready.error();
       to.port = static_cast<std::uint16_t>(settings.tls_port);
     }
-    const auto deadline = std::chrono::steady_clock::now() + kPatience;
+    const auto deadline = std::chrono::steady_clock::now() + kRequestTimeout;
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
@@ -397,13 +399,13 @@ class Doctor {
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (!replies[i]) peers[i].error = replies[i].error().text;
       peers[i].is_other_cluster = replies[i] && replies[i]->status == CallStatus::kWrongCluster &&
-                                  !is_running_ && !is_forbidden_ && !self_.joins;
+                                  !is_running_ && !is_access_denied_ && !self_.joins;
     }
   }
 
   // Queries a peer's client port for its clock and for its membership record of this node. Failures
   // are ignored, because a node need not accept clients from other machines.
-  void ask_clients_port(PeerFacts& peer, const std::string& client_addr) {
+  void query_client_port(PeerFacts& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::wall_ms()); };
     const std::int64_t began_ms = now_ms();
     const Result<resp::Value> time = ask(client_addr, {"TIME"});
@@ -429,7 +431,7 @@ class Doctor {
   Findings findings_;
   std::vector<std::string> checked_;
   bool is_running_ = false;
-  bool is_forbidden_ = false;  // this user can't access the data directory
+  bool is_access_denied_ = false;  // this user can't access the data directory
   SelfFacts self_;
   std::map<NodeId, NodeInfo> members_;
   ClockFacts clock_;

@@ -98,16 +98,16 @@ struct DiskFacts {
   std::vector<std::uint64_t> sorted = disk.sync_us;
   std::sort(sorted.begin(), sorted.end());
   const std::uint64_t median_us = sorted[sorted.size() / 2];
-  constexpr std::uint64_t kSlowUs = 10'000;
-  constexpr std::uint64_t kImpossibleUs = 5;
-  if (median_us >= kSlowUs) {
+  constexpr std::uint64_t kSlowSyncUs = 10'000;
+  constexpr std::uint64_t kMinPlausibleSyncUs = 5;
+  if (median_us >= kSlowSyncUs) {
     findings.push_back({Severity::kWarning,
                         "an fsync on the disk of " + disk.dir + " takes " +
                             std::to_string(median_us / 1000) + " ms, and up to " +
                             std::to_string(sorted.back() / 1000) +
                             " ms; every write of a client waits for one",
                         "use an SSD, and no other program that writes much to the same disk"});
-  } else if (median_us < kImpossibleUs) {
+  } else if (median_us < kMinPlausibleSyncUs) {
     findings.push_back({Severity::kWarning,
                         "an fsync in " + disk.dir +
                             " takes no time: this is memory, or a disk that ignores it. A power "
@@ -118,12 +118,13 @@ struct DiskFacts {
 }
 
 // Warns if the open-file limit is too low for the configured number of client connections.
-// `possible` is the number of connections that the limit allows.
-[[nodiscard]] inline Findings check_file_limit(std::size_t possible, const Config& config) {
+// `allowed_connections` is the number of connections that the limit allows.
+[[nodiscard]] inline Findings check_file_limit(std::size_t allowed_connections,
+                                               const Config& config) {
   const std::uint64_t wanted = config.limits.max_concurrent_client_connections;
-  if (possible >= wanted) return {};
+  if (allowed_connections >= wanted) return {};
   return {{Severity::kWarning,
-           "the limit of open files allows only " + std::to_string(possible) + " of " +
+           "the limit of open files allows only " + std::to_string(allowed_connections) + " of " +
                std::to_string(wanted) + " client connections",
            "raise it (ulimit -n, or LimitNOFILE= of the service), or lower "
            "limits.max_concurrent_client_connections"}};
@@ -140,7 +141,7 @@ struct ClockFacts {
 };
 
 [[nodiscard]] inline Findings check(const ClockFacts& clock) {
-  constexpr std::int64_t kToleratedMs = 1000;
+  constexpr std::int64_t kMaxClockSkewMs = 1000;
   Findings findings;
   if (clock.is_synchronized == false) {
     findings.push_back({Severity::kWarning, "the clock of this machine is not synchronized",
@@ -148,7 +149,7 @@ struct ClockFacts {
   }
   for (const ClockFacts::Other& other : clock.others) {
     const std::int64_t apart_ms = std::abs(other.ahead_ms);
-    if (apart_ms <= kToleratedMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
+    if (apart_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
     findings.push_back(
         {Severity::kWarning,
          "the clock of the node at " + other.addr + " is " + std::to_string(apart_ms / 1000) +
@@ -175,20 +176,20 @@ struct PortFacts {
 
 // ---- The data directory -------------------------------------------------------------------------
 
-// Reports whether this program can read data written by version `written`, and whether a downgrade
+// Reports whether this program can read data written by version `data_version`, and whether a downgrade
 // to that version remains possible afterwards.
-[[nodiscard]] inline Findings check_way_back(std::string_view written) {
+[[nodiscard]] inline Findings check_downgrade(std::string_view data_version) {
   const std::string now(kVersion);
-  const std::string then(written);
-  if (is_older(now, written)) {
-    if (can_read(now, written)) return {};
+  const std::string then(data_version);
+  if (is_older(now, data_version)) {
+    if (can_read(now, data_version)) return {};
     return {{Severity::kProblem,
              "the data was written by seshat " + then + ", and this program is " + now +
                  ", which may be too old to read it",
              "use seshat " + then + " or a newer version"}};
   }
-  if (!is_older(written, now)) return {};  // same version: nothing to report
-  if (can_read(written, now)) {
+  if (!is_older(data_version, now)) return {};  // same version: nothing to report
+  if (can_read(data_version, now)) {
     return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
                                   now + ". You can go back: both use the same formats"}};
   }
@@ -215,7 +216,7 @@ struct PortFacts {
                         "to return, start it with an empty data directory and let it join "
                         "(seshat join)"});
   }
-  for (Finding& finding : check_way_back(identity.written_by)) {
+  for (Finding& finding : check_downgrade(identity.written_by)) {
     findings.push_back(std::move(finding));
   }
   return findings;
@@ -255,18 +256,20 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
   if (!peer.self || self.joins) return std::nullopt;
   const std::string says = name_of(peer) + " says that ";
   const std::string this_node = "node " + std::to_string(self.id.value);
-  const std::string again =
+  const std::string rejoin_advice =
       "start this node with an empty data directory, and let it join (seshat join)";
   if (peer.self->state.empty()) {
-    return Finding{Severity::kProblem, says + this_node + " is not a member of its cluster", again};
+    return Finding{Severity::kProblem, says + this_node + " is not a member of its cluster",
+                   rejoin_advice};
   }
   if (peer.self->state == "removed") {
-    return Finding{Severity::kProblem, says + this_node + " was removed from the cluster", again};
+    return Finding{Severity::kProblem, says + this_node + " was removed from the cluster",
+                   rejoin_advice};
   }
-  const bool is_other = self.incarnation != 0 && !peer.self->incarnation.empty() &&
-                        peer.self->incarnation != hex_16(0) &&
-                        peer.self->incarnation != hex_16(self.incarnation);
-  if (!is_other) return std::nullopt;
+  const bool is_other_incarnation = self.incarnation != 0 && !peer.self->incarnation.empty() &&
+                                    peer.self->incarnation != hex_16(0) &&
+                                    peer.self->incarnation != hex_16(self.incarnation);
+  if (!is_other_incarnation) return std::nullopt;
   return Finding{Severity::kProblem, says + this_node + " had another data directory",
                  "put the old directory back (node.data_dir), or run `seshat leave " +
                      std::to_string(self.id.value) + "` and let it join again"};
@@ -279,7 +282,7 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
 [[nodiscard]] inline Findings check(const std::vector<PeerFacts>& peers, const SelfFacts& self) {
   Findings findings;
   std::size_t reached = 1;  // starts at 1 to count this node
-  bool has_told_self = false;
+  bool has_reported_membership = false;
   for (const PeerFacts& peer : peers) {
     if (!peer.error.empty()) {
       findings.push_back({Severity::kWarning,
@@ -301,9 +304,9 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
       continue;
     }
     ++reached;
-    if (has_told_self) continue;
+    if (has_reported_membership) continue;
     if (auto finding = detail::check_self(peer, self)) {
-      has_told_self = true;
+      has_reported_membership = true;
       findings.push_back(*std::move(finding));
     }
   }

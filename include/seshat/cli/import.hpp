@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import.hpp - `seshat import`: copies the keys of a running Redis or Seshat.
 //
-//   RunningKeys (cli/import/running_keys.hpp) ──┬──> a running cluster
+//   RunningServerKeys (cli/import/running_keys.hpp) ──┬──> a running cluster
 //                                               └──> a new data directory
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
@@ -55,9 +55,9 @@ namespace detail {
 // A checkpoint file from which an interrupted import can resume. Its single line holds the ids of
 // source and target, the scan cursor, and the number of keys copied. It is first written before any
 // key is copied, so that an import that is interrupted early can resume, too.
-class ImportPosition {
+class ImportCheckpoint {
  public:
-  explicit ImportPosition(const Options& options)
+  explicit ImportCheckpoint(const Options& options)
       : path_("seshat-import-" + name_of(options.source.address) +
               (options.source.database ? "-" + std::to_string(*options.source.database) : "") +
               "-to-" + name_of(options.address) +
@@ -112,9 +112,9 @@ class ImportPosition {
 };
 
 // Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
-inline Result<void> copy_pages(RunningKeys& keys, RunningCluster& cluster, ImportPosition& position,
-                               Progress& progress) {
-  constexpr std::uint64_t kKeysBetweenPositions = 10'000;
+inline Result<void> copy_pages(RunningServerKeys& keys, RunningCluster& cluster,
+                               ImportCheckpoint& position, Progress& progress) {
+  constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
   std::uint64_t stored_count = position.key_count;
   std::uint64_t size_bytes = 0;
   for (backup::Record record;;) {
@@ -127,7 +127,7 @@ inline Result<void> copy_pages(RunningKeys& keys, RunningCluster& cluster, Impor
     if (progress.is_due()) {
       progress.show(position.key_count, keys.info().key_count, position.key_count, size_bytes);
     }
-    const bool is_due = position.key_count - stored_count >= kKeysBetweenPositions;
+    const bool is_due = position.key_count - stored_count >= kKeysPerCheckpoint;
     if (!is_due || !keys.is_at_end_of_page()) continue;
     if (Result<void> written = cluster.finish(); !written) return written;
     stored_count = position.key_count;
@@ -137,12 +137,12 @@ inline Result<void> copy_pages(RunningKeys& keys, RunningCluster& cluster, Impor
   }
 }
 
-inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std::ostream& err,
-                                  std::uint64_t& key_count) {
+inline Answer import_into_cluster(const Options& options, RunningServerKeys& keys,
+                                  std::ostream& err, std::uint64_t& key_count) {
   std::unique_ptr<Client> client;
   const std::string info = ask(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
-  ImportPosition position(options);
+  ImportCheckpoint position(options);
   position.begin(keys.run_id(), value_in_info(info, "raft_cluster_id"));
   Options into = options;
   backup::Contents contents;
@@ -153,9 +153,9 @@ inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std
     contents.highest_database = keys.highest_database();
     into.force = true;
   } else {
-    const Result<backup::Contents> looked_at = keys.look_at_all(progress, err);
-    if (!looked_at) return refusal(looked_at.error().text);
-    contents = *looked_at;
+    const Result<backup::Contents> scanned = keys.scan_contents(progress, err);
+    if (!scanned) return refusal(scanned.error().text);
+    contents = *scanned;
   }
   RunningCluster cluster(into, err);
   if (Result<void> ready = cluster.prepare(contents); !ready) return refusal(ready.error().text);
@@ -163,7 +163,7 @@ inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std
   const Result<void> copied = copy_pages(keys, cluster, position, progress);
   key_count = position.key_count;
   if (!copied) {
-    return {cluster.has_written() ? kUnderWay : kRefused,
+    return {cluster.has_written() ? kInProgress : kRefused,
             copied.error().text +
                 ". Repeat the command to continue. If it then refuses a cluster that is not empty, "
                 "add --force"};
@@ -172,10 +172,10 @@ inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std
   return {kDone};
 }
 
-inline Answer import_into_directory(const Options& options, RunningKeys& keys, std::ostream& err,
-                                    std::uint64_t& key_count) {
+inline Answer import_into_directory(const Options& options, RunningServerKeys& keys,
+                                    std::ostream& err, std::uint64_t& key_count) {
   Progress progress(err);
-  const Result<backup::Contents> contents = keys.look_at_all(progress, err);
+  const Result<backup::Contents> contents = keys.scan_contents(progress, err);
   if (!contents) return refusal(contents.error().text);
   auto cluster = NewCluster::create(options.data_dir);
   const Result<void> begun =
@@ -191,7 +191,7 @@ inline Answer import_into_directory(const Options& options, RunningKeys& keys, s
 }
 
 inline Answer verify_import(const Options& options, std::ostream& err, std::uint64_t& key_count) {
-  RunningKeys source(options);
+  RunningServerKeys source(options);
   if (Result<void> begun = source.begin(); !begun) return refusal(begun.error().text);
   Comparison comparison;
   {
@@ -227,10 +227,10 @@ inline Answer import_keys(const Options& options, std::ostream& out, std::ostrea
     if (Answer reached = connect(options, client); reached.code != kDone) return reached;
   }
   const auto verify = [&] { return verify_import(options, err, key_count); };
-  if (options.follows) return Follower(options, out, err).run();
+  if (options.follows) return ContinuousImport(options, out, err).run();
   if (options.finishes) return finish_import(options, err, verify);
   if (options.verify) return verify();
-  RunningKeys keys(options);
+  RunningServerKeys keys(options);
   if (Result<void> begun = keys.begin(); !begun) return refusal(begun.error().text);
   if (!keys.functions_problem().empty())
     err << "seshat: functions are not copied: " << keys.functions_problem() << "\n";
@@ -250,8 +250,9 @@ inline std::string import_text(const Options& options, const std::string& finish
   std::string text =
       options.verify ? "both sides have the same " + count_text(key_count) + " keys\n" : "";
   if (options.finishes) text += "finished: " + finished + "\n";
-  return text.empty() ? "imported " + count_text(key_count) + " keys" + next_step(options) + "\n"
-                      : text;
+  return text.empty()
+             ? "imported " + count_text(key_count) + " keys" + start_node_hint(options) + "\n"
+             : text;
 }
 
 }  // namespace detail

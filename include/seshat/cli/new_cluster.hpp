@@ -72,7 +72,7 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
 }
 
 // Rewrites a "disk full" error reply as advice for the user. Returns other errors unchanged.
-inline std::string explained(const std::string& error, const Config::Limits& limits) {
+inline std::string explain_write_error(const std::string& error, const Config::Limits& limits) {
   if (!error.starts_with("ERR disk full")) return error;
   return "its disk has less than " + std::to_string(limits.min_free_disk_mb) +
          " MB left, which a node needs to accept writes. Free some space, or name a directory on "
@@ -101,14 +101,14 @@ class NewCluster final : public backup::Sink {
   ~NewCluster() override {
     stop();
     std::error_code ignored;
-    if (has_place_) std::filesystem::remove_all(place(), ignored);
-    if (has_place_ && is_new_dir_) std::filesystem::remove(data_dir_, ignored);
+    if (has_staging_dir_) std::filesystem::remove_all(staging_dir(), ignored);
+    if (has_staging_dir_ && is_new_dir_) std::filesystem::remove(data_dir_, ignored);
   }
   NewCluster(const NewCluster&) = delete;
   NewCluster& operator=(const NewCluster&) = delete;
 
   // Returns the staging directory, which holds the node's data and `sql` until finish().
-  [[nodiscard]] std::filesystem::path place() const { return data_dir_ / "restoring"; }
+  [[nodiscard]] std::filesystem::path staging_dir() const { return data_dir_ / "restoring"; }
   [[nodiscard]] Result<void> add(const backup::Record& record) override;
   [[nodiscard]] Result<void> finish() override;
 
@@ -118,9 +118,9 @@ class NewCluster final : public backup::Sink {
   static constexpr std::chrono::seconds kStartTimeout{30};
 
   explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
-  [[nodiscard]] Result<void> create_place();
+  [[nodiscard]] Result<void> create_staging_dir();
   [[nodiscard]] Result<void> start(const NewClusterOptions& options) {
-    settings_ = detail::new_cluster_settings(options, place() / "node");
+    settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
     const CommandLine& line = settings_.line;
     if (!line.problems.empty()) return Error{line.problems.front().text()};
     const Logger logger(LogLevel::kError, line.config.log.format);
@@ -139,16 +139,16 @@ class NewCluster final : public backup::Sink {
     changed_.notify_all();
   }
   // Repeats a request until its reply contains `expected`.
-  [[nodiscard]] Result<void> repeat(const Words& words, std::string_view expected);
+  [[nodiscard]] Result<void> poll_until_reply(const Words& words, std::string_view expected);
   void send(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
-      ++waiting_batches_;
+      ++batches_in_flight_;
     }
     server_->execute(std::move(requests), [this](const std::string& replies) {
       std::string error = detail::first_error(replies);
       const std::lock_guard lock(mutex_);
-      --waiting_batches_;
+      --batches_in_flight_;
       if (problem_.empty()) problem_ = std::move(error);
       changed_.notify_all();
     });
@@ -156,10 +156,10 @@ class NewCluster final : public backup::Sink {
   // Waits until at most `count` batches are in flight. Fails if a write or the node has failed.
   [[nodiscard]] Result<void> await_batches(std::size_t count) {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return waiting_batches_ <= count || !problem_.empty(); });
+    changed_.wait(lock, [&] { return batches_in_flight_ <= count || !problem_.empty(); });
     if (problem_.empty()) return {};
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
-                 detail::explained(problem_, settings_.line.config.limits)};
+                 detail::explain_write_error(problem_, settings_.line.config.limits)};
   }
   // Stops the node, and waits until all its data is on disk.
   void stop() {
@@ -175,23 +175,23 @@ class NewCluster final : public backup::Sink {
   // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last:
   // a node refuses a data directory without it, and so never starts on an incomplete one.
   [[nodiscard]] Result<void> move_into_place() {
-    if (Result<void> given = backup::give_to_owner(data_dir_); !given) return given;
+    if (Result<void> given = backup::chown_to_directory_owner(data_dir_); !given) return given;
     std::error_code error;
     for (const std::filesystem::path name :
          {"sql", "node/durable-mark", "node/snapshots", "node/rocksdb"}) {
-      if (!std::filesystem::exists(place() / name)) continue;
-      std::filesystem::rename(place() / name, data_dir_ / name.filename(), error);
-      if (error) return Error{place().string() + " can't be moved: " + error.message()};
+      if (!std::filesystem::exists(staging_dir() / name)) continue;
+      std::filesystem::rename(staging_dir() / name, data_dir_ / name.filename(), error);
+      if (error) return Error{staging_dir().string() + " can't be moved: " + error.message()};
     }
-    std::filesystem::remove_all(place(), error);
-    has_place_ = false;
+    std::filesystem::remove_all(staging_dir(), error);
+    has_staging_dir_ = false;
     if (Result<void> synced = backup::sync_directory(data_dir_); !synced) return synced;
     return backup::sync_directory(data_dir_ / "..");
   }
 
   const std::filesystem::path data_dir_;
   const bool is_new_dir_ = ::access(data_dir_.c_str(), F_OK) != 0;
-  bool has_place_ = false;
+  bool has_staging_dir_ = false;
   backup::FileHandle lock_;  // holds an exclusive flock on `data_dir_`
   Settings settings_;
   std::unique_ptr<Server> server_;
@@ -200,7 +200,7 @@ class NewCluster final : public backup::Sink {
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable changed_;
-  std::size_t waiting_batches_ = 0;
+  std::size_t batches_in_flight_ = 0;
   std::string problem_;  // the first error reply, or why the node has ended
   bool is_stopping_ = false;
 };
@@ -213,7 +213,7 @@ class NewCluster final : public backup::Sink {
 
 inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string& data_dir) {
   std::unique_ptr<NewCluster> cluster(new NewCluster(data_dir));
-  if (Result<void> created = cluster->create_place(); !created) return created.error();
+  if (Result<void> created = cluster->create_staging_dir(); !created) return created.error();
   return cluster;
 }
 
@@ -222,17 +222,18 @@ inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string&
 inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
   Result<void> done = start(options);
   if (done)
-    done = repeat({"INFO", "raft"}, "cluster_version:" + version_text(ClusterVersion::kNewest));
-  if (done) done = repeat({"DBSIZE"}, ":0\r\n");
+    done = poll_until_reply({"INFO", "raft"},
+                            "cluster_version:" + version_text(ClusterVersion::kNewest));
+  if (done) done = poll_until_reply({"DBSIZE"}, ":0\r\n");
   const bool reshards = options.shards == 1 ? options.has_high_databases : options.keeps_database_0;
   if (!done || !reshards) return done;
-  return repeat({"SESHAT.RESHARD", std::to_string(options.shards), "KEEPDB0"},
-                move_plans::kNothingToMove);
+  return poll_until_reply({"SESHAT.RESHARD", std::to_string(options.shards), "KEEPDB0"},
+                          move_plans::kNothingToMove);
 }
 
 // Locks the data directory, checks that it is empty, and creates the staging directory in it.
 // Ignores lost+found, because the directory may be the root of a file system.
-inline Result<void> NewCluster::create_place() {
+inline Result<void> NewCluster::create_staging_dir() {
   std::error_code error;
   std::filesystem::create_directories(data_dir_, error);
   const std::string name = data_dir_.string();
@@ -240,7 +241,7 @@ inline Result<void> NewCluster::create_place() {
   lock_ = backup::FileHandle(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
   if (::flock(lock_.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
     return Error{name + " is in use: another restore into it still runs"};
-  if (std::filesystem::exists(place(), error) &&
+  if (std::filesystem::exists(staging_dir(), error) &&
       !std::filesystem::exists(data_dir_ / "rocksdb", error)) {
     for (const char* leftover : {"sql", "durable-mark", "snapshots", "LOCK", "restoring"})
       std::filesystem::remove_all(data_dir_ / leftover, error);
@@ -254,19 +255,19 @@ inline Result<void> NewCluster::create_place() {
     return Error{std::move(text)};
   }
   if (error) return Error{name + " can't be read: " + error.message()};
-  keep_private(data_dir_.string());
-  std::filesystem::create_directory(place(), error);
-  if (error) return Error{place().string() + " can't be created: " + error.message()};
-  has_place_ = true;
+  restrict_to_owner(data_dir_.string());
+  std::filesystem::create_directory(staging_dir(), error);
+  if (error) return Error{staging_dir().string() + " can't be created: " + error.message()};
+  has_staging_dir_ = true;
   return {};
 }
 
-inline Result<void> NewCluster::repeat(const Words& words, std::string_view expected) {
-  const auto give_up = std::chrono::steady_clock::now() + 10 * kStartTimeout;
+inline Result<void> NewCluster::poll_until_reply(const Words& words, std::string_view expected) {
+  const auto deadline = std::chrono::steady_clock::now() + 10 * kStartTimeout;
   std::string request;
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
-  while (std::chrono::steady_clock::now() < give_up) {
+  while (std::chrono::steady_clock::now() < deadline) {
     if (Result<void> runs = await_batches(0); !runs) return runs;
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();

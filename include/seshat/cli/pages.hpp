@@ -143,7 +143,7 @@ inline std::string default_of(const config::Key& key) {
 // Returns the manual page seshat(1).
 [[nodiscard]] inline std::string program_manual() {
   std::string out = detail::page_title("SESHAT", '1', "User Commands");
-  out.append("seshat \\- ").append(detail::roff(config::kAbout)) += "\n.SH SYNOPSIS\n";
+  out.append("seshat \\- ").append(detail::roff(config::kProgramSummary)) += "\n.SH SYNOPSIS\n";
   out += ".B seshat\n" + detail::roff(config::kUsage) + "\n";
   for (const Subcommand& subcommand : kSubcommands) {
     out += ".br\n" + detail::roff(usage_of(subcommand)) + "\n";

@@ -39,7 +39,7 @@ inline std::string other_members(const StoppedNode& node) {
   return others.empty() ? "" : "; the others were " + others;
 }
 
-inline std::string entries(std::uint64_t count) {
+inline std::string entry_count_text(std::uint64_t count) {
   return count == 1 ? "entry" : std::to_string(count) + " entries";
 }
 
@@ -70,13 +70,13 @@ inline std::string group_lines(const StoppedNode& node) {
 }
 
 inline std::string losses_text(const RecoveryLosses& losses) {
-  constexpr std::size_t kMostCommands = 20;
-  constexpr std::size_t kMostDatabases = 32;
+  constexpr std::size_t kMaxListedCommands = 20;
+  constexpr std::size_t kMaxListedDatabases = 32;
   std::string text;
   for (const KeySet& keys : {KeySet{losses.keys.slots}, KeySet{{}, losses.keys.databases}}) {
     if (!keys.empty())
-      text += "- LOST: all keys of " + keys.text(keys.slots.empty() ? kMostDatabases : kUnitCount) +
-              ".\n";
+      text += "- LOST: all keys of " +
+              keys.text(keys.slots.empty() ? kMaxListedDatabases : kUnitCount) + ".\n";
   }
   if (!losses.missing_shards.empty()) {
     text += "  This node has replicas of only some shards; it lacks " +
@@ -98,16 +98,16 @@ inline std::string losses_text(const RecoveryLosses& losses) {
   if (losses.torn.empty()) return text;
   text += "- Commands over several shards that are kept only in part: " +
           std::to_string(losses.torn.size()) + ".\n";
-  for (const auto& [keys, lacking] :
-       std::span(losses.torn).first(std::min(losses.torn.size(), kMostCommands))) {
+  for (const auto& [keys, lost_shards] :
+       std::span(losses.torn).first(std::min(losses.torn.size(), kMaxListedCommands))) {
     text += "  One has changed";
     for (const std::string& key : keys) append_quoted(text += ' ', key.substr(0, 60));
-    text += ", but its part in shard " + list_of(lacking) + " is lost.\n";
+    text += ", but its part in shard " + list_of(lost_shards) + " is lost.\n";
   }
   return text;
 }
 
-inline std::string what_may_be_wrong(const StoppedNode& node) {
+inline std::string recovery_risks_text(const StoppedNode& node) {
   std::string text =
       "- Writes that had not reached this node are lost, even if they were acknowledged.\n";
   if (node.identity.removed) {
@@ -120,10 +120,10 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
     text +=
         "- Keys and SQL may end at different moments. Commands of at_commit from between these\n  "
         "moments may be missing, or run twice.\n";
-  const std::uint64_t open = node.last - node.committed;
-  if (open != 0) {
-    text += "- The end of the log is kept, although the last " + entries(open) +
-            " may never have been acknowledged.\n";
+  const std::uint64_t uncommitted_count = node.last - node.committed;
+  if (uncommitted_count != 0) {
+    text += "- The end of the log is kept, although the last " +
+            entry_count_text(uncommitted_count) + " may never have been acknowledged.\n";
   }
   return text +
          "- The other members can't return with their data. If one of these directories still\n"
@@ -149,7 +149,7 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
          ")\nkeys            " + std::to_string(node.key_count) +
          (node.applied == node.last
               ? ""
-              : ", not counting the last " + detail::entries(node.last - node.applied)) +
+              : ", not counting the last " + detail::entry_count_text(node.last - node.applied)) +
          "\n" + detail::group_lines(node);
 }
 
@@ -162,15 +162,15 @@ inline std::optional<std::string> data_dir_of(const Arguments& arguments,
   const CommandLine line = parse_command_line(arguments, environment);
   for (const Problem& problem : line.problems) err << "seshat recover: " << problem.text() << "\n";
   if (!line.problems.empty()) return std::nullopt;
-  if (line.places.contains("node.data_dir")) return line.config.node.data_dir;
+  if (line.locations.contains("node.data_dir")) return line.config.node.data_dir;
   err << "seshat recover: which data directory? Use --data-dir DIR, or --config FILE\n";
   return std::nullopt;
 }
 
 // Prints what the directory contains and what a recovery would lose. Returns nullopt if the
 // recovery may proceed, or an exit code if it is refused or unnecessary.
-inline std::optional<int> show(const std::string& data_dir, bool force, std::ostream& out,
-                               std::ostream& err) {
+inline std::optional<int> show_recovery_plan(const std::string& data_dir, bool force,
+                                             std::ostream& out, std::ostream& err) {
   const Result<StoppedNode> node = recover_stopped_node(data_dir, RecoveryMode::kPlan);
   if (!node) {
     err << "seshat recover: " << node.error().text
@@ -184,8 +184,8 @@ inline std::optional<int> show(const std::string& data_dir, bool force, std::ost
   }
   out << text_of(*node, LeaderClock::wall_ms()) << "\n";
   if (!node->is_only_voter) {
-    out << losses_text(node->losses) << what_may_be_wrong(*node) << "\n";
-    if (force || !node->losses.are_grave()) return std::nullopt;
+    out << losses_text(node->losses) << recovery_risks_text(*node) << "\n";
+    if (force || !node->losses.include_old_data()) return std::nullopt;
     err << "seshat recover: nothing was changed, because more than the last writes would be lost. "
            "Recover another node, or restore a backup. --yes --force accepts this loss.\n";
     return kRefused;
@@ -209,9 +209,9 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
         "no shard depends on this node alone. Start the node, run seshat leave for all other "
         "members of the shard, also for learners, and stop it again. Nothing was changed");
   }
-  if (!node->behind_map.empty()) {
+  if (!node->lagging_shards.empty()) {
     return refuse("keys have moved, and this node's replicas of these shards have missed that: " +
-                  list_of(node->behind_map) +
+                  list_of(node->lagging_shards) +
                   ". They would lack old keys. Restore a backup; seshat recover without --shards "
                   "shows what this node alone can keep. Nothing was changed");
   }
@@ -230,7 +230,8 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
   }
   if (const auto done = recover_stopped_node(data_dir, RecoveryMode::kShards); !done)
     return refuse(done.error().text);
-  if (const auto given = backup::give_to_owner(data_dir); !given) return refuse(given.error().text);
+  if (const auto given = backup::chown_to_directory_owner(data_dir); !given)
+    return refuse(given.error().text);
   out << "Done. Start the node as before. `seshat shards` shows what it has recovered.\n";
   return kDone;
 }
@@ -247,7 +248,8 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
   const std::optional<std::string> data_dir = detail::data_dir_of(arguments, environment, err);
   if (!data_dir) return kBadUsage;
   if (only_shards) return detail::recover_shards(*data_dir, yes, out, err);
-  if (const std::optional<int> code = detail::show(*data_dir, force, out, err)) return *code;
+  if (const std::optional<int> code = detail::show_recovery_plan(*data_dir, force, out, err))
+    return *code;
   if (!yes) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
            "only member, copy the directory first, then repeat this command with --yes.\n";
@@ -259,7 +261,7 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;
   }
-  if (const Result<void> given = backup::give_to_owner(*data_dir); !given) {
+  if (const Result<void> given = backup::chown_to_directory_owner(*data_dir); !given) {
     err << "seshat recover: " << given.error().text << "\n";
     return kRefused;
   }

@@ -23,7 +23,7 @@ namespace seshat::cli {
 
 // Returns the usage error in the arguments of `reshard` or `move`, or an empty string if they are
 // valid.
-[[nodiscard]] inline std::string why_not_move(const Options& options) {
+[[nodiscard]] inline std::string move_usage_error(const Options& options) {
   if (options.cancels) return {};
   if (options.subcommand->is_move) {
     if (options.slots.empty() == options.database.empty())
@@ -46,7 +46,7 @@ inline std::string progress_text(const resp::Value& status) {
 
 inline std::vector<std::string> move_request(const Options& options) {
   if (options.cancels) return {"SESHAT.RESHARD", "CANCEL"};
-  std::vector<std::string> words = words_of(options);
+  std::vector<std::string> words = request_words(options);
   if (options.keeps_database_0) words.emplace_back("KEEPDB0");
   if (options.subcommand->is_move)
     words.insert(words.begin() + 1, {options.slots.empty() ? "DATABASE" : "SLOTS",
@@ -59,7 +59,7 @@ inline std::vector<Options> members_of(const Options& options, Client& client) {
   std::vector<Options> members = {options};
   members[0].timeout_ms = 0;
   members[0].answer_timeout_ms = 5'000;
-  const Result<resp::Value> listed = client.ask({"SESHAT.MEMBERS"}, in_ms(5'000));
+  const Result<resp::Value> listed = client.ask({"SESHAT.MEMBERS"}, deadline_in_ms(5'000));
   if (!listed) return members;
   for (const resp::Value& member : listed->elements) {
     std::optional<HostPort> address = split_address(cell(member, "client-addr"));
@@ -71,19 +71,19 @@ inline std::vector<Options> members_of(const Options& options, Client& client) {
   return members;
 }
 
-inline std::string warning_of(const std::vector<Options>& members, bool divides_database_0) {
-  std::uint64_t of_slots = 0;
-  std::uint64_t of_databases = 0;
+inline std::string sharding_warning(const std::vector<Options>& members, bool divides_database_0) {
+  std::uint64_t cross_slot_count = 0;
+  std::uint64_t cross_database_count = 0;
   std::size_t answers = 0;
   for (const Options& member : members) {
     std::unique_ptr<Client> client;
-    const Answer info = ask_once(member, {"INFO", "stats"}, client);
+    const Answer info = request_once(member, {"INFO", "stats"}, client);
     answers += info.code == kDone ? 1 : 0;
     for (const std::string_view line : split(info.reply.text, "\r\n")) {
       const std::uint64_t count =
           parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
-      if (line.starts_with("cross_slot_commands:")) of_slots += count;
-      if (line.starts_with("cross_database_commands:")) of_databases += count;
+      if (line.starts_with("cross_slot_commands:")) cross_slot_count += count;
+      if (line.starts_with("cross_database_commands:")) cross_database_count += count;
     }
   }
   std::string text =
@@ -92,10 +92,10 @@ inline std::string warning_of(const std::vector<Options>& members, bool divides_
       std::to_string(answers) + " of " + std::to_string(members.size()) +
       " nodes have counted:\n\n";
   if (divides_database_0)
-    text += "  " + count_text(of_slots) +
+    text += "  " + count_text(cross_slot_count) +
             " commands that need keys of different slots in database 0 together (RENAME, SUNION, "
             "scripts ...)\n";
-  text += "  " + count_text(of_databases) +
+  text += "  " + count_text(cross_database_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do "
           "it anyway, add --force.";
@@ -110,31 +110,31 @@ inline std::string warning_of(const std::vector<Options>& members, bool divides_
 // SESHAT.MOVES. Prints the progress at each new copy step, and every five seconds.
 inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan,
                          std::uint64_t timeout_ms, std::ostream& err) {
-  Deadline give_up = in_ms(timeout_ms);
-  Deadline next_line = in_ms(5'000);
+  Deadline deadline = deadline_in_ms(timeout_ms);
+  Deadline next_line = deadline_in_ms(5'000);
   std::string step;
-  for (std::size_t asked = 0;; std::this_thread::sleep_for(kFirstWait)) {
+  for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
     std::unique_ptr<Client> client;
-    Answer status = ask_once(members[asked % members.size()], {"SESHAT.MOVES"}, client);
+    Answer status = request_once(members[member_index % members.size()], {"SESHAT.MOVES"}, client);
     if (status.code != kDone || number(status.reply, "plan") < plan) {
-      if (++asked >= members.size() && SteadyClock::now() > give_up)
-        return {kUnderWay,
+      if (++member_index >= members.size() && SteadyClock::now() > deadline)
+        return {kInProgress,
                 "no node reports the progress. The change continues when the cluster runs; see "
                 "`seshat shards`"};
       continue;
     }
-    give_up = in_ms(timeout_ms);
+    deadline = deadline_in_ms(timeout_ms);
     if (number(status.reply, "plan") > plan)
-      return {kUnderWay, "another change has begun since; see `seshat shards`"};
+      return {kInProgress, "another change has begun since; see `seshat shards`"};
     if (cell(status.reply, "state") != "active") return status;
     const std::string now = cell(status.reply, "step");
     const bool is_new = now.starts_with("copying") && cell(status.reply, "problem").empty() &&
                         std::exchange(step, now) != now;
     if (!is_new && SteadyClock::now() < next_line) continue;
-    next_line = in_ms(5'000);
+    next_line = deadline_in_ms(5'000);
     err << progress_text(status.reply) << "\n" << std::flush;
     // After a problem, poll the next member, because this one may be partitioned from the rest.
-    if (!cell(status.reply, "problem").empty()) ++asked;
+    if (!cell(status.reply, "problem").empty()) ++member_index;
   }
 }
 
@@ -142,7 +142,7 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
 
 // Returns the progress line that `seshat shards` prints while keys move, or else an empty string.
 [[nodiscard]] inline std::string moves_text(Client& client) {
-  const Result<resp::Value> status = client.ask({"SESHAT.MOVES"}, detail::in_ms(5'000));
+  const Result<resp::Value> status = client.ask({"SESHAT.MOVES"}, detail::deadline_in_ms(5'000));
   if (!status || detail::cell(*status, "state") != "active") return {};
   return "Under way: " + detail::cell(*status, "goal") + ": " + detail::progress_text(*status) +
          "\n";
@@ -153,7 +153,7 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
   detail::Answer answer = detail::ask(options, detail::move_request(options), client, err);
   const bool divides = answer.problem.starts_with(move_plans::kDividesDatabase0);
   if (divides || answer.problem.starts_with(move_plans::kSeparatesDatabases))
-    answer.problem = detail::warning_of(detail::members_of(options, *client), divides);
+    answer.problem = detail::sharding_warning(detail::members_of(options, *client), divides);
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
   std::string message = answer.reply.text;
   if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
@@ -168,7 +168,7 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
               detail::cell(answer.reply, "goal");
     if (is_cancelled) message += "; `seshat shards` shows what has moved";
     if (is_cancelled && !options.cancels)
-      return detail::fail(options, {kUnderWay, message}, out, err);
+      return detail::fail(options, {kInProgress, message}, out, err);
   }
   out << (options.json ? json_line({{"ok", true}, {"message", message}}) : message + "\n");
   return kDone;

@@ -25,7 +25,7 @@ namespace detail {
 
 // Returns the hint on how to start the new node, which is appended to the success message. It is
 // empty if the keys went into a running cluster.
-inline std::string next_step(const Options& options) {
+inline std::string start_node_hint(const Options& options) {
   if (options.into_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +
          (options.id == 1 ? "" : " --id " + std::to_string(options.id));
@@ -48,7 +48,7 @@ inline Result<std::unique_ptr<backup::Source>> open_source(
 }
 
 // Returns a per-record callback that shows how much of `file` has been read.
-inline auto show_position(const backup::InputFile& file, Progress& progress) {
+inline auto progress_callback(const backup::InputFile& file, Progress& progress) {
   return [&](std::uint64_t count) {
     if (progress.is_due())
       progress.show(file.read_bytes(), file.size_bytes(), count, file.read_bytes());
@@ -59,7 +59,8 @@ inline Result<void> copy_to(backup::Sink& sink, backup::Source& source,
                             const backup::InputFile& file, std::ostream& err,
                             BackupSummary& summary) {
   Progress progress(err);
-  const Result<std::uint64_t> copied = backup::copy(source, sink, show_position(file, progress));
+  const Result<std::uint64_t> copied =
+      backup::copy(source, sink, progress_callback(file, progress));
   if (!copied) return copied.error();
   report_skipped(source, err);
   summary.info = source.info();
@@ -81,7 +82,7 @@ inline Result<backup::Contents> examine(const Options& options, backup::InputFil
   });
   if (!source) return source.error();
   Progress progress(err);
-  Result<backup::Contents> contents = backup::examine(**source, show_position(file, progress));
+  Result<backup::Contents> contents = backup::examine(**source, progress_callback(file, progress));
   if (contents && (has_sql || (*source)->info().has_sql_file || contents->user_count != 0))
     err << "seshat: --into restores only the keys and functions; users and the SQL database need "
            "--data-dir DIR\n";
@@ -102,16 +103,18 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
   if (done) done = copy_to(cluster, **source, file, err, summary);
   if (done) return {kDone};
   if (!cluster.has_written()) return refusal(done.error().text);
-  return {kUnderWay, done.error().text +
-                         ". Some keys were written: repeat the command with --force to write all"};
+  return {
+      kInProgress,
+      done.error().text + ". Some keys were written: repeat the command with --force to write all"};
 }
 
 // ---- Into a data directory ----------------------------------------------------------------------
 
 // Reads the SQL database of a backup made by Seshat 1.0, which stored it in a separate file.
-inline Result<void> read_old_sql(const std::string& place, const backup::Info& keys,
+inline Result<void> read_old_sql(const std::string& location, const backup::Info& keys,
                                  const backup::Writer::Write& on_sql) {
-  Result<backup::InputFile> file = backup::InputFile::open(place + std::string(backup::kSqlSuffix));
+  Result<backup::InputFile> file =
+      backup::InputFile::open(location + std::string(backup::kSqlSuffix));
   if (!file)
     return Error{"its SQL database is in a second file, which is missing (" + file.error().text +
                  "); --without-sql restores only the keys"};
@@ -126,13 +129,14 @@ inline bool is_too_new(const backup::Info& info, const Options& options) {
          *options.until_us != info.taken_at_ms / 1000 * 1'000'000;
 }
 
-inline Result<void> fill(NewCluster& cluster, const Options& options, backup::InputFile& file,
-                         std::ostream& err, BackupSummary& summary) {
+inline Result<void> restore_into_new_cluster(NewCluster& cluster, const Options& options,
+                                             backup::InputFile& file, std::ostream& err,
+                                             BackupSummary& summary) {
   std::optional<postgres::RestoredDatabase> database;
   const auto on_sql = [&](std::string_view bytes) -> Result<void> {
     if (options.without_sql) return {};
     if (!database) {
-      Result<postgres::Home> home = postgres::Home::open(cluster.place(), options.sql.user);
+      Result<postgres::Home> home = postgres::Home::open(cluster.staging_dir(), options.sql.user);
       if (!home) return home.error();
       database.emplace(*std::move(home), options.sql);
     }
@@ -169,16 +173,16 @@ inline Result<void> fill(NewCluster& cluster, const Options& options, backup::In
   return begun ? copy_to(sink, **source, file, err, summary) : begun;
 }
 
-inline Answer restore_from(const std::string& place, const Options& options, std::ostream& err,
+inline Answer restore_from(const std::string& location, const Options& options, std::ostream& err,
                            BackupSummary& summary) {
-  Result<backup::InputFile> file = backup::InputFile::open(place);
+  Result<backup::InputFile> file = backup::InputFile::open(location);
   if (!file) return refusal(file.error().text);
   summary.file = file->name();
   if (options.into_cluster) return restore_into_cluster(options, *file, err, summary);
   const std::string result = options.verify ? "" : "; nothing was written";
   const auto cluster = NewCluster::create(options.data_dir);
   if (!cluster) return refusal(cluster.error().text + result);
-  const Result<void> filled = fill(**cluster, options, *file, err, summary);
+  const Result<void> filled = restore_into_new_cluster(**cluster, options, *file, err, summary);
   return filled ? Answer{kDone} : refusal(file->name() + ": " + filled.error().text + result);
 }
 
@@ -186,12 +190,12 @@ inline Answer restore_from(const std::string& place, const Options& options, std
 // one turns out to be newer than --until, the previous one is tried.
 inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.until_us;;) {
-    const Result<std::string> place = choose_backup(options.argument, begun_by_us);
-    if (!place) return refusal(place.error().text);
+    const Result<std::string> location = choose_backup(options.argument, begun_by_us);
+    if (!location) return refusal(location.error().text);
     summary = {};
-    Answer answer = restore_from(*place, options, err, summary);
-    if (*place == options.argument || !is_too_new(summary.info, options)) return answer;
-    begun_by_us = time_in_name_us(place->substr(place->rfind("seshat-"))).value_or(1) - 1;
+    Answer answer = restore_from(*location, options, err, summary);
+    if (*location == options.argument || !is_too_new(summary.info, options)) return answer;
+    begun_by_us = time_in_name_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
   }
 }
 
@@ -220,8 +224,8 @@ inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
   if (answer.code != kDone || options.json)
     return detail::report(options, answer, summary, out, err);
   out << "restored " << contents_text(summary) << " from " << summary.file
-      << detail::next_step(options) << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "")
-      << "\n"
+      << detail::start_node_hint(options)
+      << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n"
       << std::flush;
   return kDone;
 }

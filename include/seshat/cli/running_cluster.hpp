@@ -60,13 +60,13 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
                                   const std::function<void(const Words&)>& add) {
   // Each element may touch a different page of a large collection, so batches are limited to stay
   // far below limits.max_steps_per_write. Lists need no limit, because they only grow at the end.
-  constexpr std::size_t kElementsAtOnce = 500;
+  constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kCommands = {"", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
                                     "", "HSET"};  // indexed by backup::Type
   Words words = {kCommands.at(static_cast<std::size_t>(record.type)), record.key};
   std::deque<std::string> scores;
   std::size_t count = 0;
-  for (backup::Element element; count < kElementsAtOnce && elements.next(element);) {
+  for (backup::Element element; count < kMaxElementsPerBatch && elements.next(element);) {
     if (record.type != backup::Type::kList) ++count;
     if (element.expires_at_ms != 0) {
       const std::string at_ms =
@@ -80,7 +80,7 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
     if (is_hash(record.type)) words.push_back(element.value);
   }
   if (words.size() > 2) add(words);
-  return count == kElementsAtOnce;
+  return count == kMaxElementsPerBatch;
 }
 
 // Calls add() for each command that writes a record. If the key has already expired, PEXPIREAT
@@ -189,7 +189,7 @@ class RunningCluster final : public backup::Sink {
   // Checks that the cluster is empty (unless options.force is set), and that it accepts the
   // databases and sizes in `contents`. Call it before add().
   [[nodiscard]] Result<void> prepare(const backup::Contents& contents) {
-    return insist([&] {
+    return retry_at_leader([&] {
       detail::Answer answer =
           check_database(options_.into_database.value_or(contents.highest_database));
       if (answer.code == kDone && !options_.force)
@@ -226,12 +226,13 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] Result<std::vector<resp::Value>> call_all(const std::string& requests,
                                                           std::size_t count) {
     Result<std::vector<resp::Value>> replies = Error{};
-    const Result<void> done = insist([&] {
-      replies = client_->ask_all(requests, count, detail::in_ms(options_.answer_timeout_ms));
-      if (!replies) return lost(replies.error());
+    const Result<void> done = retry_at_leader([&] {
+      replies = client_->send_pipeline(requests, count,
+                                       detail::deadline_in_ms(options_.answer_timeout_ms));
+      if (!replies) return connection_lost(replies.error());
       for (const resp::Value& reply : *replies) {
-        if (reply.kind == resp::Kind::kError && refused(reply).code == kUnderWay)
-          return refused(reply);
+        if (reply.kind == resp::Kind::kError && classify_error(reply).code == kInProgress)
+          return classify_error(reply);
       }
       return detail::Answer{kDone};
     });
@@ -244,12 +245,12 @@ class RunningCluster final : public backup::Sink {
     const auto replies = call_all(request, 1);
     if (!replies) return replies.error();
     if (replies->front().kind == resp::Kind::kError)
-      return Error{refused(replies->front()).problem};
+      return Error{classify_error(replies->front()).problem};
     return replies->front();
   }
   // Fails if the cluster (or the --into database) has keys. `advice` is appended to the error.
   [[nodiscard]] Result<void> require_empty(const std::string& advice) {
-    return insist([&] { return check_empty(advice); });
+    return retry_at_leader([&] { return check_empty(advice); });
   }
 
  private:
@@ -258,23 +259,23 @@ class RunningCluster final : public backup::Sink {
 
   // Retries `attempt` at the current leader until it succeeds, fails permanently, or
   // options.timeout_ms has passed.
-  [[nodiscard]] Result<void> insist(const std::function<detail::Answer()>& attempt) {
-    const detail::Deadline give_up = detail::in_ms(options_.timeout_ms);
-    auto wait = detail::kFirstWait;
-    for (bool has_told = false;; has_told = true) {
+  [[nodiscard]] Result<void> retry_at_leader(const std::function<detail::Answer()>& attempt) {
+    const detail::Deadline deadline = detail::deadline_in_ms(options_.timeout_ms);
+    auto wait = detail::kMinRetryDelay;
+    for (bool has_reported_retry = false;; has_reported_retry = true) {
       detail::Answer answer = client_ == nullptr ? find_leader() : detail::Answer{kDone};
       if (answer.code == kDone) answer = attempt();
       if (answer.code == kDone) return {};
       if (answer.code == kRefused || answer.code == kBadUsage) return Error{answer.problem};
-      if (detail::SteadyClock::now() > give_up) {
+      if (detail::SteadyClock::now() > deadline) {
         return Error{answer.problem + "; gave up after " +
                      std::to_string(options_.timeout_ms / 1000) +
                      " s; wait longer with --timeout SECONDS"};
       }
-      if (!has_told) err_ << "seshat: " << answer.problem << "; trying again\n";
+      if (!has_reported_retry) err_ << "seshat: " << answer.problem << "; trying again\n";
       client_.reset();
       std::this_thread::sleep_for(wait);
-      wait = std::min(2 * wait, detail::kLongestWait);
+      wait = std::min(2 * wait, detail::kMaxRetryDelay);
     }
   }
 
@@ -303,7 +304,7 @@ class RunningCluster final : public backup::Sink {
       const bool has_many_shards = slots.reply.elements.size() > 1;
       return answer.code == kDone && has_many_shards ? ask({"SESHAT.FORWARD"}) : answer;
     }
-    if (answer.code == kDone) answer = {kUnderWay, "the cluster has no leader"};
+    if (answer.code == kDone) answer = {kInProgress, "the cluster has no leader"};
     client_.reset();
     return answer;
   }
@@ -314,12 +315,13 @@ class RunningCluster final : public backup::Sink {
   }
 
   [[nodiscard]] detail::Answer ask(const std::vector<std::string>& words) {
-    Result<resp::Value> reply = client_->ask(words, detail::in_ms(options_.answer_timeout_ms));
-    if (!reply) return lost(reply.error());
-    if (reply->kind == resp::Kind::kError) return refused(*reply);
+    Result<resp::Value> reply =
+        client_->ask(words, detail::deadline_in_ms(options_.answer_timeout_ms));
+    if (!reply) return connection_lost(reply.error());
+    if (reply->kind == resp::Kind::kError) return classify_error(*reply);
     return {kDone, {}, *std::move(reply)};
   }
-  [[nodiscard]] static detail::Answer lost(const Error& why) {
+  [[nodiscard]] static detail::Answer connection_lost(const Error& why) {
     return {kNotReachable, "the connection to the cluster was lost: " + why.text};
   }
 
@@ -383,32 +385,33 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] Result<void> send_batch() {
     if (requests_.count() == 0) return {};
     requests_.end();
-    Result<void> done = insist([this] { return try_batch(); });
+    Result<void> done = retry_at_leader([this] { return try_batch(); });
     requests_.clear();
     return done;
   }
 
   [[nodiscard]] detail::Answer try_batch() {
     has_written_ = true;
-    const Result<std::vector<resp::Value>> replies = client_->ask_all(
-        requests_.text(), requests_.count(), detail::in_ms(options_.answer_timeout_ms));
-    if (!replies) return lost(replies.error());
+    const Result<std::vector<resp::Value>> replies = client_->send_pipeline(
+        requests_.text(), requests_.count(), detail::deadline_in_ms(options_.answer_timeout_ms));
+    if (!replies) return connection_lost(replies.error());
     for (const resp::Value& reply : *replies) {
-      if (const resp::Value* error = detail::find_error(reply)) return refused(*error);
+      if (const resp::Value* error = detail::find_error(reply)) return classify_error(*error);
     }
     return {kDone};
   }
 
-  // Converts an error reply to an Answer: kUnderWay if the error is temporary, else kRefused.
-  [[nodiscard]] detail::Answer refused(const resp::Value& error) const {
+  // Converts an error reply to an Answer: kInProgress if the error is temporary, else kRefused.
+  [[nodiscard]] detail::Answer classify_error(const resp::Value& error) const {
     const std::string address = join_address(options_.address.host, options_.address.port);
-    constexpr std::array<std::string_view, 5> kMayPass = {"NOQUORUM ", "ERR timeout", "ERR busy",
-                                                          "ERR outcome unknown", "ERR partly done"};
-    const bool may_pass = detail::is_temporary(error) ||
-                          std::ranges::any_of(kMayPass, [&](std::string_view beginning) {
-                            return error.text.starts_with(beginning);
-                          });
-    return {may_pass ? kUnderWay : kRefused,
+    constexpr std::array<std::string_view, 5> kRetryablePrefixes = {
+        "NOQUORUM ", "ERR timeout", "ERR busy", "ERR outcome unknown", "ERR partly done"};
+    const bool is_retryable =
+        detail::is_temporary(error) ||
+        std::ranges::any_of(kRetryablePrefixes, [&](std::string_view beginning) {
+          return error.text.starts_with(beginning);
+        });
+    return {is_retryable ? kInProgress : kRefused,
             "the node at " + address + " answered: " + detail::text_for_users(error.text, address)};
   }
 

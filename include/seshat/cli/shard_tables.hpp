@@ -22,13 +22,14 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Formats the list field `name` with at most `most` numbers: "1,2,3" or "1,13,25,...,1021".
-inline std::string list_cell(const resp::Value& row, std::string_view name, std::size_t most) {
+// Formats the list field `name` with at most `max_numbers` numbers: "1,2,3" or "1,13,25,...,1021".
+inline std::string list_cell(const resp::Value& row, std::string_view name,
+                             std::size_t max_numbers) {
   const resp::Value* list = field(row, name);
   std::string text;
   for (std::size_t i = 0; list != nullptr && i < list->elements.size(); ++i) {
-    if (i + 1 >= most && i + 1 < list->elements.size()) {
-      if (i + 1 == most) text += ",...";
+    if (i + 1 >= max_numbers && i + 1 < list->elements.size()) {
+      if (i + 1 == max_numbers) text += ",...";
     } else {
       text += (i == 0 ? "" : ",") + std::to_string(list->elements[i].integer);
     }
@@ -38,17 +39,17 @@ inline std::string list_cell(const resp::Value& row, std::string_view name, std:
 
 // Formats a shard's first four slot ranges, as in "0-99,200-299". Only --json shows all ranges.
 inline std::string slots_cell(const resp::Value& shard) {
-  constexpr std::size_t kMostNumbers = 8;
+  constexpr std::size_t kMaxSlotNumbers = 8;
   const resp::Value* slots = field(shard, "slots");
   std::string text;
   for (std::size_t i = 0; slots != nullptr && i < slots->elements.size(); ++i) {
-    if (i == kMostNumbers) return text + ",...";
+    if (i == kMaxSlotNumbers) return text + ",...";
     text += (i == 0 ? "" : i % 2 == 0 ? "," : "-") + std::to_string(slots->elements[i].integer);
   }
   return text;
 }
 
-inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind") == "shard"; }
+inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "shard"; }
 
 }  // namespace detail
 
@@ -81,7 +82,7 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
 
 // Returns whether a reply of SESHAT.STATUS comes from a cluster with many shards.
 [[nodiscard]] inline bool has_many_shards(const resp::Value& rows) {
-  return std::ranges::any_of(rows.elements, detail::is_of_many_shards);
+  return std::ranges::any_of(rows.elements, detail::is_shard_row);
 }
 
 // Formats the reply of SESHAT.STATUS as a table with one line per node, summed over its shards.
@@ -95,16 +96,16 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, Sums> nodes;
-  std::map<std::uint64_t, bool> is_led;  // shard id -> whether it has a leader
+  std::map<std::uint64_t, bool> has_leader_by_shard;  // shard id -> whether it has a leader
   for (const resp::Value& row : rows.elements) {
     Sums& node = nodes[detail::number(row, "node").value_or(0)];
     node.address = detail::cell(row, "address");
     if (node.state != "restoring") node.state = detail::cell(row, "state");
-    if (!detail::is_of_many_shards(row)) continue;
+    if (!detail::is_shard_row(row)) continue;
     ++node.shards;
     const bool leads = detail::cell(row, "role") == "leader";
     node.leads += leads ? 1 : 0;
-    is_led[*detail::number(row, "group")] |= leads;
+    has_leader_by_shard[*detail::number(row, "group")] |= leads;
     node.lag += detail::number(row, "lag").value_or(0);
     node.log_bytes += detail::number(row, "log-bytes").value_or(0);
   }
@@ -121,7 +122,7 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
                node.state});
   }
   std::string leaderless;
-  for (const auto& [shard, has_leader] : is_led) {
+  for (const auto& [shard, has_leader] : has_leader_by_shard) {
     if (!has_leader) leaderless += " " + std::to_string(shard);
   }
   return table.text() + (leaderless.empty() ? "" : "Shards without a leader:" + leaderless + "\n");

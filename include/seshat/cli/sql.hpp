@@ -60,7 +60,7 @@ namespace seshat::cli {
 }
 
 // Returns the usage error in the arguments of `seshat sql`, or an empty string if they are valid.
-[[nodiscard]] inline std::string why_not_sql_action(const std::vector<std::string>& words) {
+[[nodiscard]] inline std::string sql_usage_error(const std::vector<std::string>& words) {
   constexpr auto kActions = std::to_array<std::string_view>(
       {"status", "users", "user NAME", "reader NAME DATABASE", "operator NAME", "keys NAME on|off",
        "lock NAME", "unlock NAME", "remove NAME", "group NAME", "member NAME GROUP on|off",

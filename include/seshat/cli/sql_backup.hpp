@@ -55,7 +55,7 @@ class SqlBackup {
     // The timeout is long because PostgreSQL makes a checkpoint before it sends the first bytes.
     constexpr std::uint64_t kTimeoutMs = 600'000;
     Result<resp::Value> reply =
-        client_->ask({"SESHAT.SQL", "BACKUP", step, id_}, detail::in_ms(kTimeoutMs));
+        client_->ask({"SESHAT.SQL", "BACKUP", step, id_}, detail::deadline_in_ms(kTimeoutMs));
     if (reply && reply->kind != resp::Kind::kError) return std::move(reply->text);
     return Error{"the backup of the SQL database was not finished: " +
                  (reply ? detail::text_for_users(reply->text, {}) : reply.error().text)};

@@ -24,7 +24,7 @@ enum ExitCode : int {
   kRefused = 1,       // the cluster refused, or was not ready in time; nothing was done
   kBadUsage = 2,      // nothing was done
   kNotReachable = 3,  // nothing was done
-  kUnderWay = 4,      // not done yet, but it may still happen
+  kInProgress = 4,    // not done yet, but it may still happen
   kOutputLost = 5,    // done, but the output could not be written
 };
 
@@ -42,16 +42,16 @@ struct Subcommand {
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
   bool is_import = false;      // implies is_restore, because `import` shares its flags
-  bool is_live = false;        // shows a continuously refreshed screen; has no --json
+  bool is_live_view = false;   // shows a continuously refreshed screen; has no --json
   bool is_sql = false;         // `argument` may have arguments of its own
   bool moves_keys = false;     // set together with is_reshard or is_move
   bool is_reshard = false;
   bool is_move = false;
-  bool takes_long = false;  // the node may take hours to reply
+  bool is_long_running = false;  // the node may take hours to reply
   std::string_view summary;
   std::string_view details;
   // The success message, with %s for the argument. If it is empty, a table is printed instead.
-  std::string_view done = {};
+  std::string_view success_message = {};
 };
 
 // A command-line flag of one or more subcommands. --help keeps the line breaks in `comment`.
@@ -101,7 +101,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "With many shards, some commands fail that one shard allows. If this change has that\n"
          "effect, it only says so, and counts such commands. Repeat it with --force then.",
-     .done = "done"},
+     .success_message = "done"},
     {.name = "move",
      .command = "SESHAT.MOVE",
      .takes_force = true,
@@ -112,10 +112,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
                 "  seshat move --database 3 --to new\n"
                 "\n"
                 "Progress, crashes and --force are as for `seshat reshard`.",
-     .done = "done"},
+     .success_message = "done"},
     {.name = "top",
      .command = "SESHAT.STATUS",
-     .is_live = true,
+     .is_live_view = true,
      .summary = "show load, latency, busiest commands and largest keys, once a second",
      .details =
          "OPS/S, P50 and P99 describe the commands of the last second. Half of them took less\n"
@@ -146,7 +146,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The node may be running or not. Its id can only be reused with a new data directory.\n"
          "With --force, also if no majority of the remaining voters is running.\n"
          "With many shards, its replicas are first moved to other nodes.",
-     .done = "node %s has left the cluster"},
+     .success_message = "node %s has left the cluster"},
     {.name = "promote",
      .command = "SESHAT.PROMOTE",
      .argument = "ID",
@@ -155,7 +155,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .details =
          "Only needed if cluster.auto_promote is false. With --force, also if the node is behind,\n"
          "or if no majority of the resulting voters is running.",
-     .done = "node %s is a voter"},
+     .success_message = "node %s is a voter"},
     {.name = "transfer-leader",
      .command = "SESHAT.TRANSFER-LEADER",
      .argument = "ID",
@@ -164,22 +164,22 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .details =
          "Clients are redirected to it. In a cluster with many shards, name one with --shard. The\n"
          "node stays its preferred leader until replicas move.",
-     .done = "node %s leads"},
+     .success_message = "node %s leads"},
     {.name = "snapshot",
      .command = "SESHAT.SNAPSHOT",
      .summary = "build a snapshot of all data on the node that is asked",
      .details =
          "Clients are still served. The snapshot shares files with the database, so it needs\n"
          "little disk space at first.",
-     .done = "a snapshot of every group was built"},
+     .success_message = "a snapshot of every group was built"},
     {.name = "compact",
      .command = "SESHAT.COMPACT",
-     .takes_long = true,
+     .is_long_running = true,
      .summary = "free the disk space of deleted data on the node that is asked",
      .details =
          "A node does this by itself when much of its data is dead. This rewrites all data now,\n"
          "and waits until that is done. Clients are still served. Repeat it for each node.",
-     .done = "the node has compacted its data"},
+     .success_message = "the node has compacted its data"},
     {.name = "recover",
      .command = "",
      .takes_force = true,
@@ -406,7 +406,7 @@ inline constexpr auto kExitTexts = std::to_array<std::string_view>({
 
 [[nodiscard]] inline bool has_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
-  if (subcommand.is_live && flag.name == "--json") return false;
+  if (subcommand.is_live_view && flag.name == "--json") return false;
   if (flag.only_if == nullptr) return !subcommand.command.empty();
   return subcommand.*flag.only_if;
 }

@@ -8,7 +8,7 @@
 //   any node ── SESHAT.STATUS ──────────────> nodes and their roles
 //   any node ── SESHAT.SQL STATUS ──────────> the primary and its replicas, if there is SQL
 //   each node ── INFO, LATENCY HISTOGRAM ───> what it has answered since the last page
-//   the leader ── SCAN, MEMORY USAGE ───────> the largest keys, kKeysAtOnce keys for each page
+//   the leader ── SCAN, MEMORY USAGE ───────> the largest keys, kKeysPerBatch keys for each page
 //
 // Threads: top() blocks its caller.
 #ifndef SESHAT_CLI_TOP_HPP
@@ -54,36 +54,36 @@ namespace seshat::cli {
 namespace top_detail {
 
 inline constexpr std::uint64_t kIntervalMs = 1000;
-inline constexpr std::uint64_t kPatienceMs = 1000;
-inline constexpr std::size_t kRows = 5;             // rows in the tables of commands and of keys
+inline constexpr std::uint64_t kReplyTimeoutMs = 1000;
+inline constexpr std::size_t kRows = 5;  // rows in the tables of commands and of keys
 
 // ---- Calls and their durations ------------------------------------------------------------------
 
 struct Calls {
   std::uint64_t count = 0;
   // Latency histogram: the number of calls in each bucket, by the bucket's upper limit.
-  std::map<std::uint64_t, std::uint64_t> below_us = {};
+  std::map<std::uint64_t, std::uint64_t> histogram_us = {};
 
   void add(const Calls& other) {
     count += other.count;
-    for (const auto& [limit_us, calls] : other.below_us) below_us[limit_us] += calls;
+    for (const auto& [limit_us, calls] : other.histogram_us) histogram_us[limit_us] += calls;
   }
   // Returns the calls made since the sample `before`. Returns all calls if the counters were reset
   // in between, by CONFIG RESETSTAT or a restart.
   [[nodiscard]] Calls since(Calls before) const {
     if (count < before.count) return *this;
     Calls added{count - before.count};
-    for (const auto& [limit_us, calls] : below_us) {
-      added.below_us[limit_us] = calls - std::min(calls, before.below_us[limit_us]);
+    for (const auto& [limit_us, calls] : histogram_us) {
+      added.histogram_us[limit_us] = calls - std::min(calls, before.histogram_us[limit_us]);
     }
     return added;
   }
   // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
   [[nodiscard]] std::string percentile(std::uint64_t percent) const {
     std::uint64_t all = 0;
-    for (const auto& [limit_us, calls] : below_us) all += calls;
+    for (const auto& [limit_us, calls] : histogram_us) all += calls;
     std::uint64_t seen = 0;
-    for (const auto& [limit_us, calls] : below_us) {
+    for (const auto& [limit_us, calls] : histogram_us) {
       seen += calls;
       if (seen == 0 || seen * 100 < all * percent) continue;
       if (limit_us < 1000) return "<" + std::to_string(limit_us) + "us";
@@ -95,11 +95,11 @@ struct Calls {
     return {};
   }
 };
-using CallsOfCommands = std::map<std::string, Calls>;
+using CallsByCommand = std::map<std::string, Calls>;
 
 // Parses a reply of LATENCY HISTOGRAM. The bucket counts in the reply are cumulative.
-inline CallsOfCommands calls_in(const resp::Value& reply) {
-  CallsOfCommands commands;
+inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
+  CallsByCommand commands;
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
     Calls& calls = commands[reply.elements[i].text];
     calls.count = detail::number(reply.elements[i + 1], "calls").value_or(0);
@@ -107,7 +107,7 @@ inline CallsOfCommands calls_in(const resp::Value& reply) {
     std::uint64_t lower = 0;
     for (std::size_t j = 0; limits != nullptr && j + 1 < limits->elements.size(); j += 2) {
       const auto below = static_cast<std::uint64_t>(limits->elements[j + 1].integer);
-      calls.below_us[static_cast<std::uint64_t>(limits->elements[j].integer)] = below - lower;
+      calls.histogram_us[static_cast<std::uint64_t>(limits->elements[j].integer)] = below - lower;
       lower = below;
     }
   }
@@ -132,18 +132,19 @@ class WatchedNode {
 
   // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the result
   // is empty and problem() says why. `name` is the command's name in the node's statistics.
-  [[nodiscard]] std::vector<resp::Value> ask_all(
+  [[nodiscard]] std::vector<resp::Value> send_pipeline(
       const std::string& name, const std::vector<std::vector<std::string>>& requests) {
     if (client_ == nullptr) {
       const detail::Answer reached = detail::connect(options_, client_);
-      if (reached.code != kDone) return lose(reached.problem);
+      if (reached.code != kDone) return disconnect_with_error(reached.problem);
     }
     std::string bytes;
     for (const std::vector<std::string>& words : requests) {
       resp::append_command(bytes, std::vector<std::string_view>(words.begin(), words.end()));
     }
-    auto replies = client_->ask_all(std::move(bytes), requests.size(), detail::in_ms(kPatienceMs));
-    if (!replies) return lose(replies.error().text);
+    auto replies = client_->send_pipeline(std::move(bytes), requests.size(),
+                                          detail::deadline_in_ms(kReplyTimeoutMs));
+    if (!replies) return disconnect_with_error(replies.error().text);
     own_calls_[name] += requests.size();
     for (const resp::Value& reply : *replies) {
       if (reply.kind == resp::Kind::kError) problem_ = reply.text;
@@ -153,7 +154,7 @@ class WatchedNode {
   // Sends one command and returns its reply. Returns nullopt for no reply or an error reply.
   [[nodiscard]] std::optional<resp::Value> ask(const std::string& name,
                                                const std::vector<std::string>& words) {
-    std::vector<resp::Value> replies = ask_all(name, {words});
+    std::vector<resp::Value> replies = send_pipeline(name, {words});
     if (replies.empty() || replies.front().kind == resp::Kind::kError) return std::nullopt;
     return std::move(replies.front());
   }
@@ -161,7 +162,7 @@ class WatchedNode {
 
   struct Sample {
     std::string info;
-    CallsOfCommands calls = {};  // calls since the last sample; `count` is per second
+    CallsByCommand calls = {};  // calls since the last sample; `count` is per second
   };
   [[nodiscard]] std::optional<Sample> sample() {
     const auto info = ask("info", {"INFO", "clients", "memory", "raft", "keyspace"});
@@ -169,14 +170,14 @@ class WatchedNode {
     if (!histograms) return std::nullopt;
     Sample sample{info->text};
     const auto now = detail::SteadyClock::now();
-    const auto passed = std::chrono::ceil<std::chrono::milliseconds>(now - sampled_at_);
-    CallsOfCommands totals = calls_in(*histograms);
+    const auto elapsed = std::chrono::ceil<std::chrono::milliseconds>(now - sampled_at_);
+    CallsByCommand totals = parse_latency_histograms(*histograms);
     for (const auto& [name, total] : totals) {
       if (!totals_ || is_monitoring(name)) continue;
       Calls calls = total.since((*totals_)[name]);
       if (calls.count <= own_calls_[name]) continue;
-      const auto passed_ms = static_cast<std::uint64_t>(passed.count()) + 1;
-      calls.count = ((calls.count - own_calls_[name]) * 1000 + passed_ms / 2) / passed_ms;
+      const auto elapsed_ms = static_cast<std::uint64_t>(elapsed.count()) + 1;
+      calls.count = ((calls.count - own_calls_[name]) * 1000 + elapsed_ms / 2) / elapsed_ms;
       sample.calls[name] = std::move(calls);
     }
     totals_ = std::move(totals);
@@ -192,7 +193,7 @@ class WatchedNode {
         "seshat.status", "seshat.sql",     "cluster|nodes"};
     return std::ranges::find(kNames, command) != kNames.end();
   }
-  std::vector<resp::Value> lose(std::string problem) {
+  std::vector<resp::Value> disconnect_with_error(std::string problem) {
     client_.reset();
     problem_ = std::move(problem);
     return {};
@@ -201,7 +202,7 @@ class WatchedNode {
   Options options_;
   std::unique_ptr<Client> client_;  // null: not connected
   std::string problem_;
-  std::optional<CallsOfCommands> totals_;  // the node's counters at the last sample
+  std::optional<CallsByCommand> totals_;  // the node's counters at the last sample
   detail::SteadyClock::time_point sampled_at_;
   std::map<std::string, std::uint64_t> own_calls_;  // requests sent since the last sample
 };
@@ -211,35 +212,36 @@ class WatchedNode {
 // Finds the largest keys by scanning all databases, a batch at a time, in repeated passes.
 class LargestKeys {
  public:
-  static constexpr std::size_t kKeysAtOnce = 1000;
-  static constexpr std::size_t kMostPages = 8;
+  static constexpr std::size_t kKeysPerBatch = 1000;
+  static constexpr std::size_t kMaxScanPages = 8;
 
-  void look(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
+  void scan_next_batch(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
     key_count_ = 0;
     problem_.clear();
     for (const detail::DatabaseSize& size : databases) key_count_ += size.key_count;
-    const std::uint64_t enough = seen_ + kKeysAtOnce;
+    const std::uint64_t batch_end = scanned_keys_ + kKeysPerBatch;
     for (const detail::DatabaseSize& size : databases) {
       if (size.database < database_) continue;
       if (size.database > database_) cursor_ = "0";
       database_ = size.database;
-      if (seen_ >= enough) return;
+      if (scanned_keys_ >= batch_end) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
-      for (std::size_t pages = 0; pages < kMostPages; ++pages) {
+      for (std::size_t pages = 0; pages < kMaxScanPages; ++pages) {
         if (!scan(leader)) problem_ = leader.problem();
-        if (!problem_.empty() || cursor_ == "0" || seen_ + kKeysAtOnce / 2 >= enough) break;
+        if (!problem_.empty() || cursor_ == "0" || scanned_keys_ + kKeysPerBatch / 2 >= batch_end)
+          break;
       }
       if (!problem_.empty() || cursor_ != "0") return;
       ++database_;
     }
-    last_pass_ = std::exchange(found_, {});
+    last_pass_ = std::exchange(largest_so_far_, {});
     database_ = 0;
     cursor_ = "0";
-    seen_ = 0;
+    scanned_keys_ = 0;
   }
 
   [[nodiscard]] std::string text() const {
-    const std::vector<Key>& keys = last_pass_.empty() ? found_ : last_pass_;
+    const std::vector<Key>& keys = last_pass_.empty() ? largest_so_far_ : last_pass_;
     if (!problem_.empty()) return "The largest keys are unknown: " + problem_ + "\n";
     if (key_count_ == 0) return "There are no keys.\n";
     Table table({{"LARGEST-KEY"}, {"DB", Align::kRight}, {"TYPE"}, {"SIZE", Align::kRight}});
@@ -249,8 +251,8 @@ class LargestKeys {
                  std::to_string(key.database), key.type, size_text(key.size_bytes)});
     }
     if (!last_pass_.empty()) return table.text();
-    return table.text() + "These are the largest among the first " + count_text(seen_) + " of " +
-           count_text(key_count_) + " keys.\n";
+    return table.text() + "These are the largest among the first " + count_text(scanned_keys_) +
+           " of " + count_text(key_count_) + " keys.\n";
   }
 
  private:
@@ -264,7 +266,7 @@ class LargestKeys {
   // Scans the next page of keys and records the largest ones. Returns false on failure.
   [[nodiscard]] bool scan(WatchedNode& leader) {
     if (!leader.ask("select", {"SELECT", std::to_string(database_)})) return false;
-    const auto page = leader.ask("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysAtOnce)});
+    const auto page = leader.ask("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
     if (!page || page->elements.size() != 2) {
       cursor_ = "0";  // an invalid cursor may have caused the failure
       return false;
@@ -273,47 +275,47 @@ class LargestKeys {
     for (const resp::Value& key : page->elements[1].elements) {
       requests.push_back({"MEMORY", "USAGE", key.text});
     }
-    const std::vector<resp::Value> sizes = leader.ask_all("memory|usage", requests);
+    const std::vector<resp::Value> sizes = leader.send_pipeline("memory|usage", requests);
     if (sizes.size() != requests.size()) return false;
     for (std::size_t i = 0; i < sizes.size(); ++i) {
       if (sizes[i].kind == resp::Kind::kError) return false;
       if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted
       add({requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
     }
-    for (Key& key : found_) {
+    for (Key& key : largest_so_far_) {
       if (!key.type.empty() || key.database != database_) continue;
       key.type = leader.ask("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
     }
-    seen_ += sizes.size();
+    scanned_keys_ += sizes.size();
     cursor_ = page->elements[0].text;
     return true;
   }
 
   void add(Key key) {
-    std::erase_if(found_, [&](const Key& other) {
+    std::erase_if(largest_so_far_, [&](const Key& other) {
       return other.database == key.database && other.name == key.name;
     });
     const auto smaller = std::ranges::find_if(
-        found_, [&](const Key& other) { return other.size_bytes < key.size_bytes; });
-    found_.insert(smaller, std::move(key));
-    if (found_.size() > kRows) found_.pop_back();
+        largest_so_far_, [&](const Key& other) { return other.size_bytes < key.size_bytes; });
+    largest_so_far_.insert(smaller, std::move(key));
+    if (largest_so_far_.size() > kRows) largest_so_far_.pop_back();
   }
 
   std::uint64_t key_count_ = 0;
   std::string problem_;         // the error of the last batch; empty: none
   std::vector<Key> last_pass_;  // the largest keys of the last complete pass, if any
   // State of the current pass over all keys
-  std::vector<Key> found_;  // the largest keys so far, in descending size
+  std::vector<Key> largest_so_far_;  // the largest keys so far, in descending size
   std::uint32_t database_ = 0;
   std::string cursor_ = "0";
-  std::uint64_t seen_ = 0;
+  std::uint64_t scanned_keys_ = 0;
 };
 
 // ---- The page -----------------------------------------------------------------------------------
 
-inline std::string commands_text(const CallsOfCommands& commands) {
+inline std::string commands_text(const CallsByCommand& commands) {
   if (commands.empty()) return "Clients have sent no commands in the last second.\n";
-  std::multimap<std::uint64_t, const CallsOfCommands::value_type*, std::greater<>> busiest;
+  std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> busiest;
   for (const auto& command : commands) busiest.emplace(command.second.count, &command);
   while (busiest.size() > kRows) busiest.erase(std::prev(busiest.end()));
   Table table({{"BUSIEST-COMMAND"},
@@ -364,7 +366,7 @@ class Pages {
     if (!commands_.empty() || problems_.empty()) page += "\n" + commands_text(commands_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
     if (has_shards) (void)leader_.node->ask("seshat.forward", {"SESHAT.FORWARD"});
-    largest_.look(*leader_.node, detail::databases_in(leader_.info));
+    largest_.scan_next_batch(*leader_.node, detail::databases_in(leader_.info));
     return page + "\n" + largest_.text();
   }
 
@@ -377,19 +379,19 @@ class Pages {
 
   [[nodiscard]] static std::string shards_led_by(const resp::Value& status, std::uint64_t node) {
     return std::to_string(std::ranges::count_if(status.elements, [node](const resp::Value& row) {
-      return detail::is_of_many_shards(row) && detail::number(row, "node") == node &&
+      return detail::is_shard_row(row) && detail::number(row, "node") == node &&
              detail::cell(row, "role") == "leader";
     }));
   }
 
   // Returns a reply of SESHAT.STATUS. Tries the node that answered last, then all known nodes.
   [[nodiscard]] std::optional<resp::Value> ask_for_status() {
-    std::vector<WatchedNode*> nodes = {asked_};
+    std::vector<WatchedNode*> nodes = {status_node_};
     for (auto& [address, node] : nodes_) nodes.push_back(&node);
     for (WatchedNode* node : nodes) {
       auto status = node != nullptr ? node->ask("seshat.status", {"SESHAT.STATUS"}) : std::nullopt;
       if (!status || status->elements.empty()) continue;
-      asked_ = node;
+      status_node_ = node;
       return status;
     }
     return std::nullopt;
@@ -400,8 +402,8 @@ class Pages {
     const bool has_sql = std::ranges::any_of(
         status.elements, [](const resp::Value& row) { return detail::cell(row, "kind") == "sql"; });
     if (!has_sql) return {};
-    const auto nodes = asked_->ask("seshat.sql", {"SESHAT.SQL", "STATUS"});
-    if (!nodes) return "\nThe state of SQL is unknown: " + asked_->problem() + "\n";
+    const auto nodes = status_node_->ask("seshat.sql", {"SESHAT.SQL", "STATUS"});
+    if (!nodes) return "\nThe state of SQL is unknown: " + status_node_->problem() + "\n";
     return "\n" + sql_table(*nodes);
   }
 
@@ -411,7 +413,7 @@ class Pages {
     HostPort address = split_address(detail::cell(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
     const std::string lines =
-        asked_->ask("cluster|nodes", {"CLUSTER", "NODES"}).value_or(resp::Value{}).text;
+        status_node_->ask("cluster|nodes", {"CLUSTER", "NODES"}).value_or(resp::Value{}).text;
     const std::size_t end = lines.find('@', lines.find(hex_16(*detail::number(row, "node")) + " "));
     if (end == std::string::npos) return address;
     const std::size_t begin = lines.rfind(':', end) + 1;
@@ -453,10 +455,10 @@ class Pages {
 
   const Options& options_;
   std::map<std::string, WatchedNode> nodes_;  // by address
-  WatchedNode* asked_ = nullptr;              // the node that last answered SESHAT.STATUS
+  WatchedNode* status_node_ = nullptr;        // the node that last answered SESHAT.STATUS
   LargestKeys largest_;
   // Data collected for the current page
-  CallsOfCommands commands_;
+  CallsByCommand commands_;
   std::string problems_;
   struct Leader {
     WatchedNode* node = nullptr;  // null: no leader has answered
@@ -470,17 +472,17 @@ class Pages {
 // is read as a key and SIGTERM is blocked, so that the destructor can restore the terminal.
 class Terminal {
  public:
-  Terminal() : has_keys_(::tcgetattr(STDIN_FILENO, &before_) == 0) {
-    termios raw = before_;
+  Terminal() : has_keyboard_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {
+    termios raw = saved_settings_;
     raw.c_lflag &= ~static_cast<tcflag_t>(ICANON | ECHO | ISIG);
-    if (has_keys_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
-    sigemptyset(&held_);
-    sigaddset(&held_, SIGTERM);
-    (void)::pthread_sigmask(SIG_BLOCK, &held_, nullptr);
+    if (has_keyboard_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
+    sigemptyset(&blocked_signals_);
+    sigaddset(&blocked_signals_, SIGTERM);
+    (void)::pthread_sigmask(SIG_BLOCK, &blocked_signals_, nullptr);
   }
   ~Terminal() {
-    if (has_keys_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &before_);
-    (void)::pthread_sigmask(SIG_UNBLOCK, &held_, nullptr);
+    if (has_keyboard_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &saved_settings_);
+    (void)::pthread_sigmask(SIG_UNBLOCK, &blocked_signals_, nullptr);
   }
   Terminal(const Terminal&) = delete;
   Terminal& operator=(const Terminal&) = delete;
@@ -503,7 +505,7 @@ class Terminal {
   [[nodiscard]] bool wait() const {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
-    pollfd keys{has_keys_ ? STDIN_FILENO : -1, POLLIN, 0};
+    pollfd keys{has_keyboard_ ? STDIN_FILENO : -1, POLLIN, 0};
     if (::poll(&keys, 1, static_cast<int>(kIntervalMs)) <= 0) return true;
     char key = 0;
     constexpr std::string_view kQuit = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
@@ -511,9 +513,9 @@ class Terminal {
   }
 
  private:
-  termios before_{};
-  sigset_t held_{};
-  bool has_keys_;
+  termios saved_settings_{};
+  sigset_t blocked_signals_{};
+  bool has_keyboard_;
 };
 
 }  // namespace top_detail

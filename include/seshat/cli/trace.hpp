@@ -47,14 +47,14 @@ struct TracedReply {
   Result<resp::Value> reply = client.ask(words, deadline);
   if (!reply) return reply.error();
   const std::vector<std::string> get = {"SESHAT.TRACE", "GET", std::to_string(id->integer)};
-  const auto give_up =
+  const auto give_up_at =
       std::min(deadline, std::chrono::steady_clock::now() + std::chrono::seconds(3));
   while (true) {
     Result<resp::Value> traces = client.ask(get, deadline);
     if (!traces) return traces.error();
     if (!traces->elements.empty()) return TracedReply{*std::move(reply), traces->elements.front()};
     const bool is_over =
-        traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= give_up;
+        traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= give_up_at;
     if (is_over) return TracedReply{*std::move(reply), {}};
     std::this_thread::sleep_for(kInterval);
   }
@@ -82,13 +82,13 @@ inline std::string printable(std::string text) {
 }
 
 inline std::vector<Row> rows_of(const resp::Value& trace) {
-  constexpr std::size_t kDeepest = 8;
+  constexpr std::size_t kMaxDepth = 8;
   std::vector<Row> rows;
   const resp::Value* steps = detail::field(trace, "steps");
   if (steps == nullptr) return rows;
   for (const resp::Value& step : steps->elements) {
     rows.push_back({printable(detail::cell(step, "name")), number(step, "node"),
-                    std::min<std::size_t>(number(step, "depth"), kDeepest),
+                    std::min<std::size_t>(number(step, "depth"), kMaxDepth),
                     number(step, "begin-us"), number(step, "took-us")});
   }
   return rows;

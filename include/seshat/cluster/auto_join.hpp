@@ -44,32 +44,35 @@ class AutoFounding {
  public:
   AutoFounding(FoundingSettings settings, const NodeIdentity& node)
       : settings_(std::move(settings)),
-        own_{node.id, node.incarnation, founders_hash(settings_.initial_members, settings_.shards),
-             node.cluster_id.empty(), !node.cluster_id.empty()} {}
+        own_report_{node.id, node.incarnation,
+                    founders_hash(settings_.initial_members, settings_.shards),
+                    node.cluster_id.empty(), !node.cluster_id.empty()} {}
 
-  // Returns this node's report, for the reply to a join request from `asker`.
-  [[nodiscard]] FounderReport report_to(NodeId asker) {
-    if (asker == first_founder()) has_promised_ = true;
-    return own_;
+  // Returns this node's report, for the reply to a join request from `requester`.
+  [[nodiscard]] FounderReport report_to(NodeId requester) {
+    if (requester == first_founder()) has_reported_undecided_ = true;
+    return own_report_;
   }
   // Records that a cluster already exists, for example because a node with data has connected.
-  void note_cluster() { own_.knows_cluster = true; }
+  void note_cluster() { own_report_.knows_cluster = true; }
 
   // Marks the start of a join request. Only one request may be in flight.
-  void asking() { has_promised_ = false; }
+  void begin_request() { has_reported_undecided_ = false; }
   // Handles the reply to a join request. This node becomes a founder if the reply lists it as one.
-  void heard(const CallReply& reply) {
+  void on_reply(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster();
     if (!reply.founder) return;
     const FounderReport& other = *reply.founder;
-    if (other.settings_hash != own_.settings_hash) {
-      differing_ = other.id;
+    if (other.settings_hash != own_report_.settings_hash) {
+      mismatched_node_ = other.id;
       return;
     }
     if (other.is_undecided) undecided_[other.id] = other.incarnation;
-    const auto listed = other.incarnations.find(own_.id);
-    const bool is_listed = listed != other.incarnations.end() && listed->second == own_.incarnation;
-    if (is_listed && own_.is_undecided && !has_promised_) found(other.incarnations);
+    const auto listed = other.incarnations.find(own_report_.id);
+    const bool is_listed =
+        listed != other.incarnations.end() && listed->second == own_report_.incarnation;
+    if (is_listed && own_report_.is_undecided && !has_reported_undecided_)
+      become_founder(other.incarnations);
   }
   // Ends a round of requests to all founders. Returns a text that says what founding still waits
   // for, or "" if a cluster already exists.
@@ -83,30 +86,29 @@ class AutoFounding {
 
   // How long all founders must stay undecided before a cluster is founded. Members of an existing
   // cluster dial a missing node every second, so even non-founders make contact within this time.
-  static constexpr std::uint64_t kSteadyMs = 2'000;
+  static constexpr std::uint64_t kMinStableMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
-  void found(const Incarnations& founders) {
+  void become_founder(const Incarnations& founders) {
     origin_ = {settings_.initial_members, {}, founders};
-    own_.is_undecided = false;
+    own_report_.is_undecided = false;
   }
 
   FoundingSettings settings_;
-  FounderReport own_;
+  FounderReport own_report_;
   // Whether this node has told the first founder, during the current request, that it is undecided.
-  bool has_promised_ =
-      false;
-  Incarnations undecided_;  // the nodes that were undecided in this round
-  NodeId differing_;        // a node that reported different settings in this round
-  Incarnations steady_;     // the undecided founders of all rounds since steady_since_ms_
-  std::uint64_t steady_since_ms_ = 0;
+  bool has_reported_undecided_ = false;
+  Incarnations undecided_;        // the nodes that were undecided in this round
+  NodeId mismatched_node_;        // a node that reported different settings in this round
+  Incarnations stable_founders_;  // the undecided founders of all rounds since stable_since_ms_
+  std::uint64_t stable_since_ms_ = 0;
   std::optional<Origin> origin_;
 };
 
 // The replies of one round come from different moments. Only two rounds with equal results prove
 // that all founders were undecided at the same time (invariant 1 above).
 inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
-  undecided_[own_.id] = own_.incarnation;
+  undecided_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
   std::string missing;
   for (const auto& [id, addr] : settings_.initial_members) {
@@ -114,16 +116,17 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
       founders[id] = undecided_[id];
     } else {
       missing += "; node " + std::to_string(id.value) + " at " + addr +
-                 (id == differing_ ? " has other cluster.initial_members or cluster.shards"
-                                   : " is missing");
+                 (id == mismatched_node_ ? " has other cluster.initial_members or cluster.shards"
+                                         : " is missing");
     }
   }
   undecided_.clear();
-  differing_ = {};
-  if (std::exchange(steady_, founders) != founders) steady_since_ms_ = now_ms;
-  if (own_.knows_cluster) return {};
-  if (missing.empty() && own_.id == first_founder() && now_ms >= steady_since_ms_ + kSteadyMs)
-    found(founders);
+  mismatched_node_ = {};
+  if (std::exchange(stable_founders_, founders) != founders) stable_since_ms_ = now_ms;
+  if (own_report_.knows_cluster) return {};
+  if (missing.empty() && own_report_.id == first_founder() &&
+      now_ms >= stable_since_ms_ + kMinStableMs)
+    become_founder(founders);
   return "a cluster, or all founders" + missing;
 }
 
@@ -132,12 +135,12 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
 // makes the further checks of `seshat leave`.
 [[nodiscard]] inline std::optional<std::string> why_not_replace(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
-  const std::string who = "node " + std::to_string(node.value);
-  const auto runs = [&](NodeId each) {
+  const std::string node_name = "node " + std::to_string(node.value);
+  const auto is_running = [&](NodeId each) {
     return is_connected(each) || placement.is_reached_by_any(each);
   };
-  if (runs(node))
-    return who +
+  if (is_running(node))
+    return node_name +
            " is still running with its data; if this is another node, give it its own node.id";
   if (!placement.map()) return "the cluster is still being founded";
   for (const GroupId shard : placement.shards_on(node)) {
@@ -146,9 +149,9 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
     // A leader needs an election timeout to notice that it has lost its majority.
     const bool has_majority =
         leader != NodeId{} && leader != node &&
-        2 * std::ranges::count_if(plan.replicas, runs) > std::ssize(plan.replicas);
+        2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);
     if (plan.has_keys() && !has_majority)
-      return who + " has lost its disk, but shard " + std::to_string(shard.value) +
+      return node_name + " has lost its disk, but shard " + std::to_string(shard.value) +
              " has no majority without it: start the other nodes, or see docs/recovery.md";
   }
   return std::nullopt;

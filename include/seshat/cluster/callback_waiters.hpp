@@ -34,30 +34,30 @@ class CallbackWaiters {
   }
 
  private:
-  class Waiting final : public Waiter {
+  class CallbackWaiter final : public Waiter {
    public:
-    Waiting(CallbackWaiters& all, std::uint64_t id, Done done, Failed failed)
-        : all_(all), id_(id), done_(std::move(done)), failed_(std::move(failed)) {}
+    CallbackWaiter(CallbackWaiters& owner, std::uint64_t id, Done done, Failed failed)
+        : owner_(owner), id_(id), done_(std::move(done)), failed_(std::move(failed)) {}
 
     void done(const Outcome& outcome) override {
-      const auto self = all_.waiting_.extract(id_);
+      const auto self = owner_.waiting_.extract(id_);
       done_(outcome);
     }
     void readable() override { done({}); }
     void failed(Refusal refusal) override {
-      const auto self = all_.waiting_.extract(id_);
+      const auto self = owner_.waiting_.extract(id_);
       failed_(refusal);
     }
     [[nodiscard]] bool is_forwarded() const override { return true; }
 
    private:
-    CallbackWaiters& all_;
+    CallbackWaiters& owner_;
     const std::uint64_t id_;
     const Done done_;
     const Failed failed_;
   };
 
-  std::map<std::uint64_t, Waiting> waiting_;
+  std::map<std::uint64_t, CallbackWaiter> waiting_;
   std::uint64_t next_id_ = 0;
 };
 

@@ -50,7 +50,7 @@ class ClusterChanges {
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the last status that `node` reported, or nullopt if there is no recent one.
     [[nodiscard]] virtual std::optional<NodeStatus> fresh_status(NodeId node) const = 0;
-    // Sends an RPC. `answer` gets the reply, or kNotReady or kUnderWay and a reason if none came.
+    // Sends an RPC. `answer` gets the reply, or kNotReady or kInProgress and a reason if none came.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
   using Answer = std::function<void(CallReply)>;
@@ -97,11 +97,12 @@ class ClusterChanges {
   // Returns the changes to the shard map that operators have requested from this leader.
   [[nodiscard]] Placement::Overrides overrides() const {
     Placement::Overrides overrides;
-    for (const auto& [shard, request] : preferences_) overrides.leaders[shard] = request.first;
-    for (const auto& [node, wanted] : states_) {
+    for (const auto& [shard, request] : requested_leaders_)
+      overrides.leaders[shard] = request.first;
+    for (const auto& [node, wanted] : requested_states_) {
       if (wanted.state == MemberState::kLeaving) overrides.leaving.push_back(node);
     }
-    overrides.moves = moves_;
+    overrides.moves = move_request_;
     return overrides;
   }
 
@@ -117,8 +118,8 @@ class ClusterChanges {
   // be in the log. kRecorded: the change will be completed, whichever node leads. kTransferring and
   // kGivenUp are for leadership transfers, which are not recorded.
   enum class Progress : std::uint8_t { kRequested, kRecorded, kTransferring, kDone, kGivenUp };
-  struct Waiting {
-    NodeId about;
+  struct PendingRequest {
+    NodeId target_node;
     std::uint64_t deadline_ms;
     std::function<Progress()> progress;
     Answer answer;
@@ -127,26 +128,26 @@ class ClusterChanges {
     std::uint64_t at_ms;
     Index index;
   };
-  struct Wanted {
+  struct RequestedState {
     MemberState state;
     bool force = false;
   };
   // The state of a requested leadership transfer in one group.
   struct Transfer {
-    Term asked_in;
-    int times = 0;
+    Term requested_in_term;
+    int attempts = 0;
     bool has_led = false;  // the requested leader has led the group since the request
   };
 
   [[nodiscard]] Replica& system() const { return *replicas_.at(kSystemGroup); }
   [[nodiscard]] bool leads_system() const { return system().raft().is_leader(); }
-  [[nodiscard]] CallReply not_leader() const {
+  [[nodiscard]] CallReply not_leader_reply() const {
     const NodeId leader = system().raft().leader();
     if (leader == NodeId{}) return {CallStatus::kNotReady, "the cluster has no leader now"};
     return {CallStatus::kNotLeader, "node " + std::to_string(leader.value) + " leads",
             membership_.addr(leader), membership_.client_addr(leader)};
   }
-  [[nodiscard]] CallRequest call_for(const AdminRequest& request) const {
+  [[nodiscard]] CallRequest make_call_request(const AdminRequest& request) const {
     return {membership_.self().node_id, membership_.cluster_id(), {}, request};
   }
   // Returns whether a leave or promote request has already taken effect, as when a client retries.
@@ -155,47 +156,48 @@ class ClusterChanges {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_voter_everywhere(request.node);
   }
-  void wait_for(NodeId about, std::function<Progress()> progress, Answer answer) {
-    waiting_.push_back({about, clock_.now_ms() + options_.answer_timeout_ms, std::move(progress),
-                        std::move(answer)});
+  void wait_for(NodeId target_node, std::function<Progress()> progress, Answer answer) {
+    waiting_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
+                        std::move(progress), std::move(answer)});
   }
   // Drops the pending requests about `node`, so that they can't take effect long after a timeout.
   void forget_requests(NodeId node) {
     joining_.erase(node);
-    states_.erase(node);
+    requested_states_.erase(node);
   }
 
   void join(const JoinRequest& request, Answer answer);
   void change(const AdminRequest& request, Answer answer);
   [[nodiscard]] std::optional<std::string> why_not_leave(NodeId node, bool force) const {
-    const std::string who = "node " + std::to_string(node.value);
+    const std::string node_name = "node " + std::to_string(node.value);
     const auto state = membership_.state(node);
-    if (!state) return who + " is not a member";
+    if (!state) return node_name + " is not a member";
     std::vector<NodeId> voters = future_voters();
     if (std::erase(voters, node) == 0) return std::nullopt;
-    if (voters.empty()) return who + " is the last voter and can't be removed";
-    return force ? std::nullopt : lacks_live_majority(voters);
+    if (voters.empty()) return node_name + " is the last voter and can't be removed";
+    return force ? std::nullopt : why_no_live_majority(voters);
   }
   [[nodiscard]] std::optional<std::string> why_not_promote(NodeId node, bool force) const;
   [[nodiscard]] std::optional<std::string> why_not_lead(NodeId node) const {
-    const std::string who = "node " + std::to_string(node.value);
+    const std::string node_name = "node " + std::to_string(node.value);
     const auto state = membership_.state(node);
-    if (!state) return who + " is not a member";
-    if (state != MemberState::kActive) return who + " is not a voter, so it can't lead";
+    if (!state) return node_name + " is not a member";
+    if (state != MemberState::kActive) return node_name + " is not a voter, so it can't lead";
     if (node == membership_.self().node_id || other_nodes_.is_connected(node)) return std::nullopt;
-    return who + " can't be reached from node " + std::to_string(membership_.self().node_id.value);
+    return node_name + " can't be reached from node " +
+           std::to_string(membership_.self().node_id.value);
   }
   // Returns the voters as they will be after all requested changes. If two nodes leave at the same
   // time, neither may count as a remaining voter for the other.
   [[nodiscard]] std::vector<NodeId> future_voters() const {
     std::vector<NodeId> voters = membership_.roles().voters;
-    for (const auto& [node, wanted] : states_) {
+    for (const auto& [node, wanted] : requested_states_) {
       std::erase(voters, node);
       if (wanted.state == MemberState::kActive) voters.push_back(node);
     }
     return voters;
   }
-  [[nodiscard]] std::optional<std::string> lacks_live_majority(
+  [[nodiscard]] std::optional<std::string> why_no_live_majority(
       const std::vector<NodeId>& voters) const {
     const auto live = std::count_if(voters.begin(), voters.end(), [&](NodeId voter) {
       return voter == membership_.self().node_id || other_nodes_.is_connected(voter);
@@ -214,22 +216,22 @@ class ClusterChanges {
                                         Transfer& transfer);
   // Asks `leader` to transfer leadership to `to`. Ignores the reply: callers watch who leads.
   void request_transfer(NodeId leader, NodeId to) {
-    other_nodes_.call(leader, call_for({AdminAction::kTransferLeader, to}),
+    other_nodes_.call(leader, make_call_request({AdminAction::kTransferLeader, to}),
                       [](const CallReply&) {});
   }
 
   void reconcile(GroupId group, Replica& replica);
   // Returns whether this node has heard from the system group's leader since it became the leader
   // of `group`. Until then it may be partitioned, and its membership record may be stale.
-  [[nodiscard]] bool hear_system_leader(GroupId group, const raft::Raft& raft) {
-    const raft::Raft& of_system = system().raft();
-    if (of_system.is_leader()) return true;
-    Led& led = led_[group];
-    if (led.term != raft.current_term()) {
-      led = {raft.current_term(), of_system.current_term(), of_system.round_received()};
+  [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
+    const raft::Raft& system_raft = system().raft();
+    if (system_raft.is_leader()) return true;
+    LeadershipStart& start = leadership_starts_[group];
+    if (start.term != raft.current_term()) {
+      start = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
     }
-    return of_system.current_term() > led.system_term ||
-           of_system.round_received() > led.system_round;
+    return system_raft.current_term() > start.system_term ||
+           system_raft.round_received() > start.system_round;
   }
   // Transfers leadership to the most advanced voter that is not leaving the cluster.
   void transfer_to_remaining_voter(Replica& replica) {
@@ -281,9 +283,9 @@ class ClusterChanges {
   [[nodiscard]] bool has_caught_up(NodeId node) const {
     return knows_members(node) &&
            has_applied(node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
-             const auto past = committed_.find(group);
-             if (past == committed_.end() || past->second.empty()) return std::nullopt;
-             return past->second.front().index;
+             const auto history = commit_history_.find(group);
+             if (history == commit_history_.end() || history->second.empty()) return std::nullopt;
+             return history->second.front().index;
            });
   }
   [[nodiscard]] bool is_voter_everywhere(NodeId node) const {
@@ -325,16 +327,16 @@ class ClusterChanges {
              !raft.configuration().has(node);
     });
   }
-  [[nodiscard]] bool gives_replicas_away(NodeId node) const {
+  [[nodiscard]] bool is_draining(NodeId node) const {
     return placement_ != nullptr && placement_->is_leaving(node);
   }
   // Returns whether `node` has no replicas left to move before it leaves. Only voters have any.
-  [[nodiscard]] bool is_without_shards(NodeId node) const {
+  [[nodiscard]] bool is_drained(NodeId node) const {
     if (shards_.empty() || membership_.state(node) != MemberState::kActive) return true;
-    return gives_replicas_away(node) && placement_->shards_on(node).empty();
+    return is_draining(node) && placement_->shards_on(node).empty();
   }
   [[nodiscard]] std::string progress_text(NodeId node) const {
-    if (!gives_replicas_away(node)) return "the change is still in progress";
+    if (!is_draining(node)) return "the change is still in progress";
     std::string shards;
     for (const GroupId id : placement_->shards_on(node)) shards += " " + std::to_string(id.value);
     return "its replicas are being moved away, which waits for shards" + shards +
@@ -345,9 +347,9 @@ class ClusterChanges {
   void record_commits() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : replicas_) {
-      std::deque<CommittedAt>& past = committed_[id];
-      past.push_back({now_ms, replica->raft().commit_index()});
-      while (past.size() > 1 && past[1].at_ms + kMaxLagMs <= now_ms) past.pop_front();
+      std::deque<CommittedAt>& history = commit_history_[id];
+      history.push_back({now_ms, replica->raft().commit_index()});
+      while (history.size() > 1 && history[1].at_ms + kMaxLagMs <= now_ms) history.pop_front();
     }
   }
   void answer_waiting();
@@ -360,27 +362,26 @@ class ClusterChanges {
   Replica* sql_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
-  struct Led {
+  struct LeadershipStart {
     Term term;
     Term system_term;
     std::uint64_t system_round = 0;
   };
-  std::map<GroupId, Led> led_;
+  std::map<GroupId, LeadershipStart> leadership_starts_;
   const Clock& clock_;
   OtherNodes& other_nodes_;
 
   // Requests to this leader that are not in the membership record or the shard map yet.
   std::map<NodeId, Hello> joining_;
-  std::map<NodeId, Wanted> states_;
+  std::map<NodeId, RequestedState> requested_states_;
   // The requested leader of each shard, and the epoch of the map at the time of the request.
-  std::map<GroupId, std::pair<NodeId, std::uint64_t>>
-      preferences_;
-  std::optional<AdminRequest> moves_;
+  std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
+  std::optional<AdminRequest> move_request_;
   std::optional<std::uint64_t> backup_ms_;
-  std::deque<Waiting> waiting_;
+  std::deque<PendingRequest> waiting_;
   bool removed_ = false;
   std::uint64_t next_transfer_ms_ = 0;
-  std::map<GroupId, std::deque<CommittedAt>> committed_;
+  std::map<GroupId, std::deque<CommittedAt>> commit_history_;
 };
 
 // =================================================================================================
@@ -395,7 +396,7 @@ inline void ClusterChanges::administer(const AdminRequest& request, Answer answe
   }
   const NodeId leader = system().raft().leader();
   if (leads_system() || leader == NodeId{}) return change(request, std::move(answer));
-  other_nodes_.call(leader, call_for(request), std::move(answer));
+  other_nodes_.call(leader, make_call_request(request), std::move(answer));
 }
 
 inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
@@ -418,7 +419,7 @@ inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
 }
 
 inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
-  if (!leads_system()) return answer(not_leader());
+  if (!leads_system()) return answer(not_leader_reply());
   const Hello& hello = request.hello;
   CallReply verdict = membership_.answer_join(hello);
   if (verdict.status != CallStatus::kAccepted) return answer(std::move(verdict));
@@ -440,7 +441,7 @@ inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
 
 inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
-  if (!leads_system()) return answer(not_leader());
+  if (!leads_system()) return answer(not_leader_reply());
   if (request.action == AdminAction::kPreferLeader)
     return prefer_leader(request, std::move(answer));
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
@@ -451,7 +452,7 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
   if (!leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
   }
-  if (!leave && gives_replicas_away(node)) {
+  if (!leave && is_draining(node)) {
     return answer({CallStatus::kRefused, "it is leaving, and can join again when it has left"});
   }
   if (is_done(request)) {
@@ -462,7 +463,8 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
       leave ? why_not_leave(node, request.force) : why_not_promote(node, request.force);
   if (why) return answer({CallStatus::kRefused, *why});
   const MemberState wanted = leave ? MemberState::kLeaving : MemberState::kActive;
-  Wanted& pending = states_.try_emplace(node, Wanted{wanted}).first->second;
+  RequestedState& pending =
+      requested_states_.try_emplace(node, RequestedState{wanted}).first->second;
   if (pending.state != wanted) {
     return answer({CallStatus::kNotReady, std::string("it was asked to ") +
                                               (leave ? "become a voter" : "leave") +
@@ -473,7 +475,7 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
     const auto state = membership_.state(node);
     const bool removed = removed_ && node == membership_.self().node_id;
     if (removed || state == MemberState::kRemoved) return Progress::kDone;
-    if (wanted == MemberState::kLeaving && gives_replicas_away(node)) return Progress::kRecorded;
+    if (wanted == MemberState::kLeaving && is_draining(node)) return Progress::kRecorded;
     if (state != wanted) return Progress::kRequested;
     return wanted == MemberState::kActive && is_voter_everywhere(node) ? Progress::kDone
                                                                        : Progress::kRecorded;
@@ -482,19 +484,19 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
 }
 
 inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, bool force) const {
-  const std::string who = "node " + std::to_string(node.value);
+  const std::string node_name = "node " + std::to_string(node.value);
   const auto state = membership_.state(node);
   if (state == MemberState::kActive)
     return std::nullopt;  // the promotion is recorded, but not yet complete in every group
-  if (state != MemberState::kJoining) return who + " is not a learner: it must join first";
+  if (state != MemberState::kJoining) return node_name + " is not a learner: it must join first";
   if (force) return std::nullopt;
   if (!has_caught_up(node)) {
-    return who + " has not caught up yet: wait (seshat status shows its lag), or use FORCE";
+    return node_name + " has not caught up yet: wait (seshat status shows its lag), or use FORCE";
   }
   std::vector<NodeId> voters = future_voters();
   std::erase(voters, node);
   voters.push_back(node);
-  return lacks_live_majority(voters);
+  return why_no_live_majority(voters);
 }
 
 inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
@@ -506,16 +508,17 @@ inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
 
 // Handles a request to reshard, move keys or cancel moves. Answers once the plan is recorded.
 inline void ClusterChanges::plan_moves(const AdminRequest& request, Answer answer) {
-  if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() || moves_) {
+  if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() ||
+      move_request_) {
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
   }
-  moves_ = request;
-  const auto verdict = [this] { return move_plans::answer_to(*placement_->map(), *moves_); };
+  move_request_ = request;
+  const auto verdict = [this] { return move_plans::answer_to(*placement_->map(), *move_request_); };
   wait_for(
       {}, [verdict] { return verdict() ? Progress::kDone : Progress::kRequested; },
-      [this, verdict, answer = std::move(answer)](const CallReply& otherwise) {
-        const CallReply reply = verdict().value_or(otherwise);
-        moves_.reset();
+      [this, verdict, answer = std::move(answer)](const CallReply& fallback) {
+        const CallReply reply = verdict().value_or(fallback);
+        move_request_.reset();
         answer(reply);
       });
 }
@@ -550,9 +553,9 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
         {CallStatus::kRefused, "node " + std::to_string(node.value) +
                                    " has less than limits.min_free_disk_mb of disk space"});
   }
-  if (placement_->by_priority(*shards_.at(shard), node) != node)
+  if (placement_->leader_by_priority(*shards_.at(shard), node) != node)
     return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
-  preferences_[shard] = {node, placement_->map()->epoch};
+  requested_leaders_[shard] = {node, placement_->map()->epoch};
   const auto progress = [this, node, shard] {
     if (placement_->planned(shard)->preferred_leader != node) return Progress::kRequested;
     return placement_->leader(shard) == node ? Progress::kDone : Progress::kTransferring;
@@ -581,9 +584,9 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   const auto progress = [this, to, everywhere, transfers] {
     bool is_done = true;
     for (const auto& [id, replica] : replicas_) {
-      const Progress of_group = transfer_group(*replica, to, everywhere, (*transfers)[id]);
-      if (of_group == Progress::kGivenUp) return of_group;
-      is_done = is_done && of_group == Progress::kDone;
+      const Progress group_progress = transfer_group(*replica, to, everywhere, (*transfers)[id]);
+      if (group_progress == Progress::kGivenUp) return group_progress;
+      is_done = is_done && group_progress == Progress::kDone;
     }
     return is_done ? Progress::kDone : Progress::kTransferring;
   };
@@ -606,12 +609,12 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
   transfer.has_led = transfer.has_led || raft.leader() == to;
   if (transfer.has_led || (!leads && !everywhere)) return Progress::kDone;
   if (raft.leader() == NodeId{} || replica.is_transferring()) return Progress::kTransferring;
-  if (transfer.asked_in == raft.current_term()) {
+  if (transfer.requested_in_term == raft.current_term()) {
     // If this node still leads, the transfer has timed out.
     return leads ? Progress::kGivenUp : Progress::kTransferring;
   }
-  transfer.asked_in = raft.current_term();
-  if (++transfer.times > kMaxTransfers) return Progress::kGivenUp;
+  transfer.requested_in_term = raft.current_term();
+  if (++transfer.attempts > kMaxTransfers) return Progress::kGivenUp;
   if (leads) {
     replica.request_transfer(to);
   } else {
@@ -637,7 +640,7 @@ inline void ClusterChanges::tick() {
     // Resume removals that an earlier leader began.
     for (const NodeId node : placement_->map()->leaving) {
       if (membership_.state(node) != MemberState::kActive) continue;
-      states_.try_emplace(node, Wanted{MemberState::kLeaving});
+      requested_states_.try_emplace(node, RequestedState{MemberState::kLeaving});
     }
   }
   answer_waiting();
@@ -659,22 +662,22 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
     if (next) return next;
     joining_.erase(joining_.begin());
   }
-  for (auto request = states_.begin(); request != states_.end();) {
+  for (auto request = requested_states_.begin(); request != requested_states_.end();) {
     const NodeId node = request->first;
     const MemberState wanted = request->second.state;
-    const auto now = membership_.state(node);
+    const auto current_state = membership_.state(node);
     // The record may have changed since the request, through entries of an earlier leader.
     const bool is_last = membership_.roles().voters == std::vector<NodeId>{node};
-    const bool possible = now && *now != MemberState::kRemoved && *now != wanted &&
-                          !(wanted == MemberState::kLeaving && is_last);
+    const bool possible = current_state && *current_state != MemberState::kRemoved &&
+                          *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);
     // If not ready, try again in the next tick. FORCE can promote a lagging node, but not one that
     // does not know the current members.
     const bool ready =
         possible && (wanted != MemberState::kActive || knows_members(node)) &&
-        (wanted != MemberState::kLeaving || (has_successor(node) && is_without_shards(node) &&
+        (wanted != MemberState::kLeaving || (has_successor(node) && is_drained(node) &&
                                              (request->second.force || can_elect_without(node))));
     if (ready) return membership_.with_state(node, wanted, time_ms);
-    request = possible ? std::next(request) : states_.erase(request);
+    request = possible ? std::next(request) : requested_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
     const bool promote = info.state == MemberState::kJoining && options_.auto_promote;
@@ -691,7 +694,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
 // Moves the configuration of a group that this node leads towards the membership record or the
 // shard map. Changes no members while this node's copy of the record may be outdated.
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
-  if (!membership_.has_seen_all() && !replica.is_placed()) return;
+  if (!membership_.has_seen_all_founders() && !replica.is_placed()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // Records the founding members in the log. From now on, configuration files do not matter.
@@ -703,10 +706,10 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   // system group.
   const bool is_leaving = membership_.state(membership_.self().node_id) == MemberState::kLeaving;
   if (is_leaving) return transfer_to_remaining_voter(replica);
-  const raft::Raft& of_system = system().raft();
+  const raft::Raft& system_raft = system().raft();
   const bool up_to_date =
-      of_system.is_current() && of_system.last_applied() == of_system.commit_index();
-  if (!hear_system_leader(group, raft)) return;
+      system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
+  if (!has_heard_from_system_leader(group, raft)) return;
   if (up_to_date && replica.is_placed()) return placement_->follow_map(replica);
   if (!up_to_date || (group != kSystemGroup && !system_matches_record())) return;
   raft::Configuration roles = membership_.roles();
@@ -735,18 +738,18 @@ inline void ClusterChanges::answer_waiting() {
   const std::uint64_t now_ms = clock_.now_ms();
   if (!leads_system()) {
     joining_.clear();
-    states_.clear();
-    preferences_.clear();
+    requested_states_.clear();
+    requested_leaders_.clear();
     backup_ms_.reset();
   }
-  std::erase_if(preferences_, [this](const auto& wanted) {
+  std::erase_if(requested_leaders_, [this](const auto& wanted) {
     const GroupInfo& shard = *placement_->planned(wanted.first);
     const auto [node, epoch] = wanted.second;
     return (shard.preferred_leader == node && shard.preferred_in > epoch) ||
            std::ranges::count(shard.replicas, node) == 0;
   });
-  std::deque<Waiting> still;
-  for (Waiting& waiting : std::exchange(waiting_, {})) {
+  std::deque<PendingRequest> still_waiting;
+  for (PendingRequest& waiting : std::exchange(waiting_, {})) {
     Progress progress = waiting.progress();
     const bool timed_out = now_ms >= waiting.deadline_ms;
     if (progress == Progress::kTransferring && timed_out) progress = Progress::kGivenUp;
@@ -754,28 +757,29 @@ inline void ClusterChanges::answer_waiting() {
       waiting.answer({CallStatus::kAccepted});
     } else if (progress == Progress::kGivenUp) {
       waiting.answer(
-          {CallStatus::kUnderWay,
+          {CallStatus::kInProgress,
            std::string(
                "it did not become leader in time: check that it is running and has caught up (") +
                (sql_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
     } else if (progress == Progress::kRequested && !leads_system()) {
-      waiting.answer({CallStatus::kUnderWay, "the leader has changed: try again"});
+      waiting.answer({CallStatus::kInProgress, "the leader has changed: try again"});
     } else if (timed_out && progress == Progress::kRequested) {
-      forget_requests(waiting.about);
-      waiting.answer({CallStatus::kUnderWay, "no majority has accepted the change yet: try again"});
+      forget_requests(waiting.target_node);
+      waiting.answer(
+          {CallStatus::kInProgress, "no majority has accepted the change yet: try again"});
     } else if (removed_) {
       waiting.answer(
-          {CallStatus::kUnderWay, "the change continues, but this node has left the cluster"});
+          {CallStatus::kInProgress, "the change continues, but this node has left the cluster"});
     } else if (timed_out) {
-      waiting.answer({CallStatus::kUnderWay, progress_text(waiting.about)});
+      waiting.answer({CallStatus::kInProgress, progress_text(waiting.target_node)});
     } else {
-      still.push_back(std::move(waiting));
+      still_waiting.push_back(std::move(waiting));
     }
   }
   // The `answer` callbacks above may have added new requests to `waiting_`.
-  for (Waiting& waiting : waiting_) still.push_back(std::move(waiting));
-  waiting_ = std::move(still);
+  for (PendingRequest& waiting : waiting_) still_waiting.push_back(std::move(waiting));
+  waiting_ = std::move(still_waiting);
 }
 
 }  // namespace seshat

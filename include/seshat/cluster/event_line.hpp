@@ -146,10 +146,10 @@ class EventLine {
     return *this;
   }
 
-  // Closes the JSON object and returns the line. `paper`, if not empty, is the section of the Raft
+  // Closes the JSON object and returns the line. `paper_section`, if not empty, is the section of the Raft
   // paper that explains the event, or "thesis n".
-  [[nodiscard]] std::string_view finish(std::string_view paper = {}) {
-    if (!paper.empty()) add("paper", paper);
+  [[nodiscard]] std::string_view finish(std::string_view paper_section = {}) {
+    if (!paper_section.empty()) add("paper", paper_section);
     text_ += '}';
     return text_;
   }

@@ -51,8 +51,8 @@ namespace seshat {
     return "it is already in term " + std::to_string(term.value);
   }
   // A node that has a current leader refuses votes, except in a transfer (thesis 4.2.3 and 6.4).
-  const bool overrides = request.transfer && !request.pre_vote;
-  if (!overrides && raft.withholds_votes(now_ms)) {
+  const bool is_transfer = request.transfer && !request.pre_vote;
+  if (!is_transfer && raft.withholds_votes(now_ms)) {
     if (raft.is_leader()) return "it leads, and a majority has just answered it";
     if (raft.leader() == NodeId{}) return "a leader's lease may still rely on it";
     return "it has just heard from the leader, node " + std::to_string(raft.leader().value);
@@ -106,7 +106,7 @@ class EventWriter final : public RaftListener {
   // ignores a group until it is passed to this function or to on_start().
   void write_state(GroupId group, const raft::Raft& raft, EventKind kind = EventKind::kState) {
     groups_[group].id = group;
-    write_all(kind, groups_[group], raft);
+    write_full_state(kind, groups_[group], raft);
   }
   // Sets the number of the client request that later "appended" events name. 0 means none.
   void set_client_request(std::uint64_t number) { client_request_ = number; }
@@ -124,10 +124,10 @@ class EventWriter final : public RaftListener {
   // Restarts of the election timer within this time are reported together.
   static constexpr std::uint64_t kTimerIntervalUs = 50'000;
 
-  struct Run {  // consecutive log entries of one term
+  struct TermRun {  // consecutive log entries of one term
     Index first;
     Term term;
-    friend bool operator==(const Run&, const Run&) = default;
+    friend bool operator==(const TermRun&, const TermRun&) = default;
   };
   struct Peer {
     NodeId id;
@@ -142,19 +142,19 @@ class EventWriter final : public RaftListener {
     std::optional<std::string> refusal;
   };
   // The state of a group as it was last reported in events.
-  struct Group {
+  struct ReportedGroup {
     GroupId id;
     const raft::Raft* raft = nullptr;
     raft::Role role = raft::Role::kFollower;
     Term term;
     NodeId leader;
-    std::vector<Run> log;  // the log as contiguous runs of entries
+    std::vector<TermRun> log;  // the log as contiguous runs of entries
     Index last;
     Index durable;
     Index committed;
     Index applied;
     Index first_on_disk;
-    Index members_since;
+    Index configuration_index;
     raft::Configuration members;
     std::vector<Peer> progress;
     std::uint64_t lease_until_ms = 0;  // end of the lease on the Raft core's clock
@@ -172,18 +172,18 @@ class EventWriter final : public RaftListener {
 
   struct Reason {
     std::string text;
-    std::string_view paper;
+    std::string_view paper_section;
   };
 
-  [[nodiscard]] EventLine line(EventKind kind, const Group& known) const {
-    return {now_.us, {node_, known.id, known.term}, kind};
+  [[nodiscard]] EventLine line(EventKind kind, const ReportedGroup& reported) const {
+    return {now_.us, {node_, reported.id, reported.term}, kind};
   }
-  void write(EventKind kind, EventLine& line, std::string_view paper = {}) {
-    sink_.write(kind, line.finish(paper));
+  void write(EventKind kind, EventLine& line, std::string_view paper_section = {}) {
+    sink_.write(kind, line.finish(paper_section));
   }
-  void write_all(EventKind kind, Group& known, const raft::Raft& raft);
-  static void take_state(Group& known, const raft::Raft& raft);
-  [[nodiscard]] static std::vector<Run> runs_of(const raft::Log& log);
+  void write_full_state(EventKind kind, ReportedGroup& reported, const raft::Raft& raft);
+  static void copy_state(ReportedGroup& reported, const raft::Raft& raft);
+  [[nodiscard]] static std::vector<TermRun> runs_of(const raft::Log& log);
   [[nodiscard]] static std::vector<Peer> peers_of(const raft::Raft& raft) {
     std::vector<Peer> peers;
     if (!raft.is_leader()) return peers;
@@ -194,73 +194,74 @@ class EventWriter final : public RaftListener {
   }
 
   void report_message(EventKind kind, GroupId group, const raft::Message& message);
-  void report_role(Group& known, const raft::Raft& raft);
-  [[nodiscard]] Reason why(const Group& known, const raft::Raft& raft) const;
-  [[nodiscard]] Reason why_follower(const Group& known, const raft::Raft& raft) const;
-  void report_vote(Group& known) {
-    if (!known.vote) return;
-    const Vote vote = *std::exchange(known.vote, std::nullopt);
+  void report_role(ReportedGroup& reported, const raft::Raft& raft);
+  [[nodiscard]] Reason why_role_changed(const ReportedGroup& reported,
+                                        const raft::Raft& raft) const;
+  [[nodiscard]] Reason why_follower(const ReportedGroup& reported, const raft::Raft& raft) const;
+  void report_vote(ReportedGroup& reported) {
+    if (!reported.vote) return;
+    const Vote vote = *std::exchange(reported.vote, std::nullopt);
     const EventKind kind = vote.refusal ? EventKind::kVoteRefused : EventKind::kVoteGiven;
-    EventLine line = this->line(kind, known);
+    EventLine line = this->line(kind, reported);
     line.add("to", vote.candidate).add("pre", vote.pre_vote);
     if (vote.refusal) line.add("why", *vote.refusal);
     write(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
   }
-  void report_log(Group& known, const raft::Raft& raft);
-  void report_truncation(Group& known, Index last) {
-    known.last = last;
-    known.durable = std::min(known.durable, last);
-    while (!known.log.empty() && known.log.back().first > last) known.log.pop_back();
-    EventLine line = this->line(EventKind::kTruncated, known);
+  void report_log(ReportedGroup& reported, const raft::Raft& raft);
+  void report_truncation(ReportedGroup& reported, Index last) {
+    reported.last = last;
+    reported.durable = std::min(reported.durable, last);
+    while (!reported.log.empty() && reported.log.back().first > last) reported.log.pop_back();
+    EventLine line = this->line(EventKind::kTruncated, reported);
     write(EventKind::kTruncated, line.add("from", last + 1), "5.3");
   }
-  void report_entries(Group& known, const raft::Log& log);
-  void report_members(Group& known, const raft::Raft& raft);
+  void report_entries(ReportedGroup& reported, const raft::Log& log);
+  void report_members(ReportedGroup& reported, const raft::Raft& raft);
   // Writes a "durable", "committed" or "applied" event if the index has advanced beyond `last`.
-  void report_index(EventKind kind, Group& known, Index& last, Index now) {
+  void report_index(EventKind kind, ReportedGroup& reported, Index& last, Index now) {
     if (now <= last) return;
     if (!sink_.wants(kind)) return;
     last = now;
-    EventLine line = this->line(kind, known);
+    EventLine line = this->line(kind, reported);
     write(kind, line.add("last", last), kind == EventKind::kDurable ? "" : "5.3");
   }
-  void report_peers(Group& known, const raft::Raft& raft);
+  void report_peers(ReportedGroup& reported, const raft::Raft& raft);
   // Writes an event if a snapshot transfer to `peer` has begun or failed. `peer` is the follower's
   // state after this step; `known.peers` has its state before the step.
-  void report_transfer(const Group& known, const Peer& peer) {
-    const auto before = std::ranges::find(known.peers, peer.id, &Peer::id);
-    const bool needed = before != known.peers.end() && before->needs_snapshot;
+  void report_snapshot_transfer(const ReportedGroup& reported, const Peer& peer) {
+    const auto before = std::ranges::find(reported.peers, peer.id, &Peer::id);
+    const bool needed = before != reported.peers.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
     // A successful transfer moves next_index past the snapshot. A failed one does not.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
-    EventLine line = this->line(EventKind::kSnapshot, known);
+    EventLine line = this->line(EventKind::kSnapshot, reported);
     line.add("what", needed ? "failed" : "sending").add("to", peer.id);
     write(EventKind::kSnapshot, line, "7");
   }
-  void report_lease(Group& known, const raft::Raft& raft) {
+  void report_lease(ReportedGroup& reported, const raft::Raft& raft) {
     const std::uint64_t until_ms = raft.has_lease(now_.raft_ms) ? raft.lease_until_ms() : 0;
     const bool has_ended = until_ms <= now_.raft_ms;
-    const bool had_ended = known.lease_until_ms <= now_.raft_ms;
-    if (until_ms == known.lease_until_ms || (has_ended && had_ended)) return;
+    const bool had_ended = reported.lease_until_ms <= now_.raft_ms;
+    if (until_ms == reported.lease_until_ms || (has_ended && had_ended)) return;
     if (!sink_.wants(EventKind::kLease)) return;
-    known.lease_until_ms = until_ms;
-    EventLine line = this->line(EventKind::kLease, known);
+    reported.lease_until_ms = until_ms;
+    EventLine line = this->line(EventKind::kLease, reported);
     line.add_time("until", has_ended ? 0 : now_.us + (until_ms - now_.raft_ms) * 1000);
     write(EventKind::kLease, line, "thesis 6.4");
   }
-  void report_timer(Group& known, const raft::Raft& raft) {
+  void report_timer(ReportedGroup& reported, const raft::Raft& raft) {
     const std::uint64_t timeout_ms = raft.election_timeout_ms();
     const std::uint64_t elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
-    const bool is_new = timeout_ms != known.timeout_ms;
-    if (is_new || elapsed_ms < known.elapsed_ms) known.timer_restarted = true;
-    known.timeout_ms = timeout_ms;
-    known.elapsed_ms = elapsed_ms;
-    const bool is_due = is_new || now_.us >= known.timer_reported_us + kTimerIntervalUs;
-    if (!known.timer_restarted || !is_due || !sink_.wants(EventKind::kTimer)) return;
-    known.timer_restarted = false;
-    known.timer_reported_us = now_.us;
-    EventLine line = this->line(EventKind::kTimer, known);
+    const bool is_new = timeout_ms != reported.timeout_ms;
+    if (is_new || elapsed_ms < reported.elapsed_ms) reported.timer_restarted = true;
+    reported.timeout_ms = timeout_ms;
+    reported.elapsed_ms = elapsed_ms;
+    const bool is_due = is_new || now_.us >= reported.timer_reported_us + kTimerIntervalUs;
+    if (!reported.timer_restarted || !is_due || !sink_.wants(EventKind::kTimer)) return;
+    reported.timer_restarted = false;
+    reported.timer_reported_us = now_.us;
+    EventLine line = this->line(EventKind::kTimer, reported);
     write(EventKind::kTimer, line.add("timeout", timeout_ms).add("elapsed", elapsed_ms), "5.2");
   }
 
@@ -268,7 +269,7 @@ class EventWriter final : public RaftListener {
   Clock clock_;
   EventSink& sink_;
   Time now_;  // the time at which the current call began
-  std::map<GroupId, Group> groups_;
+  std::map<GroupId, ReportedGroup> groups_;
   std::uint64_t client_request_ = 0;
 };
 
@@ -354,14 +355,14 @@ inline std::string message_id(GroupId group, const raft::Message& message) {
 inline void EventWriter::on_received(GroupId group, const raft::Message& message) {
   const auto found = groups_.find(group);
   if (found == groups_.end()) return;
-  Group& known = found->second;
+  ReportedGroup& reported = found->second;
   now_ = clock_();
   if (sink_.wants(EventKind::kReceived)) report_message(EventKind::kReceived, group, message);
-  known.message = &message;
+  reported.message = &message;
   const auto* request = std::get_if<raft::RequestVote>(&message.body);
   if (request == nullptr) return;
-  known.vote = {message.from, request->pre_vote,
-                why_vote_is_refused(*known.raft, now_.raft_ms, message, *request)};
+  reported.vote = {message.from, request->pre_vote,
+                   why_vote_is_refused(*reported.raft, now_.raft_ms, message, *request)};
 }
 
 inline void EventWriter::report_message(EventKind kind, GroupId group,
@@ -378,8 +379,8 @@ inline void EventWriter::report_message(EventKind kind, GroupId group,
 
 // Splits the log into runs of entries with the same term. Terms never decrease within a log, so
 // binary search finds the end of each run.
-inline std::vector<EventWriter::Run> EventWriter::runs_of(const raft::Log& log) {
-  std::vector<Run> runs;
+inline std::vector<EventWriter::TermRun> EventWriter::runs_of(const raft::Log& log) {
+  std::vector<TermRun> runs;
   for (Index first = std::max(log.base_index(), Index{1}); first <= log.last_index();) {
     const Term term = log.term_at(first);
     runs.push_back({first, term});
@@ -398,7 +399,7 @@ namespace event_detail {
 
 inline constexpr const char* kLostConnection = "the connection to the leader broke";
 
-inline std::string list_of(const std::vector<NodeId>& nodes) {
+inline std::string json_list(const std::vector<NodeId>& nodes) {
   std::string list = "[";
   for (const NodeId node : nodes) {
     if (list.size() > 1) list += ',';
@@ -407,15 +408,15 @@ inline std::string list_of(const std::vector<NodeId>& nodes) {
   return list + "]";
 }
 
-inline std::string members_of(Index index, const raft::Configuration& members) {
-  return R"({"index":)" + std::to_string(index.value) + R"(,"voters":)" + list_of(members.voters) +
-         R"(,"outgoing":)" + list_of(members.outgoing) + R"(,"learners":)" +
-         list_of(members.learners) + "}";
+inline std::string members_json(Index index, const raft::Configuration& members) {
+  return R"({"index":)" + std::to_string(index.value) + R"(,"voters":)" +
+         json_list(members.voters) + R"(,"outgoing":)" + json_list(members.outgoing) +
+         R"(,"learners":)" + json_list(members.learners) + "}";
 }
 
 // Formats `list` as JSON such as [[1,2],[3,4]]. `numbers_of` returns the row for each element.
 template <class List, class NumbersOf>
-std::string table_of(const List& list, NumbersOf numbers_of) {
+std::string json_table(const List& list, NumbersOf numbers_of) {
   std::string table = "[";
   for (const auto& element : list) {
     if (table.size() > 1) table += ',';
@@ -431,8 +432,8 @@ std::string table_of(const List& list, NumbersOf numbers_of) {
 }
 
 template <class Peers>
-std::string progress_of(const Peers& peers) {
-  return table_of(peers, [](const auto& peer) {
+std::string progress_json(const Peers& peers) {
+  return json_table(peers, [](const auto& peer) {
     return std::array{peer.id.value, peer.next_index.value, peer.match_index.value};
   });
 }
@@ -458,43 +459,47 @@ inline std::string_view name_of(raft::EntryType type) {
 
 }  // namespace event_detail
 
-inline void EventWriter::write_all(EventKind kind, Group& known, const raft::Raft& raft) {
+inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reported,
+                                          const raft::Raft& raft) {
   now_ = clock_();
-  take_state(known, raft);
-  EventLine line = this->line(kind, known);
-  line.add("role", event_name(event_detail::kind_of(known.role))).add("leader", known.leader);
+  copy_state(reported, raft);
+  EventLine line = this->line(kind, reported);
+  line.add("role", event_name(event_detail::kind_of(reported.role))).add("leader", reported.leader);
   line.add("vote", raft.voted_for());
-  line.add_json("log", event_detail::table_of(known.log, [](const Run& run) {
+  line.add_json("log", event_detail::json_table(reported.log, [](const TermRun& run) {
                   return std::array{run.first.value, run.term.value};
                 }));
-  line.add("last", known.last).add("durable", known.durable).add("committed", known.committed);
-  line.add("applied", known.applied).add("first", known.first_on_disk);
-  line.add_json("members", event_detail::members_of(known.members_since, known.members));
-  line.add_json("progress", event_detail::progress_of(known.progress));
+  line.add("last", reported.last)
+      .add("durable", reported.durable)
+      .add("committed", reported.committed);
+  line.add("applied", reported.applied).add("first", reported.first_on_disk);
+  line.add_json("members",
+                event_detail::members_json(reported.configuration_index, reported.members));
+  line.add_json("progress", event_detail::progress_json(reported.progress));
   write(kind, line);
-  report_lease(known, raft);
-  report_timer(known, raft);
+  report_lease(reported, raft);
+  report_timer(reported, raft);
 }
 
-// Copies the state of `raft` into `known`. A state event lacks the lease and the election timer, so
+// Copies the state of `raft` into `reported`. A state event lacks the lease and the election timer, so
 // these two are reset here, which causes separate events for them.
-inline void EventWriter::take_state(Group& known, const raft::Raft& raft) {
-  known.lease_until_ms = 0;
-  known.timeout_ms = 0;
-  known.raft = &raft;
-  known.role = raft.role();
-  known.term = raft.current_term();
-  known.leader = raft.leader();
-  known.log = runs_of(raft.log());
-  known.last = raft.log().last_index();
-  known.durable = raft.durable_index();
-  known.committed = raft.commit_index();
-  known.applied = raft.last_applied();
-  known.first_on_disk = raft.first_index();
-  known.members_since = raft.configuration_index();
-  known.members = raft.configuration();
-  known.progress = peers_of(raft);
-  known.is_installing = raft.is_installing();
+inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& raft) {
+  reported.lease_until_ms = 0;
+  reported.timeout_ms = 0;
+  reported.raft = &raft;
+  reported.role = raft.role();
+  reported.term = raft.current_term();
+  reported.leader = raft.leader();
+  reported.log = runs_of(raft.log());
+  reported.last = raft.log().last_index();
+  reported.durable = raft.durable_index();
+  reported.committed = raft.commit_index();
+  reported.applied = raft.last_applied();
+  reported.first_on_disk = raft.first_index();
+  reported.configuration_index = raft.configuration_index();
+  reported.members = raft.configuration();
+  reported.progress = peers_of(raft);
+  reported.is_installing = raft.is_installing();
 }
 
 // ---- Steps --------------------------------------------------------------------------------------
@@ -502,61 +507,62 @@ inline void EventWriter::take_state(Group& known, const raft::Raft& raft) {
 inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
   const auto found = groups_.find(group);
   if (found == groups_.end()) return;
-  Group& known = found->second;
+  ReportedGroup& reported = found->second;
   now_ = clock_();
-  known.raft = &raft;
-  if (std::exchange(known.is_installing, raft.is_installing()) && !raft.is_installing()) {
-    EventLine line = this->line(EventKind::kSnapshot, known);
+  reported.raft = &raft;
+  if (std::exchange(reported.is_installing, raft.is_installing()) && !raft.is_installing()) {
+    EventLine line = this->line(EventKind::kSnapshot, reported);
     write(EventKind::kSnapshot, line.add("what", "installed").add("last", raft.last_applied()),
           "7");
-    write_all(EventKind::kState, known, raft);
-    known.message = nullptr;
+    write_full_state(EventKind::kState, reported, raft);
+    reported.message = nullptr;
     return;
   }
-  report_role(known, raft);
-  report_vote(known);
-  report_log(known, raft);
-  report_members(known, raft);
-  report_index(EventKind::kDurable, known, known.durable, raft.durable_index());
-  report_index(EventKind::kCommitted, known, known.committed, raft.commit_index());
-  report_index(EventKind::kApplied, known, known.applied, raft.last_applied());
-  report_peers(known, raft);
-  report_lease(known, raft);
-  report_timer(known, raft);
-  known.message = nullptr;
+  report_role(reported, raft);
+  report_vote(reported);
+  report_log(reported, raft);
+  report_members(reported, raft);
+  report_index(EventKind::kDurable, reported, reported.durable, raft.durable_index());
+  report_index(EventKind::kCommitted, reported, reported.committed, raft.commit_index());
+  report_index(EventKind::kApplied, reported, reported.applied, raft.last_applied());
+  report_peers(reported, raft);
+  report_lease(reported, raft);
+  report_timer(reported, raft);
+  reported.message = nullptr;
 }
 
 // ---- Roles and votes
 
-inline void EventWriter::report_role(Group& known, const raft::Raft& raft) {
-  const bool same = raft.role() == known.role && raft.current_term() == known.term &&
-                    raft.leader() == known.leader;
-  if (same) return;
-  const Reason reason = why(known, raft);
-  known.lost_connection = reason.text == event_detail::kLostConnection;
-  known.role = raft.role();
-  known.term = raft.current_term();
-  known.leader = raft.leader();
-  const EventKind kind = event_detail::kind_of(known.role);
-  EventLine line = this->line(kind, known);
-  if (kind == EventKind::kFollower) line.add("leader", known.leader);
-  write(kind, line.add("why", reason.text), reason.paper);
+inline void EventWriter::report_role(ReportedGroup& reported, const raft::Raft& raft) {
+  const bool is_unchanged = raft.role() == reported.role && raft.current_term() == reported.term &&
+                            raft.leader() == reported.leader;
+  if (is_unchanged) return;
+  const Reason reason = why_role_changed(reported, raft);
+  reported.lost_connection = reason.text == event_detail::kLostConnection;
+  reported.role = raft.role();
+  reported.term = raft.current_term();
+  reported.leader = raft.leader();
+  const EventKind kind = event_detail::kind_of(reported.role);
+  EventLine line = this->line(kind, reported);
+  if (kind == EventKind::kFollower) line.add("leader", reported.leader);
+  write(kind, line.add("why", reason.text), reason.paper_section);
 }
 
-inline EventWriter::Reason EventWriter::why(const Group& known, const raft::Raft& raft) const {
+inline EventWriter::Reason EventWriter::why_role_changed(const ReportedGroup& reported,
+                                                         const raft::Raft& raft) const {
   const raft::Configuration& members = raft.configuration();
   const bool is_only_voter = !members.is_joint() && members.voters == std::vector{raft.id()};
-  const bool was_told =
-      known.message != nullptr && std::holds_alternative<raft::TimeoutNow>(known.message->body);
+  const bool got_timeout_now = reported.message != nullptr &&
+                               std::holds_alternative<raft::TimeoutNow>(reported.message->body);
   switch (raft.role()) {
     case raft::Role::kFollower:
-      return why_follower(known, raft);
+      return why_follower(reported, raft);
     case raft::Role::kPreCandidate:
-      if (known.lost_connection) return {event_detail::kLostConnection, "thesis 9.6"};
+      if (reported.lost_connection) return {event_detail::kLostConnection, "thesis 9.6"};
       return {"its election timer has ended", "thesis 9.6"};
     case raft::Role::kCandidate:
       if (is_only_voter) return {"it is the only voter", "5.2"};
-      if (was_told) return {"the leader hands over to it", "thesis 3.10"};
+      if (got_timeout_now) return {"the leader hands over to it", "thesis 3.10"};
       return {"a majority would vote for it", "thesis 9.6"};
     case raft::Role::kLeader:
       break;
@@ -564,24 +570,24 @@ inline EventWriter::Reason EventWriter::why(const Group& known, const raft::Raft
   return {is_only_voter ? "it is the only voter" : "a majority has voted for it", "5.2"};
 }
 
-inline EventWriter::Reason EventWriter::why_follower(const Group& known,
+inline EventWriter::Reason EventWriter::why_follower(const ReportedGroup& reported,
                                                      const raft::Raft& raft) const {
   const std::string leader = "node " + std::to_string(raft.leader().value);
-  if (raft.current_term() > known.term) {
+  if (raft.current_term() > reported.term) {
     if (raft.leader() != NodeId{}) return {leader + " leads a higher term", "5.1"};
-    if (known.message == nullptr) return {"there is a higher term", "5.1"};
-    return {"node " + std::to_string(known.message->from.value) + " has a higher term", "5.1"};
+    if (reported.message == nullptr) return {"there is a higher term", "5.1"};
+    return {"node " + std::to_string(reported.message->from.value) + " has a higher term", "5.1"};
   }
-  if (known.role == raft::Role::kLeader) {
+  if (reported.role == raft::Role::kLeader) {
     if (raft.lost_quorum()) return {"no majority has answered it in time", "thesis 6.2"};
     if (!raft.configuration().is_voter(raft.id())) return {"it is no longer a voter", "6"};
     return {"its disk does not answer", ""};
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
-  if (known.vote && !known.vote->refusal) return {"it votes for another node", "5.2"};
+  if (reported.vote && !reported.vote->refusal) return {"it votes for another node", "5.2"};
   // An election timeout restarts the timer. A broken connection does not.
-  const bool has_ended = raft.election_timeout_ms() != known.timeout_ms ||
-                         raft.election_elapsed_ms(now_.raft_ms) < known.elapsed_ms;
+  const bool has_ended = raft.election_timeout_ms() != reported.timeout_ms ||
+                         raft.election_elapsed_ms(now_.raft_ms) < reported.elapsed_ms;
   if (!has_ended) return {event_detail::kLostConnection, ""};
   return {"its election timer has ended, but it may not stand for election now", "5.2"};
 }
@@ -590,48 +596,49 @@ inline EventWriter::Reason EventWriter::why_follower(const Group& known,
 
 // Writes events for compacted, truncated and appended entries. To find a truncation, it compares
 // terms: logs that agree on the term of an entry agree on all entries before it (§5.3).
-inline void EventWriter::report_log(Group& known, const raft::Raft& raft) {
+inline void EventWriter::report_log(ReportedGroup& reported, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
-  if (raft.first_index() > known.first_on_disk) {
-    known.first_on_disk = raft.first_index();
-    while (known.log.size() > 1 && known.log[1].first <= known.first_on_disk) {
-      known.log.erase(known.log.begin());
+  if (raft.first_index() > reported.first_on_disk) {
+    reported.first_on_disk = raft.first_index();
+    while (reported.log.size() > 1 && reported.log[1].first <= reported.first_on_disk) {
+      reported.log.erase(reported.log.begin());
     }
-    EventLine line = this->line(EventKind::kCompacted, known);
-    write(EventKind::kCompacted, line.add("first", known.first_on_disk), "7");
+    EventLine line = this->line(EventKind::kCompacted, reported);
+    write(EventKind::kCompacted, line.add("first", reported.first_on_disk), "7");
   }
   // If unreported entries are no longer in memory, report the full state instead.
-  if (known.last < log.base_index()) return write_all(EventKind::kState, known, raft);
-  Index same = std::min(known.last, log.last_index());
-  for (auto run = known.log.rbegin(); run != known.log.rend() && same > log.base_index();) {
-    if (run->first > same) {
+  if (reported.last < log.base_index()) return write_full_state(EventKind::kState, reported, raft);
+  Index last_matching = std::min(reported.last, log.last_index());
+  for (auto run = reported.log.rbegin();
+       run != reported.log.rend() && last_matching > log.base_index();) {
+    if (run->first > last_matching) {
       ++run;
-    } else if (run->term != log.term_at(same)) {
-      same = same - 1;
+    } else if (run->term != log.term_at(last_matching)) {
+      last_matching = last_matching - 1;
     } else {
       break;
     }
   }
-  if (same < known.last) report_truncation(known, same);
-  if (known.last < log.last_index() && sink_.wants(EventKind::kAppended)) {
-    report_entries(known, log);
+  if (last_matching < reported.last) report_truncation(reported, last_matching);
+  if (reported.last < log.last_index() && sink_.wants(EventKind::kAppended)) {
+    report_entries(reported, log);
   }
 }
 
 // Writes one "appended" event for each run of new entries with the same term and type.
-inline void EventWriter::report_entries(Group& known, const raft::Log& log) {
-  while (known.last < log.last_index()) {
-    const raft::Entry& first = log.at(known.last + 1);
+inline void EventWriter::report_entries(ReportedGroup& reported, const raft::Log& log) {
+  while (reported.last < log.last_index()) {
+    const raft::Entry& first = log.at(reported.last + 1);
     Index last = first.index;
     while (last < log.last_index() && log.at(last + 1).term == first.term &&
            log.at(last + 1).type == first.type) {
       ++last;
     }
-    if (known.log.empty() || known.log.back().term != first.term) {
-      known.log.push_back({first.index, first.term});
+    if (reported.log.empty() || reported.log.back().term != first.term) {
+      reported.log.push_back({first.index, first.term});
     }
-    known.last = last;
-    EventLine line = this->line(EventKind::kAppended, known);
+    reported.last = last;
+    EventLine line = this->line(EventKind::kAppended, reported);
     line.add("first", first.index).add("last", last).add("entry_term", first.term);
     line.add("type", event_detail::name_of(first.type));
     if (client_request_ != 0) line.add("client", client_request_);
@@ -639,14 +646,16 @@ inline void EventWriter::report_entries(Group& known, const raft::Log& log) {
   }
 }
 
-inline void EventWriter::report_members(Group& known, const raft::Raft& raft) {
-  if (raft.configuration_index() == known.members_since && raft.configuration() == known.members) {
+inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raft& raft) {
+  if (raft.configuration_index() == reported.configuration_index &&
+      raft.configuration() == reported.members) {
     return;
   }
-  known.members_since = raft.configuration_index();
-  known.members = raft.configuration();
-  EventLine line = this->line(EventKind::kMembers, known);
-  line.add_json("members", event_detail::members_of(known.members_since, known.members));
+  reported.configuration_index = raft.configuration_index();
+  reported.members = raft.configuration();
+  EventLine line = this->line(EventKind::kMembers, reported);
+  line.add_json("members",
+                event_detail::members_json(reported.configuration_index, reported.members));
   write(EventKind::kMembers, line, "6");
 }
 
@@ -654,15 +663,15 @@ inline void EventWriter::report_members(Group& known, const raft::Raft& raft) {
 
 // Writes events for the followers' progress and for snapshot transfers. A busy sink may skip
 // progress events, but snapshot events are always written.
-inline void EventWriter::report_peers(Group& known, const raft::Raft& raft) {
+inline void EventWriter::report_peers(ReportedGroup& reported, const raft::Raft& raft) {
   std::vector<Peer> peers = peers_of(raft);
-  for (const Peer& peer : peers) report_transfer(known, peer);
-  known.peers = std::move(peers);
-  if (!raft.is_leader()) return known.progress.clear();
-  if (known.peers == known.progress || !sink_.wants(EventKind::kProgress)) return;
-  known.progress = known.peers;
-  EventLine line = this->line(EventKind::kProgress, known);
-  line.add_json("peers", event_detail::progress_of(known.progress));
+  for (const Peer& peer : peers) report_snapshot_transfer(reported, peer);
+  reported.peers = std::move(peers);
+  if (!raft.is_leader()) return reported.progress.clear();
+  if (reported.peers == reported.progress || !sink_.wants(EventKind::kProgress)) return;
+  reported.progress = reported.peers;
+  EventLine line = this->line(EventKind::kProgress, reported);
+  line.add_json("peers", event_detail::progress_json(reported.progress));
   write(EventKind::kProgress, line, "5.3");
 }
 

@@ -53,7 +53,7 @@ class Forwarding {
   // Total size of the requests that may wait for room in the logs of all groups.
   static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
   // A request's timeout grows by 1 ms for this many bytes.
-  static constexpr std::size_t kSlowBytesPerMs = 4'000;
+  static constexpr std::size_t kBytesPerTimeoutMs = 4'000;
   // A node that loses leadership still answers earlier requests. This is how long a follower waits
   // for these answers after it has learned of a new leader.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
@@ -111,9 +111,9 @@ class Forwarding {
                         OperationType type = OperationType::kCommand);
   // Calls waiter.readable() when this node's own state is new enough for a linearizable read.
   void read(GroupId group, std::uint64_t after_id, Waiter& waiter) {
-    const bool waits = is_under_way(after_id);
-    ReadBatch& batch = batches_[{group, waits}];
-    if (waits) batch.after_id = std::max(batch.after_id, after_id);
+    const bool follows_write = has_write_in_flight(after_id);
+    ReadBatch& batch = batches_[{group, follows_write}];
+    if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
   // Sends a read to the leader, which executes it once its state is new enough. Remote reads and
@@ -136,12 +136,12 @@ class Forwarding {
     call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
   // Returns the latest clock reading received from the current leader, or 0 if there is none.
-  [[nodiscard]] std::uint64_t heard_time_ms(GroupId group) const {
-    const auto heard = heard_time_ms_.find(group);
-    return heard == heard_time_ms_.end() ? 0 : heard->second;
+  [[nodiscard]] std::uint64_t last_leader_time_ms(GroupId group) const {
+    const auto found = last_leader_time_ms_.find(group);
+    return found == last_leader_time_ms_.end() ? 0 : found->second;
   }
   // Returns whether a write with an id up to `up_to_id` is still unanswered.
-  [[nodiscard]] bool is_under_way(std::uint64_t up_to_id) const {
+  [[nodiscard]] bool has_write_in_flight(std::uint64_t up_to_id) const {
     return !writes_.empty() && *writes_.begin() <= up_to_id;
   }
   // Returns the highest log index of a forwarded write that was answered. Once this node has
@@ -158,7 +158,7 @@ class Forwarding {
                                     load->second.size_bytes >= kMaxWaitingSizeBytes);
   }
   [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
-  [[nodiscard]] bool has_delayed() const { return !delayed_.empty(); }
+  [[nodiscard]] bool has_delayed_requests() const { return !delayed_.empty(); }
   // Returns the number of this node's requests that have no answer yet.
   [[nodiscard]] std::size_t waiting() const { return sent_.size() + batches_.size(); }
 
@@ -169,7 +169,7 @@ class Forwarding {
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_.find(reply.id);
     if (found == sent_.end() || found->second.to != from) return;  // the request has timed out
-    auto request = take(found);
+    auto request = take_sent(found);
     finish(request.mapped(), reply);
     for (auto& [body, reader] : request.mapped().later_reads) {
       read_remotely(request.mapped().group, reply.id, std::move(body), *reader);
@@ -185,16 +185,16 @@ class Forwarding {
   void tick();
   // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
   void end_iteration() {
-    for (auto& [of, batch] : std::exchange(batches_, {})) {
-      send_reads(of.first, std::move(batch));
+    for (auto& [key, batch] : std::exchange(batches_, {})) {
+      send_reads(key.first, std::move(batch));
     }
     if (has_queued_reads()) run_remote_reads();
   }
   // Fails all waiting requests. Call it when this node has failed or is stopping.
-  void abandon(Refusal of_unsent_reads = Refusal::kStorage) {
+  void abandon(Refusal unsent_read_refusal = Refusal::kStorage) {
     fail_where([](const SentRequest&) { return true; }, Refusal::kUnknown);
-    for (auto& [of, batch] : std::exchange(batches_, {})) {
-      for (Waiter* reader : batch.readers) reader->failed(of_unsent_reads);
+    for (auto& [key, batch] : std::exchange(batches_, {})) {
+      for (Waiter* reader : batch.readers) reader->failed(unsent_read_refusal);
     }
   }
 
@@ -207,9 +207,9 @@ class Forwarding {
     std::size_t size_bytes = 0;
     bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
     bool is_rpc = false;
-    OperationType type = OperationType::kCommand;                // set only for a write
-    Waiter* writer = nullptr;                                    // the waiter of a write or an RPC
-    std::vector<Waiter*> readers{};                              // the waiters of a batch of reads
+    OperationType type = OperationType::kCommand;  // set only for a write
+    Waiter* writer = nullptr;                      // the waiter of a write or an RPC
+    std::vector<Waiter*> readers{};                // the waiters of a batch of reads
     // Remote reads that are sent once this write is answered.
     std::vector<std::pair<std::string, Waiter*>> later_reads{};
   };
@@ -221,8 +221,8 @@ class Forwarding {
     std::vector<Waiter*> readers;
   };
   // A request from another node. Deleted when it has been answered.
-  struct Asked final : Waiter {
-    Asked(Forwarding& owner, NodeId from, std::uint64_t id, GroupId group, bool is_read)
+  struct IncomingRequest final : Waiter {
+    IncomingRequest(Forwarding& owner, NodeId from, std::uint64_t id, GroupId group, bool is_read)
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
     void done(const Outcome& outcome) override { owner.answer(*this, outcome); }
     void readable() override {
@@ -242,14 +242,14 @@ class Forwarding {
     Index index;   // the log index of a write
     Traced trace;  // set if the sender has requested a trace
   };
-  struct AskedKey {
+  struct IncomingKey {
     NodeId from;
     GroupId group;
     std::uint64_t id;
-    friend auto operator<=>(const AskedKey&, const AskedKey&) = default;
+    friend auto operator<=>(const IncomingKey&, const IncomingKey&) = default;
   };
   struct RemoteReads {
-    std::deque<Asked*> waiting;
+    std::deque<IncomingRequest*> waiting;
     std::size_t running = 0;
   };
   struct Delayed {
@@ -265,7 +265,7 @@ class Forwarding {
     std::size_t count = 0;
     std::size_t size_bytes = 0;
   };
-  using AskedMap = std::map<AskedKey, std::unique_ptr<Asked>>;
+  using IncomingMap = std::map<IncomingKey, std::unique_ptr<IncomingRequest>>;
 
   [[nodiscard]] const raft::Raft& raft(GroupId group) const { return replicas_.at(group)->raft(); }
   [[nodiscard]] Leadership leadership(GroupId group) const {
@@ -301,19 +301,20 @@ class Forwarding {
   // Returns the lowest trace threshold among `waiters`, or 0 if none of them is traced. The leader
   // reports the steps of a request that takes at least this long.
   [[nodiscard]] std::uint32_t steps_from_us(const std::vector<Waiter*>& waiters) const {
-    std::uint32_t least_us = 0;
+    std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
       const Traced traced = waiter->traced();
-      if (traced) least_us = least_us == 0 ? traced.min_us : std::min(least_us, traced.min_us);
+      if (traced) lowest_us = lowest_us == 0 ? traced.min_us : std::min(lowest_us, traced.min_us);
     }
-    return least_us;
+    return lowest_us;
   }
   SentRequest& note_sent(std::uint64_t id, GroupId group, NodeId to, Term term,
                          std::size_t size_bytes = 0) {
     Load& load = loads_[group];
     load = {load.count + 1, load.size_bytes + size_bytes};
     // A large request gets extra time to cross the network and to be written to two disks.
-    const std::uint64_t deadline_ms = clock_.now_ms() + timeout_ms_ + size_bytes / kSlowBytesPerMs;
+    const std::uint64_t deadline_ms =
+        clock_.now_ms() + timeout_ms_ + size_bytes / kBytesPerTimeoutMs;
     return sent_[id] = {to, group, term, deadline_ms, size_bytes};
   }
   void send_reads(GroupId group, ReadBatch batch);
@@ -322,19 +323,20 @@ class Forwarding {
   void serve(NodeId from, const ForwardedRequest& request, std::optional<MessageKind> rpc);
   void run_remote_reads();
   void finish(SentRequest& request, ForwardedReply& reply);
-  static void fail(SentRequest& request, Refusal of_write, Refusal of_reads) {
-    if (request.is_rpc && of_write != Refusal::kReplyTooLarge && of_write != Refusal::kRetry)
-      of_write = of_reads;
-    if (request.writer != nullptr) return request.writer->failed(of_write);
-    for (Waiter* reader : request.readers) reader->failed(of_reads);
+  static void fail(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
+    if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
+        write_refusal != Refusal::kRetry)
+      write_refusal = read_refusal;
+    if (request.writer != nullptr) return request.writer->failed(write_refusal);
+    for (Waiter* reader : request.readers) reader->failed(read_refusal);
   }
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
     if (!replicas_.contains(group)) return Refusal::kNotLeader;  // a call for a backup has no group
     return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  template <class Which>
-  void fail_where(Which which, Refusal of_write);
-  [[nodiscard]] SentMap::node_type take(SentMap::iterator at) {
+  template <class Predicate>
+  void fail_where(Predicate matches, Refusal write_refusal);
+  [[nodiscard]] SentMap::node_type take_sent(SentMap::iterator at) {
     Load& load = loads_[at->second.group];
     load = {load.count - 1, load.size_bytes - at->second.size_bytes};
     writes_.erase(at->first);
@@ -343,12 +345,13 @@ class Forwarding {
 
   // Returns the log index of the last unanswered write with the sender and group of `up_to`, and
   // with at most its id. Returns 0 if there is none.
-  [[nodiscard]] Index index_of(const AskedKey& up_to) const {
-    for (auto behind = asked_writes_.upper_bound(up_to); behind != asked_writes_.begin();) {
-      const auto& [key, asked] = *--behind;
+  [[nodiscard]] Index last_write_index(const IncomingKey& up_to) const {
+    for (auto position = incoming_writes_.upper_bound(up_to);
+         position != incoming_writes_.begin();) {
+      const auto& [key, incoming] = *--position;
       if (key.from != up_to.from || key.group != up_to.group) break;
       // A write that waits for locks has no index yet.
-      if (asked->index != Index{}) return asked->index;
+      if (incoming->index != Index{}) return incoming->index;
     }
     return {};
   }
@@ -362,39 +365,40 @@ class Forwarding {
   void refuse(NodeId to, std::optional<MessageKind> rpc, std::uint64_t id, Refusal refusal) {
     (void)send_reply(to, rpc, {id, static_cast<std::uint32_t>(refusal), {}});
   }
-  void answer(Asked& asked, const Outcome& outcome) {
+  void answer(IncomingRequest& incoming, const Outcome& outcome) {
     ForwardedReply reply;
-    reply.index = asked.index;
+    reply.index = incoming.index;
     reply.outcome = static_cast<std::uint32_t>(outcome.kind);
     reply.integer = wire_number_of(outcome);
     reply.reply = outcome.reply;
     reply.was_slow = outcome.was_slow;
     reply.called = outcome.called;
-    send_answer(asked, std::move(reply));
+    send_answer(incoming, std::move(reply));
   }
-  void answer(Asked& asked, Refusal refusal) {
+  void answer(IncomingRequest& incoming, Refusal refusal) {
     ForwardedReply reply;
     reply.refusal = static_cast<std::uint32_t>(refusal);
-    send_answer(asked, std::move(reply));
+    send_answer(incoming, std::move(reply));
   }
   // Replies with the index that the follower must apply before it serves the read. Also sends the
   // commit index at once, so that the follower need not wait for the next heartbeat.
-  void answer_read(Asked& asked) {
-    Replica& replica = *replicas_.at(asked.group);
+  void answer_read(IncomingRequest& incoming) {
+    Replica& replica = *replicas_.at(incoming.group);
     ForwardedReply reply;
     reply.index = replica.raft().last_applied();
-    replica.send_commit_index(asked.from);
-    reply.time_ms = host_.leader_time_ms(asked.group);
-    send_answer(asked, std::move(reply));
+    replica.send_commit_index(incoming.from);
+    reply.time_ms = host_.leader_time_ms(incoming.group);
+    send_answer(incoming, std::move(reply));
   }
   // Sends the reply and deletes the request. If the reply is lost, the sender times out.
-  void send_answer(Asked& asked, ForwardedReply reply) {
-    const AskedKey key{asked.from, asked.group, asked.id};
-    if (asked.trace) reply.steps = listener_->end_forwarded(asked.trace, asked.group, asked.index);
-    const std::optional<MessageKind> rpc = asked.rpc;
-    if (asked.is_running) --remote_reads_[{key.from, key.group}].running;
-    (asked.is_read ? asked_reads_ : asked_writes_).erase(key);  // this deletes `asked`
-    --asked_count_[{key.from, key.group}];
+  void send_answer(IncomingRequest& incoming, ForwardedReply reply) {
+    const IncomingKey key{incoming.from, incoming.group, incoming.id};
+    if (incoming.trace)
+      reply.steps = listener_->end_forwarded(incoming.trace, incoming.group, incoming.index);
+    const std::optional<MessageKind> rpc = incoming.rpc;
+    if (incoming.is_running) --remote_reads_[{key.from, key.group}].running;
+    (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
+    --incoming_count_[{key.from, key.group}];
     reply.id = key.id;
     if (send_reply(key.from, rpc, std::move(reply)) != Sent::kTooLarge) return;
     refuse(key.from, rpc, key.id, Refusal::kReplyTooLarge);
@@ -410,16 +414,16 @@ class Forwarding {
 
   // Requests in flight, by id, which is the order of sending.
   SentMap sent_;
-  std::set<std::uint64_t> writes_;                         // ids of the writes in sent_
-  std::map<GroupId, Load> loads_;                          // count and size of requests in `sent_`
+  std::set<std::uint64_t> writes_;  // ids of the writes in sent_
+  std::map<GroupId, Load> loads_;   // count and size of requests in `sent_`
   // Unsent reads, by group and by whether they follow an unanswered write.
   std::map<std::pair<GroupId, bool>, ReadBatch> batches_;
-  std::map<GroupId, std::uint64_t> heard_time_ms_;
+  std::map<GroupId, std::uint64_t> last_leader_time_ms_;
   std::map<GroupId, Index> answered_index_;
 
-  AskedMap asked_writes_;
-  AskedMap asked_reads_;
-  std::map<std::pair<NodeId, GroupId>, std::size_t> asked_count_;
+  IncomingMap incoming_writes_;
+  IncomingMap incoming_reads_;
+  std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_count_;
   std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
   // Requests that wait for room in the log; empty queues are erased.
   std::map<GroupId, std::deque<Delayed>> delayed_;
@@ -539,24 +543,24 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
   if (host_.remote_leader(request.group))
     return fail(request, Refusal::kUnknown, Refusal::kNotLeader);
   if (request.term == raft(request.group).current_term()) {
-    std::uint64_t& heard_ms = heard_time_ms_[request.group];
-    heard_ms = std::max(heard_ms, reply.time_ms);
+    std::uint64_t& latest_ms = last_leader_time_ms_[request.group];
+    latest_ms = std::max(latest_ms, reply.time_ms);
   }
   for (Waiter* reader : request.readers) replicas_.at(request.group)->read_at(reply.index, *reader);
 }
 
-// Fails the requests in flight that match a predicate. Writes fail with `of_write`. Reads have
+// Fails the requests in flight that match a predicate. Writes fail with `write_refusal`. Reads have
 // changed nothing, so they fail with a timeout or for lack of a leader. A waiter may send new
 // requests from failed(); they have higher ids, and this loop does not reach them.
-template <class Which>
-void Forwarding::fail_where(Which which, Refusal of_write) {
+template <class Predicate>
+void Forwarding::fail_where(Predicate matches, Refusal write_refusal) {
   const std::uint64_t last = last_id_;
   for (auto at = sent_.begin(); at != sent_.end() && at->first <= last;) {
     const std::uint64_t id = at->first;
-    if (which(at->second)) {
-      auto request = take(at);
-      const bool too_late = of_write == Refusal::kTimeout;
-      fail(request.mapped(), of_write,
+    if (matches(at->second)) {
+      auto request = take_sent(at);
+      const bool too_late = write_refusal == Refusal::kTimeout;
+      fail(request.mapped(), write_refusal,
            too_late ? Refusal::kTimeout : no_leader_refusal(request.mapped().group));
       for (const auto& read : request.mapped().later_reads)
         read.second->failed(Refusal::kNotLeader);
@@ -569,7 +573,7 @@ void Forwarding::fail_where(Which which, Refusal of_write) {
 // During an election the deadlines stay, because the old leader may be elected again.
 inline void Forwarding::leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
-  heard_time_ms_.erase(group);
+  last_leader_time_ms_.erase(group);
   const auto [leader, term, lacks_quorum] = leadership(group);
   if (leader == NodeId{}) return;
   const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderTimeoutMs;
@@ -583,14 +587,14 @@ inline void Forwarding::leadership_changed(GroupId group) {
 
 inline void Forwarding::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  const auto over = [&](bool leader_is_gone) {
+  const auto is_overdue = [&](bool leader_is_gone) {
     return [this, now_ms, leader_is_gone](const SentRequest& request) {
       return request.leader_is_gone == leader_is_gone && request.deadline_ms <= now_ms &&
              !awaits_slow_leader(request, now_ms);
     };
   };
-  fail_where(over(true), Refusal::kUnknown);
-  fail_where(over(false), Refusal::kTimeout);
+  fail_where(is_overdue(true), Refusal::kUnknown);
+  fail_where(is_overdue(false), Refusal::kTimeout);
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
@@ -623,54 +627,55 @@ inline void Forwarding::serve_delayed() {
 
 inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
                               std::optional<MessageKind> rpc) {
-  const AskedKey key{from, request.group, request.id};
+  const IncomingKey key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc;
   const bool is_for_any_node = rpc == MessageKind::kBackupRequest;
-  AskedMap& all = is_read ? asked_reads_ : asked_writes_;
+  IncomingMap& all = is_read ? incoming_reads_ : incoming_writes_;
   const bool is_in_term =
       replicas_.contains(request.group) && request.term == raft(request.group).current_term();
-  const bool served =
+  const bool can_serve =
       (is_in_term || is_for_any_node) && host_.serves_forwarded() && !all.contains(key);
-  if (!served) return refuse(from, rpc, request.id, Refusal::kNotLeader);
-  std::size_t& count = asked_count_[{from, request.group}];
+  if (!can_serve) return refuse(from, rpc, request.id, Refusal::kNotLeader);
+  std::size_t& count = incoming_count_[{from, request.group}];
   if (count >= kMaxWaiting) return refuse(from, rpc, request.id, Refusal::kBusy);
   ++count;
-  Asked& asked =
-      *(all[key] = std::make_unique<Asked>(*this, from, request.id, request.group, is_read));
+  IncomingRequest& incoming = *(all[key] = std::make_unique<IncomingRequest>(
+                                    *this, from, request.id, request.group, is_read));
   if (request.steps_from_us != 0 && listener_ != nullptr) {
-    asked.trace = listener_->begin_forwarded(request.steps_from_us);
+    incoming.trace = listener_->begin_forwarded(request.steps_from_us);
   }
   if (!is_read) {
-    const Index index = host_.propose_forwarded(request.group, request.operation, asked);
-    const auto waits = asked_writes_.find(key);  // not found if the write was already answered
-    if (waits != asked_writes_.end()) waits->second->index = index;
+    const Index index = host_.propose_forwarded(request.group, request.operation, incoming);
+    const auto pending = incoming_writes_.find(key);  // not found if the write was already answered
+    if (pending != incoming_writes_.end()) pending->second->index = index;
     return;
   }
-  asked.rpc = rpc;
-  if (is_for_any_node) return host_.serve_rpc(*rpc, request.group, request.operation, asked);
-  asked.body = request.operation;
-  asked.deadline_ms = clock_.now_ms() + timeout_ms_;
+  incoming.rpc = rpc;
+  if (is_for_any_node) return host_.serve_rpc(*rpc, request.group, request.operation, incoming);
+  incoming.body = request.operation;
+  incoming.deadline_ms = clock_.now_ms() + timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
   const Index after =
-      request.after_id == 0 ? Index{} : index_of({from, request.group, request.after_id});
-  if (replica.readable(after)) return asked.readable();
-  replica.read(after, asked);
+      request.after_id == 0 ? Index{} : last_write_index({from, request.group, request.after_id});
+  if (replica.readable(after)) return incoming.readable();
+  replica.read(after, incoming);
 }
 
 // Executes queued remote reads, a few at a time and only while their replies can be sent. This
 // bounds memory: a reply may be a million times as large as its request.
 inline void Forwarding::run_remote_reads() {
   constexpr std::size_t kMaxRunning = 4;  // for each node and group
-  for (auto& [of, reads] : remote_reads_) {
+  for (auto& [key, reads] : remote_reads_) {
     while (!reads.waiting.empty() && reads.running < kMaxRunning &&
-           host_.has_room_for_reply(of.first)) {
-      Asked& asked = *reads.waiting.front();
+           host_.has_room_for_reply(key.first)) {
+      IncomingRequest& incoming = *reads.waiting.front();
       reads.waiting.pop_front();
-      asked.is_running = true;
+      incoming.is_running = true;
       ++reads.running;
-      clock_.now_ms() > asked.deadline_ms ? asked.failed(Refusal::kTimeout)
-                                          : host_.serve_rpc(MessageKind::kRemoteRead, asked.group,
-                                                            std::exchange(asked.body, {}), asked);
+      clock_.now_ms() > incoming.deadline_ms
+          ? incoming.failed(Refusal::kTimeout)
+          : host_.serve_rpc(MessageKind::kRemoteRead, incoming.group,
+                            std::exchange(incoming.body, {}), incoming);
     }
   }
   std::erase_if(remote_reads_, [](const auto& each) {

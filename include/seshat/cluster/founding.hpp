@@ -55,7 +55,7 @@ struct FoundingSettings {
 }
 
 // What the data directory records about the node's earlier runs.
-struct FoundingPast {
+struct StoredFoundingState {
   Origin origin;
   std::string cluster_id;                   // empty: not in a cluster yet
   std::optional<ClusterMembership> record;  // the system group's membership record
@@ -90,7 +90,7 @@ struct ResolvedOrigin {
 }
 // Returns the Origin for an existing data directory, or an error that names the settings that
 // contradict it.
-[[nodiscard]] Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
+[[nodiscard]] Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
                                                     const FoundingSettings& settings);
 
 namespace founding_detail {
@@ -98,7 +98,7 @@ namespace founding_detail {
 using Founders = std::map<NodeId, std::string>;
 
 // Formats the founders as on the command line: "1=a:7379,2=b:7379".
-inline std::string show(const Founders& founders) {
+inline std::string to_text(const Founders& founders) {
   std::string text;
   for (const auto& [id, addr] : founders) {
     text += (text.empty() ? "" : ",") + std::to_string(id.value) + "=" + addr;
@@ -106,15 +106,15 @@ inline std::string show(const Founders& founders) {
   return text;
 }
 
-inline std::string show(const Origin& origin) {
+inline std::string to_text(const Origin& origin) {
   if (origin.joins()) return "it was started to join the cluster of " + origin.join_addr;
   if (origin.founders.size() == 1) return "it was started as the only member of a cluster";
-  return "it was started with cluster.initial_members " + show(origin.founders);
+  return "it was started with cluster.initial_members " + to_text(origin.founders);
 }
 
 // Returns whether `settings` contradict how the node was first started. The only member of a
 // cluster may change its address, because no other node uses it.
-inline bool contradict(const Origin& origin, const FoundingSettings& settings) {
+inline bool contradicts_origin(const Origin& origin, const FoundingSettings& settings) {
   if (!settings.join_addr.empty()) return !origin.joins();
   if (settings.initial_members.empty()) return false;
   if (origin.joins()) return true;
@@ -122,16 +122,18 @@ inline bool contradict(const Origin& origin, const FoundingSettings& settings) {
   return !alone && settings.initial_members != origin.founders;
 }
 
-inline Error refusal(const FoundingPast& past, const FoundingSettings& settings) {
+inline Error contradiction_error(const StoredFoundingState& stored,
+                                 const FoundingSettings& settings) {
   const std::string key =
       settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr";
   const std::string now =
-      settings.join_addr.empty() ? show(settings.initial_members) : settings.join_addr;
+      settings.join_addr.empty() ? to_text(settings.initial_members) : settings.join_addr;
   std::string what =
-      key + " = " + now + " contradicts how this node was first started: " + show(past.origin) +
+      key + " = " + now +
+      " contradicts how this node was first started: " + to_text(stored.origin) +
       ", and that cluster may already exist. Start it with the old settings, or without " + key +
       ". ";
-  what += past.is_empty || past.origin.joins()
+  what += stored.is_empty || stored.origin.joins()
               ? "If the first start was a mistake, delete the data directory (node.data_dir) and "
                 "start it again"
               : "If the first start was a mistake, stop all nodes in that list, delete their data "
@@ -139,36 +141,37 @@ inline Error refusal(const FoundingPast& past, const FoundingSettings& settings)
   return Error{std::move(what)};
 }
 
-inline std::string ignored(const Origin& origin, const FoundingSettings& settings) {
+inline std::string ignored_setting_warning(const Origin& origin, const FoundingSettings& settings) {
   return std::string(settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr") +
-         " is ignored, because this node already belongs to a cluster: " + show(origin) +
+         " is ignored, because this node already belongs to a cluster: " + to_text(origin) +
          ". You can remove the setting: it counts only with an empty data directory "
          "(node.data_dir)";
 }
 
-inline std::string other_shards(const FoundingPast& past, const FoundingSettings& settings) {
+inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
+                                             const FoundingSettings& settings) {
   const std::string setting = "cluster.shards = " + std::to_string(settings.shards);
-  if (past.has_cluster()) {
+  if (stored.has_cluster()) {
     return setting + " is ignored, because this cluster was founded with " +
-           shards_text(past.shards) + ". To change that, use seshat reshard";
+           shards_text(stored.shards) + ". To change that, use seshat reshard";
   }
   return setting + " contradicts how this node was first started: with " +
-         shards_text(past.shards) +
+         shards_text(stored.shards) +
          ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
 }
 
 }  // namespace founding_detail
 
-inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
+inline Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
                                              const FoundingSettings& settings) {
-  if (!past.origin.is_recorded()) return Error{std::string(kDataIsTooOld)};
-  ResolvedOrigin resolved{past.origin, {}};
-  if (settings.shards != 1 && past.shards != 0 && settings.shards != past.shards) {
-    const std::string problem = founding_detail::other_shards(past, settings);
-    if (!past.has_cluster()) return Error{problem};
+  if (!stored.origin.is_recorded()) return Error{std::string(kDataIsTooOld)};
+  ResolvedOrigin resolved{stored.origin, {}};
+  if (settings.shards != 1 && stored.shards != 0 && settings.shards != stored.shards) {
+    const std::string problem = founding_detail::shard_count_mismatch_text(stored, settings);
+    if (!stored.has_cluster()) return Error{problem};
     resolved.warning = problem;
   }
-  if (settings.auto_join && past.origin.founders.size() == 1 &&
+  if (settings.auto_join && stored.origin.founders.size() == 1 &&
       !settings.initial_members.contains(settings.id)) {
     return Error{
         "this node began its cluster alone, as after a recovery, but it is not in "
@@ -176,10 +179,11 @@ inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
         "Add node " +
         std::to_string(settings.id.value) + " to that list on ALL nodes, before you start them"};
   }
-  const bool accepts_any_list = settings.auto_join && (past.origin.joins() || past.has_cluster());
-  if (!accepts_any_list && founding_detail::contradict(past.origin, settings)) {
-    if (!past.has_cluster()) return founding_detail::refusal(past, settings);
-    resolved.warning = founding_detail::ignored(past.origin, settings);
+  const bool accepts_any_list =
+      settings.auto_join && (stored.origin.joins() || stored.has_cluster());
+  if (!accepts_any_list && founding_detail::contradicts_origin(stored.origin, settings)) {
+    if (!stored.has_cluster()) return founding_detail::contradiction_error(stored, settings);
+    resolved.warning = founding_detail::ignored_setting_warning(stored.origin, settings);
     return resolved;
   }
   Origin& origin = resolved.origin;

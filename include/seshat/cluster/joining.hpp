@@ -28,25 +28,27 @@ namespace seshat {
 class Joining {
  public:
   // Sends the request to the node at `addr`. `answer` is called once, on the event loop.
-  using Ask = std::function<void(const std::string& addr, CallRequest request,
-                                 std::function<void(Result<CallReply>)> answer)>;
+  using SendRpc = std::function<void(const std::string& addr, CallRequest request,
+                                     std::function<void(Result<CallReply>)> answer)>;
 
-  Joining(std::string addr, Ask ask) : addrs_{std::move(addr)}, ask_(std::move(ask)) {}
-  Joining(AutoFounding founding, Ask ask) : ask_(std::move(ask)), founding_(std::move(founding)) {}
+  Joining(std::string addr, SendRpc send_rpc)
+      : addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
+  Joining(AutoFounding founding, SendRpc send_rpc)
+      : send_rpc_(std::move(send_rpc)), founding_(std::move(founding)) {}
 
   // Starts the next attempt to join, if one is due. Call it every tick, with this node's Hello.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     hello_ = hello;
     const bool has_ended = membership_ || failure_ || (founding_ && founding_->origin());
-    if (asking_ || has_ended || now_ms < next_attempt_ms_) return;
-    asked_ = redirects_ = 0;
+    if (is_request_in_flight_ || has_ended || now_ms < next_attempt_ms_) return;
+    tried_addrs_ = redirects_ = 0;
     ++attempts_;
-    ask_next();
+    try_next_address();
   }
 
   // Adds a member's address to the addresses that join requests are sent to.
-  void learn(const std::string& addr) {
+  void add_address(const std::string& addr) {
     if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;
     addrs_.push_back(addr);
   }
@@ -69,24 +71,25 @@ class Joining {
   static constexpr std::uint64_t kAutomaticRetryMs = 500;
 
  private:
-  void ask(const std::string& addr) {
-    asking_ = true;
-    if (founding_) founding_->asking();
-    ask_(addr, {hello_.node_id, hello_.cluster_id, JoinRequest{hello_, founding_.has_value()}, {}},
-         [this, addr](const Result<CallReply>& answer) {
-           asking_ = false;
-           heard(addr, answer);
-         });
+  void send_join_request(const std::string& addr) {
+    is_request_in_flight_ = true;
+    if (founding_) founding_->begin_request();
+    send_rpc_(addr,
+              {hello_.node_id, hello_.cluster_id, JoinRequest{hello_, founding_.has_value()}, {}},
+              [this, addr](const Result<CallReply>& answer) {
+                is_request_in_flight_ = false;
+                on_reply(addr, answer);
+              });
   }
-  void heard(const std::string& addr, const Result<CallReply>& answer) {
+  void on_reply(const std::string& addr, const Result<CallReply>& answer) {
     if (!answer) {
       if (!founding_ || last_problem_.empty()) last_problem_ = answer.error().text;
-      return ask_next();
+      return try_next_address();
     }
-    if (founding_) founding_->heard(*answer);
+    if (founding_) founding_->on_reply(*answer);
     if (founding_ && founding_->origin()) return;
     // An undecided founder is not in a cluster either, so try the next address.
-    if (answer->founder && answer->founder->is_undecided) return ask_next();
+    if (answer->founder && answer->founder->is_undecided) return try_next_address();
     switch (answer->status) {
       case CallStatus::kAccepted:
         if (answer->membership) membership_ = *answer->membership;
@@ -98,14 +101,15 @@ class Joining {
         last_problem_ = addr + " replied: " + answer->reason;
         if (founding_ && answer->leader_addr.empty())
           last_problem_ += " (if it has lost its majority for good, see docs/recovery.md)";
-        learn(answer->leader_addr);
+        add_address(answer->leader_addr);
         // Follow only a few redirects, because two nodes may each report the other as the leader.
-        if (!answer->leader_addr.empty() && ++redirects_ <= 3) return ask(answer->leader_addr);
-        return ask_next();
+        if (!answer->leader_addr.empty() && ++redirects_ <= 3)
+          return send_join_request(answer->leader_addr);
+        return try_next_address();
       case CallStatus::kNotReady:
-      case CallStatus::kUnderWay:
+      case CallStatus::kInProgress:
         last_problem_ = addr + " replied: " + answer->reason;
-        return ask_next();
+        return try_next_address();
       case CallStatus::kDuplicateId:
       case CallStatus::kWrongCluster:
       case CallStatus::kRefused:
@@ -113,8 +117,8 @@ class Joining {
         return;
     }
   }
-  void ask_next() {
-    if (asked_ < addrs_.size()) return ask(addrs_[asked_++]);
+  void try_next_address() {
+    if (tried_addrs_ < addrs_.size()) return send_join_request(addrs_[tried_addrs_++]);
     next_attempt_ms_ = now_ms_ + (founding_ ? kAutomaticRetryMs : kRetryMs);
     if (founding_) {
       waits_for_ = founding_->end_round(now_ms_);
@@ -123,26 +127,26 @@ class Joining {
       return;
     }
     if (attempts_ < kAttempts) return;
-    std::string asked;
-    for (const std::string& addr : addrs_) asked += (asked.empty() ? "" : ", ") + addr;
+    std::string addr_list;
+    for (const std::string& addr : addrs_) addr_list += (addr_list.empty() ? "" : ", ") + addr;
     failure_ = "this node could not join the cluster, after " + std::to_string(kAttempts) +
-               " attempts at " + asked + ": " + last_problem_ +
+               " attempts at " + addr_list + ": " + last_problem_ +
                ". Check that a member listens there (its --internal-addr), and that the cluster "
                "has a leader (seshat status)";
   }
 
   std::vector<std::string> addrs_;  // addresses of the known members
-  Ask ask_;
+  SendRpc send_rpc_;
   std::optional<AutoFounding> founding_;
   std::string waits_for_ = "the other nodes";
   Hello hello_;
   std::uint64_t now_ms_ = 0;
   std::uint64_t next_attempt_ms_ = 0;
   std::size_t attempts_ = 0;
-  std::size_t asked_ = 0;      // how many of addrs_ were asked in this attempt
-  std::size_t redirects_ = 0;  // redirects followed in this attempt
+  std::size_t tried_addrs_ = 0;  // how many of addrs_ were asked in this attempt
+  std::size_t redirects_ = 0;    // redirects followed in this attempt
   ShardMap map_;
-  bool asking_ = false;
+  bool is_request_in_flight_ = false;
   std::string last_problem_;
   std::optional<ClusterMembership> membership_;
   std::optional<std::string> failure_;

@@ -55,7 +55,7 @@ class Membership {
   void set_founders(std::map<NodeId, std::string> addresses,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     agreed_founders_ = std::move(incarnations);
-    joins_ = !addresses.contains(self_.node_id);
+    is_joiner_ = !addresses.contains(self_.node_id);
     set_addresses(std::move(addresses));
   }
 
@@ -83,10 +83,10 @@ class Membership {
            member->second.incarnation == hello.incarnation;
   }
   [[nodiscard]] bool is_fenced(std::uint64_t incarnation) const {
-    return std::ranges::count(fenced_, incarnation) != 0;
+    return std::ranges::count(fenced_incarnations_, incarnation) != 0;
   }
   void set_map(const ShardMap& map) {
-    fenced_ = map.fenced;
+    fenced_incarnations_ = map.fenced;
     self_.shards = founding_shards(map);
     set_addresses(addresses_);
   }
@@ -97,13 +97,13 @@ class Membership {
   }
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
   // join at the same time refuse each other until their logs have arrived.
-  [[nodiscard]] bool has_not_heard_of_joining(const Hello& peer) const {
+  [[nodiscard]] bool is_unaware_of_our_join(const Hello& peer) const {
     return is_of_this_cluster(peer) && peer.membership_version < joined_version_;
   }
   // Records that this node has accepted the peer that sent `hello`.
   void note_peer(const Hello& hello) {
     peers_[hello.node_id] = hello;
-    reset_silence(hello);
+    reset_silence_timer(hello);
   }
   // Records that the peer that sent `hello` has refused this node.
   void note_refusal(const Hello& hello);
@@ -156,7 +156,7 @@ class Membership {
   // Returns the voters and learners that the groups should have according to the membership record.
   [[nodiscard]] raft::Configuration roles() const;
   // Returns whether every founder has started, or is being removed.
-  [[nodiscard]] bool has_seen_all() const {
+  [[nodiscard]] bool has_seen_all_founders() const {
     return record_ && std::ranges::none_of(record_->members, [](const auto& member) {
              return is_unseen(member.second);
            });
@@ -164,7 +164,7 @@ class Membership {
   // Returns whether all members can run scripts. Founders that have not started yet count as able.
   [[nodiscard]] bool all_have_lua() const {
     return !record_ || std::ranges::none_of(record_->members, [](const auto& member) {
-      return stays(member.second) && lacks_lua(member.second.capabilities);
+      return is_active_or_joining(member.second) && lacks_lua(member.second.capabilities);
     });
   }
   // Returns the reply to a node that asks to join. Call it on the leader of the system group.
@@ -210,15 +210,15 @@ class Membership {
   }
   // Returns the address at which node `id` accepts clients, or "" if it is unknown.
   [[nodiscard]] std::string client_addr(NodeId id) const {
-    return known(id, &Hello::client_addr, &NodeInfo::client_addr);
+    return node_attribute(id, &Hello::client_addr, &NodeInfo::client_addr);
   }
   // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if none is known.
   [[nodiscard]] std::uint16_t client_tls_port(NodeId id) const {
-    return known(id, &Hello::client_tls_port, &NodeInfo::client_tls_port);
+    return node_attribute(id, &Hello::client_tls_port, &NodeInfo::client_tls_port);
   }
   // Returns the address of the HTTP endpoint of node `id`, or "" if none is known.
   [[nodiscard]] std::string http_addr(NodeId id) const {
-    return known(id, &Hello::http_addr, &NodeInfo::http_addr);
+    return node_attribute(id, &Hello::http_addr, &NodeInfo::http_addr);
   }
   [[nodiscard]] const std::map<NodeId, std::string>& initial_members() const { return addresses_; }
   [[nodiscard]] const Self& self() const { return self_; }
@@ -226,7 +226,7 @@ class Membership {
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
 
  private:
-  [[nodiscard]] bool has_other_shards(const Hello& hello) const {
+  [[nodiscard]] bool has_different_shard_count(const Hello& hello) const {
     return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
   void set_addresses(std::map<NodeId, std::string> addresses) {
@@ -234,7 +234,7 @@ class Membership {
     self_.members_hash = founders_hash(addresses_, self_.shards);
   }
   // Copies what a node reports in its Hello into its entry of the membership record.
-  static void describe(const Hello& hello, NodeInfo& info) {
+  static void copy_from_hello(const Hello& hello, NodeInfo& info) {
     info.incarnation = hello.incarnation;
     info.client_addr = hello.client_addr;
     info.client_tls_port = hello.client_tls_port;
@@ -245,12 +245,13 @@ class Membership {
     info.capabilities = hello.capabilities;
   }
   template <class Value>
-  [[nodiscard]] Value known(NodeId id, Value Hello::* reported, Value NodeInfo::* recorded) const;
-  [[nodiscard]] static bool stays(const NodeInfo& info) {
+  [[nodiscard]] Value node_attribute(NodeId id, Value Hello::* reported,
+                                     Value NodeInfo::* recorded) const;
+  [[nodiscard]] static bool is_active_or_joining(const NodeInfo& info) {
     return info.state == MemberState::kActive || info.state == MemberState::kJoining;
   }
   [[nodiscard]] static bool is_unseen(const NodeInfo& info) {
-    return stays(info) && info.incarnation == 0;
+    return is_active_or_joining(info) && info.incarnation == 0;
   }
   [[nodiscard]] std::uint64_t known_incarnation(NodeId id) const {
     if (record_) {
@@ -275,7 +276,7 @@ class Membership {
     return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
   }
   // Returns whether the peer has data of the old cluster that `seshat recover` has replaced.
-  [[nodiscard]] bool was_left_behind(const Hello& hello) const {
+  [[nodiscard]] bool is_of_replaced_cluster(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
   // Returns whether the peer has a newer membership record of this cluster. Such a peer skips the
@@ -286,7 +287,7 @@ class Membership {
   }
   // Restarts the timer after which a silent peer is forgotten. A peer that reports a cluster of the
   // same founders is never forgotten, or this node could found a second cluster while it restarts.
-  void reset_silence(const Hello& hello) {
+  void reset_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       silent_secs_.erase(hello.node_id);
     } else {
@@ -295,17 +296,17 @@ class Membership {
   }
 
   Self self_;
-  bool joins_ = false;                // this node is not a founder
+  bool is_joiner_ = false;            // this node is not a founder
   std::uint64_t joined_version_ = 0;  // the membership version at which this process joined
   std::map<NodeId, std::string> addresses_;
   // The founders' incarnations, as agreed through cluster.auto_join.
   std::map<NodeId, std::uint64_t> agreed_founders_;
-  std::map<NodeId, Hello> peers_;                    // the last accepted Hello of each peer
-  std::set<NodeId> refused_by_;  // peers that refused this node and have not accepted it since
+  std::map<NodeId, Hello> peers_;  // the last accepted Hello of each peer
+  std::set<NodeId> refused_by_;    // peers that refused this node and have not accepted it since
   // How long each peer has been silent; only peers listed here can be forgotten.
   std::map<NodeId, std::uint64_t> silent_secs_;
   // Incarnations of lost nodes, which must be refused.
-  std::vector<std::uint64_t> fenced_;
+  std::vector<std::uint64_t> fenced_incarnations_;
   std::optional<ClusterMembership> record_;
 };
 
@@ -324,42 +325,43 @@ inline Hello Membership::hello(bool log_is_empty, bool voted_for_another) const 
 }
 
 inline std::optional<std::string> Membership::why_refused(const Hello& hello) const {
-  const std::string who = "node " + std::to_string(hello.node_id.value);
+  const std::string node_name = "node " + std::to_string(hello.node_id.value);
   if (hello.min_protocol_version > kProtocolVersion ||
       hello.max_protocol_version < kMinProtocolVersion) {
-    return who + " speaks peer protocol " + std::to_string(hello.min_protocol_version) + " to " +
-           std::to_string(hello.max_protocol_version) + ", this node " +
+    return node_name + " speaks peer protocol " + std::to_string(hello.min_protocol_version) +
+           " to " + std::to_string(hello.max_protocol_version) + ", this node " +
            std::to_string(kMinProtocolVersion) + " to " + std::to_string(kProtocolVersion) +
            ": use versions of seshat that are at most one release apart";
   }
   if (hello.node_id == self_.node_id) {
-    return who + " has the same node.id as this node: give each node its own node.id";
+    return node_name + " has the same node.id as this node: give each node its own node.id";
   }
-  if (has_other_shards(hello)) {
-    return who + " has " + shards_text(hello.shards) + ", this node " + shards_text(self_.shards) +
+  if (has_different_shard_count(hello)) {
+    return node_name + " has " + shards_text(hello.shards) + ", this node " +
+           shards_text(self_.shards) +
            ": give all founders the same cluster.shards, and an empty data directory to those "
            "that had another number";
   }
   if (has_newer_record(hello)) return std::nullopt;
   if (was_removed(hello)) {
-    return who +
+    return node_name +
            " was removed from this cluster: to return, it must join with an empty data directory " +
            "(seshat join)";
   }
-  if (was_left_behind(hello)) {
-    return who + " has the data of cluster " + hello.cluster_id +
+  if (is_of_replaced_cluster(hello)) {
+    return node_name + " has the data of cluster " + hello.cluster_id +
            ", which lost its majority and was replaced by this cluster (seshat recover): start " +
            "it with an empty data directory, and let it join (seshat join)";
   }
   if (!members().contains(hello.node_id)) {
-    return who + " is not a member of this cluster: let it join (seshat join), or check " +
+    return node_name + " is not a member of this cluster: let it join (seshat join), or check " +
            "cluster.initial_members";
   }
   if (auto problem = why_other_cluster(hello)) return problem;
   if (auto problem = why_too_old(hello)) return problem;
   const std::uint64_t known = known_incarnation(hello.node_id);
   if (known == 0 || known == hello.incarnation) return std::nullopt;
-  return who +
+  return node_name +
          " does not have the data directory that this cluster knows: it was wiped or replaced, "
          "so " +
          "votes and log entries that the cluster relies on are lost. Either put its old data "
@@ -368,10 +370,10 @@ inline std::optional<std::string> Membership::why_refused(const Hello& hello) co
 }
 
 inline std::optional<std::string> Membership::why_other_cluster(const Hello& hello) const {
-  const std::string who = "node " + std::to_string(hello.node_id.value);
+  const std::string node_name = "node " + std::to_string(hello.node_id.value);
   if (!self_.cluster_id.empty() && !hello.cluster_id.empty()) {
     if (self_.cluster_id == hello.cluster_id) return std::nullopt;
-    return who + " belongs to cluster " + hello.cluster_id + ", this node to cluster " +
+    return node_name + " belongs to cluster " + hello.cluster_id + ", this node to cluster " +
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
@@ -382,7 +384,7 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
         return peer.second.cluster_id == hello.cluster_id;
       });
   if (is_cluster_of_founders) return std::nullopt;
-  return who + " has other cluster.initial_members than this node: use the same list " +
+  return node_name + " has other cluster.initial_members than this node: use the same list " +
          "on every node";
 }
 
@@ -393,7 +395,7 @@ inline void Membership::note_refusal(const Hello& hello) {
       hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
   if (founds_another) return note_acceptance(hello.node_id);
   refused_by_.insert(hello.node_id);
-  reset_silence(hello);
+  reset_silence_timer(hello);
 }
 
 // Peers may be silent for some seconds, because they restart or the network is interrupted.
@@ -428,7 +430,7 @@ inline std::optional<ClusterMembership> Membership::proposal(const std::string& 
     if ((!is_self && peer == peers_.end()) || info.state == MemberState::kRemoved) continue;
     const Hello known = is_self ? hello(false, false) : peer->second;
     if (info.incarnation != 0 && info.incarnation != known.incarnation) continue;
-    describe(known, info);
+    copy_from_hello(known, info);
   }
   if (record_ && next == *record_) return std::nullopt;
   ++next.membership_version;
@@ -501,41 +503,41 @@ inline std::optional<CallReply> Membership::check_address(const Hello& hello) co
 }
 
 inline CallReply Membership::answer_join(const Hello& hello) const {
-  const std::string who = "node " + std::to_string(hello.node_id.value);
+  const std::string node_name = "node " + std::to_string(hello.node_id.value);
   if (!record_) return {CallStatus::kNotReady, "the cluster is still being founded"};
   if (!hello.cluster_id.empty() && hello.cluster_id != record_->cluster_id) {
-    return {CallStatus::kWrongCluster, who + " has data of cluster " + hello.cluster_id +
+    return {CallStatus::kWrongCluster, node_name + " has data of cluster " + hello.cluster_id +
                                            ", this is cluster " + record_->cluster_id +
                                            ": start it with an empty node.data_dir"};
   }
   if (hello.addr.empty() || hello.node_id == NodeId{} || hello.incarnation == 0) {
-    return {CallStatus::kRefused,
-            who + " has no address for peers: set " + "node.internal_addr or node.advertise_addr"};
+    return {CallStatus::kRefused, node_name + " has no address for peers: set " +
+                                      "node.internal_addr or node.advertise_addr"};
   }
   if (was_removed(hello)) {
-    return {CallStatus::kRefused, who + " was removed from this cluster and still has its " +
+    return {CallStatus::kRefused, node_name + " was removed from this cluster and still has its " +
                                       "old data: start it with an empty node.data_dir"};
   }
   const auto member = record_->members.find(hello.node_id);
   if (member != record_->members.end() && member->second.state != MemberState::kRemoved &&
       member->second.incarnation != hello.incarnation) {
     return {CallStatus::kDuplicateId,
-            "the cluster has a " + who + " already, at " + member->second.addr +
+            "the cluster has a " + node_name + " already, at " + member->second.addr +
                 ": use another node.id, or remove that node first (seshat leave " +
                 std::to_string(hello.node_id.value) + ")"};
   }
   if (auto taken = check_address(hello)) return *std::move(taken);
   if (auto problem = why_too_old(hello)) return {CallStatus::kRefused, *std::move(problem)};
-  if (has_other_shards(hello)) {
+  if (has_different_shard_count(hello)) {
     return {.status = CallStatus::kRefused,
-            .reason = "the cluster has " + shards_text(self_.shards) + ", but " + who + " has " +
-                      shards_text(hello.shards) +
+            .reason = "the cluster has " + shards_text(self_.shards) + ", but " + node_name +
+                      " has " + shards_text(hello.shards) +
                       ": start it with the same version of seshat, and "
                       "with an empty node.data_dir"};
   }
   if (lacks_lua(hello.capabilities) && all_have_lua()) {
     return {CallStatus::kRefused,
-            who +
+            node_name +
                 " was built without Lua, but the logs of this cluster may contain scripts: `make "
                 "help` says how to build Seshat with Lua"};
   }
@@ -558,7 +560,7 @@ inline std::optional<ClusterMembership> Membership::joined(const Hello& hello,
   ClusterMembership next = *record_;
   NodeInfo& info = next.members[hello.node_id];
   info.id = hello.node_id;
-  describe(hello, info);
+  copy_from_hello(hello, info);
   info.state = MemberState::kJoining;
   info.joined_at_ms = time_ms;
   info.promoted_at_ms = 0;
@@ -609,7 +611,7 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
     const bool promoted = info.state == MemberState::kActive || info.promoted_at_ms != 0;
     return info.incarnation == self_.incarnation && (group == kSystemGroup || promoted);
   }
-  if (joins_) return false;
+  if (is_joiner_) return false;
   if (!self_.new_at_start || has_voted || !agreed_founders_.empty()) return true;
   if (!self_.cluster_id.empty()) return false;
   return !vote_blocked_by();
@@ -635,7 +637,8 @@ inline std::optional<NodeId> Membership::vote_blocked_by() const {
 
 // Returns one attribute of node `id`: from its last Hello, or else from the membership record.
 template <class Value>
-Value Membership::known(NodeId id, Value Hello::* reported, Value NodeInfo::* recorded) const {
+Value Membership::node_attribute(NodeId id, Value Hello::* reported,
+                                 Value NodeInfo::* recorded) const {
   if (id == self_.node_id) return self_.*reported;
   const auto peer = peers_.find(id);
   if (peer != peers_.end()) return peer->second.*reported;

@@ -46,8 +46,8 @@ class MessageOrder {
   [[nodiscard]] bool admit(MessageId id, MessageId after, bool is_sharded, std::string_view channel,
                            std::string_view text) {
     Source& source = sources_[id.source];
-    if (source.waiting.empty() && has_passed(after)) {
-      pass(id);
+    if (source.waiting.empty() && is_handled(after)) {
+      mark_handled(id);
       return true;
     }
     source.waiting.push_back({id.number, after, clock_.now_ms() + kMaxWaitMs, is_sharded,
@@ -57,9 +57,9 @@ class MessageOrder {
     return false;
   }
   // Marks message `id` and all earlier ones of its source as handled, so that none waits for them.
-  void pass(MessageId id) {
-    std::uint64_t& passed = sources_[id.source].passed;
-    passed = std::max(passed, id.number);
+  void mark_handled(MessageId id) {
+    std::uint64_t& handled_up_to = sources_[id.source].handled_up_to;
+    handled_up_to = std::max(handled_up_to, id.number);
     may_release_ = size_bytes_ != 0;
   }
 
@@ -68,7 +68,7 @@ class MessageOrder {
   [[nodiscard]] bool may_release() const { return may_release_; }
   // Delivers the messages that need not wait any more.
   void release() {
-    while (size_bytes_ != 0 && (release_passed() || give_up_oldest())) {
+    while (size_bytes_ != 0 && (deliver_unblocked() || give_up_oldest())) {
     }
     may_release_ = false;
   }
@@ -81,44 +81,44 @@ class MessageOrder {
   }
 
  private:
-  struct Waiting {
+  struct WaitingMessage {
     std::uint64_t number;
     MessageId after;
-    std::uint64_t until_ms;
+    std::uint64_t deadline_ms;
     bool is_sharded;
     std::string channel;
     std::string text;
 
     [[nodiscard]] std::size_t size_bytes() const {
-      return sizeof(Waiting) + channel.size() + text.size();
+      return sizeof(WaitingMessage) + channel.size() + text.size();
     }
   };
   struct Source {
-    std::deque<Waiting> waiting;
-    std::uint64_t passed = 0;
+    std::deque<WaitingMessage> waiting;
+    std::uint64_t handled_up_to = 0;
     // The number of a message that never arrived and is no longer awaited. It may be from before a
     // restart of the source, so it says nothing about lower numbers.
-    std::uint64_t given_up = 0;
+    std::uint64_t lost_number = 0;
   };
 
-  [[nodiscard]] bool has_passed(MessageId id) const {
+  [[nodiscard]] bool is_handled(MessageId id) const {
     if (id.number == 0) return true;
     const auto found = sources_.find(id.source);
     return found != sources_.end() &&
-           (id.number <= found->second.passed || id.number == found->second.given_up);
+           (id.number <= found->second.handled_up_to || id.number == found->second.lost_number);
   }
   void deliver_first(NodeId node, Source& source) {
-    const Waiting first = std::move(source.waiting.front());
+    const WaitingMessage first = std::move(source.waiting.front());
     source.waiting.pop_front();
     size_bytes_ -= first.size_bytes();
-    pass({node, first.number});
+    mark_handled({node, first.number});
     deliver_(first.is_sharded, first.channel, first.text);
   }
   // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
-  bool release_passed() {
+  bool deliver_unblocked() {
     const std::size_t before_bytes = size_bytes_;
     for (auto& [node, source] : sources_) {
-      while (!source.waiting.empty() && has_passed(source.waiting.front().after)) {
+      while (!source.waiting.empty() && is_handled(source.waiting.front().after)) {
         deliver_first(node, source);
       }
     }
@@ -127,15 +127,15 @@ class MessageOrder {
   // Ends the wait of the oldest message if it has timed out or the queues are too large. Returns
   // whether it did.
   bool give_up_oldest() {
-    const Waiting* oldest = nullptr;
+    const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : sources_) {
       if (source.waiting.empty()) continue;
-      const Waiting& first = source.waiting.front();
-      if (oldest == nullptr || first.until_ms < oldest->until_ms) oldest = &first;
+      const WaitingMessage& first = source.waiting.front();
+      if (oldest == nullptr || first.deadline_ms < oldest->deadline_ms) oldest = &first;
     }
     if (oldest == nullptr) return false;
-    if (clock_.now_ms() < oldest->until_ms && size_bytes_ <= kMaxBytes) return false;
-    sources_[oldest->after.source].given_up = oldest->after.number;
+    if (clock_.now_ms() < oldest->deadline_ms && size_bytes_ <= kMaxBytes) return false;
+    sources_[oldest->after.source].lost_number = oldest->after.number;
     return true;
   }
 

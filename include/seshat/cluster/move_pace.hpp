@@ -64,8 +64,8 @@ class MovePace {
       *this = {ms / 2 + next.ms, requests / 2 + next.requests, replies / 2 + next.replies,
                latency_us / 2 + next.latency_us};
     }
-    [[nodiscard]] double per_second() const { return 1000 * requests / std::max(ms, 1.0); }
-    [[nodiscard]] bool is_busy() const { return per_second() >= 100; }
+    [[nodiscard]] double requests_per_second() const { return 1000 * requests / std::max(ms, 1.0); }
+    [[nodiscard]] bool is_busy() const { return requests_per_second() >= 100; }
     // Returns the mean latency, with a millisecond for the network and the client itself.
     [[nodiscard]] double round_trip_us() const {
       return 1000 + latency_us / std::max(replies, 1.0);
@@ -77,7 +77,7 @@ class MovePace {
     const auto since = [](std::uint64_t from, std::uint64_t to) {
       return static_cast<double>(to - std::min(from, to));
     };
-    const ClientActivity began = std::exchange(at_begin_, now).value_or(now);
+    const ClientActivity began = std::exchange(activity_at_period_begin_, now).value_or(now);
     const std::uint64_t began_ms = std::exchange(period_begin_ms_, now_ms).value_or(now_ms);
     return {since(began_ms, now_ms), since(began.requests + std::exchange(steps_, 0), now.requests),
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
@@ -88,7 +88,7 @@ class MovePace {
   // nodes, or requests that wait in a socket.
   [[nodiscard]] double client_speed() const {
     return std::min(pauses_.round_trip_us() / work_.round_trip_us(),
-                    work_.per_second() / std::max(pauses_.per_second(), 1.0));
+                    work_.requests_per_second() / std::max(pauses_.requests_per_second(), 1.0));
   }
 
   // Returns how long to pause so that clients keep kClientShare of their speed. The pause is never
@@ -99,16 +99,16 @@ class MovePace {
   }
 
   [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
-    constexpr std::uint64_t kCatchUpUs = 100'000;     // a pause may end a tick too late
+    constexpr std::uint64_t kCatchUpUs = 100'000;  // a pause may end a tick too late
     // After a longer pause, MoveSender would be considered stuck.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
-    if (now_us < due_us_) return true;
+    if (now_us < resume_at_us_) return true;
     const std::uint64_t bytes = std::exchange(unpaced_bytes_, 0);
     if (std::exchange(is_paused_, false)) return false;
-    due_us_ += std::min(bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
-    if (due_us_ + kCatchUpUs < now_us) due_us_ = now_us - kCatchUpUs;
-    is_paused_ = now_us < due_us_;
+    resume_at_us_ += std::min(bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
+    if (resume_at_us_ + kCatchUpUs < now_us) resume_at_us_ = now_us - kCatchUpUs;
+    is_paused_ = now_us < resume_at_us_;
     return is_paused_;
   }
 
@@ -116,13 +116,14 @@ class MovePace {
   // State for adaptive pacing
   Period work_;
   Period pauses_;
-  std::optional<ClientActivity> at_begin_;  // the counters when the current period began
+  std::optional<ClientActivity>
+      activity_at_period_begin_;  // the counters when the current period began
   std::optional<std::uint64_t> period_begin_ms_;
   std::uint64_t period_end_ms_ = 0;
   std::uint64_t steps_ = 0;
   // State for pacing at a fixed rate
   std::uint64_t unpaced_bytes_ = 0;
-  std::uint64_t due_us_ = 0;
+  std::uint64_t resume_at_us_ = 0;
 };
 
 }  // namespace seshat

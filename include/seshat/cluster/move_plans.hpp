@@ -59,7 +59,8 @@ namespace detail {
 }
 
 // Returns the id of a spare shard that is not in `taken`, or else an unused id for a new shard.
-[[nodiscard]] inline GroupId further_shard(const ShardMap& map, const std::set<GroupId>& taken) {
+[[nodiscard]] inline GroupId spare_or_new_shard(const ShardMap& map,
+                                                const std::set<GroupId>& taken) {
   for (const GroupInfo& shard : map.shards) {
     if (!shard.has_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
   }
@@ -67,9 +68,10 @@ namespace detail {
 }
 
 // Divides `count` key units (slots or databases), starting at `first`, evenly among `shards`. Each
-// shard keeps as many of its own units as it can. Adds the units that it must receive to `gains`.
-inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
-                   const std::set<GroupId>& shards, std::map<GroupId, KeySet>& gains) {
+// shard keeps as many of its own units as it can. Adds the units that it must receive to `incoming_keys`.
+inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit count,
+                         const std::set<GroupId>& shards,
+                         std::map<GroupId, KeySet>& incoming_keys) {
   std::map<GroupId, std::size_t> room;
   const auto start_of = [&](std::size_t i) {
     return (i * count + shards.size() - 1) / shards.size();
@@ -87,14 +89,14 @@ inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
   for (const KeyUnit unit : surplus) {
     while (next->second == 0) ++next;
     --next->second;
-    gains[next->first].append(unit);
+    incoming_keys[next->first].append(unit);
   }
 }
 
 // Returns the keys that each shard must receive in a reshard. Databases other than 0 are assigned
 // round-robin instead of in ranges, because few programs use the high-numbered ones.
-[[nodiscard]] inline std::map<GroupId, KeySet> gains_of_reshard(const ShardMap& map,
-                                                                const AdminRequest& request) {
+[[nodiscard]] inline std::map<GroupId, KeySet> incoming_keys_for_reshard(
+    const ShardMap& map, const AdminRequest& request) {
   const RoutingTable routing(map);
   const auto slot_count = [](const GroupInfo& shard) {
     return KeySet{shard.slots}.units().count();
@@ -102,40 +104,41 @@ inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
   std::set<GroupId> shards;
   if (request.keeps_database_0) shards = {std::ranges::max_element(map.shards, {}, slot_count)->id};
   if (request.shards == 1) shards = {kFirstDataGroup};
-  const std::set<GroupId> of_database_0 = shards;
+  const std::set<GroupId> database_0_shards = shards;
   for (const GroupId id : routing.shards()) {
     if (id != kFirstDataGroup && shards.size() < request.shards) shards.insert(id);
   }
-  while (shards.size() < request.shards) shards.insert(further_shard(map, shards));
-  std::map<GroupId, KeySet> gains;
-  divide(routing, 0, kSlotCount, of_database_0.empty() ? shards : of_database_0, gains);
-  if (request.keeps_database_0 && shards.size() > 1) shards.erase(*of_database_0.begin());
+  while (shards.size() < request.shards) shards.insert(spare_or_new_shard(map, shards));
+  std::map<GroupId, KeySet> incoming_keys;
+  divide_units(routing, 0, kSlotCount, database_0_shards.empty() ? shards : database_0_shards,
+               incoming_keys);
+  if (request.keeps_database_0 && shards.size() > 1) shards.erase(*database_0_shards.begin());
   const auto round = static_cast<KeyUnit>(shards.size());
   for (KeyUnit first = unit_of(1, 0); first < kUnitCount; first += round)
-    divide(routing, first, std::min(round, kUnitCount - first), shards, gains);
-  return gains;
+    divide_units(routing, first, std::min(round, kUnitCount - first), shards, incoming_keys);
+  return incoming_keys;
 }
 
-[[nodiscard]] inline Result<std::map<GroupId, KeySet>> gains_of(const ShardMap& map,
-                                                                const AdminRequest& request) {
-  using Gains = std::map<GroupId, KeySet>;
+[[nodiscard]] inline Result<std::map<GroupId, KeySet>> incoming_keys_for(
+    const ShardMap& map, const AdminRequest& request) {
+  using IncomingKeys = std::map<GroupId, KeySet>;
   const Error too_many{"a cluster can have 1 to " + std::to_string(kMaxShards) + " shards"};
   if (request.action == AdminAction::kReshard) {
     if (request.shards == 0 || request.shards > kMaxShards) return too_many;
-    return gains_of_reshard(map, request);
+    return incoming_keys_for_reshard(map, request);
   }
   const KeySet& keys = *request.keys;
   if (request.shard == GroupId{}) {
     if (std::ranges::any_of(map.shards, [&](const auto& shard) { return shard.keys() == keys; }))
-      return Gains{};
+      return IncomingKeys{};
     if (owners_of(map).size() >= kMaxShards) return too_many;
-    return Gains{{further_shard(map, {}), keys}};
+    return IncomingKeys{{spare_or_new_shard(map, {}), keys}};
   }
   if (!owners_of(map).contains(request.shard))
     return Error{"there is no shard " + std::to_string(request.shard.value) +
                  "; seshat shards lists them, and --to new adds one"};
   const KeySet missing = keys - keys_of(map, request.shard);
-  return missing.empty() ? Gains{} : Gains{{request.shard, missing}};
+  return missing.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing}};
 }
 
 [[nodiscard]] inline std::string goal_of(const AdminRequest& request) {
@@ -152,10 +155,10 @@ inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
   map.founding_shards = founding_shards(map);
   for (std::uint32_t i = RoutingTable(map).databases(); i < kMaxDatabases; ++i)
     map.shards.front().databases.push_back(i);
-  const auto gains = gains_of(map, request);
-  if (!gains) return gains.error();
+  const auto incoming_keys = incoming_keys_for(map, request);
+  if (!incoming_keys) return incoming_keys.error();
   map.plan = {.goal = goal_of(request)};
-  for (const auto& [to, keys] : *gains) {
+  for (const auto& [to, keys] : *incoming_keys) {
     map.plan->targets.push_back({to, keys});
     map.plan->total_units += static_cast<std::uint32_t>(keys.units().count());
   }
@@ -176,17 +179,17 @@ inline void cancel(MovePlan& plan) {
 
 inline void replace_target(ShardMap& map, std::set<GroupId> unusable) {
   unusable.merge(owners_of(map));
-  const GroupId other = further_shard(map, unusable);
+  const GroupId other = spare_or_new_shard(map, unusable);
   if (other.value >= kMaxGroups) return cancel(*map.plan);
   map.plan->targets.front().to = other;
 }
 
-inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
-  constexpr std::uint32_t kMostHalvings = 10;
+inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
+  constexpr std::uint32_t kMaxHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;
   move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
-  plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMostHalvings);
+  plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMaxHalvings);
   if (!has_moved) return;
   set_keys(map, move.to, keys_of(map, move.to) + move.keys, epoch);
   set_keys(map, move.from, keys_of(map, move.from) - move.keys, epoch);
@@ -221,9 +224,9 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   const Result<ShardMap> next = detail::with_plan(map, request);
   if (!next) return CallReply{CallStatus::kRefused, next.error().text};
   if (!is_moving(*next)) return CallReply{CallStatus::kAccepted, std::string(kNothingToMove)};
-  if (request.force || rules_of(*next) <= rules_of(map)) return std::nullopt;
-  const std::string change(rules_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0
-                                                                    : kSeparatesDatabases);
+  if (request.force || key_scope_of(*next) <= key_scope_of(map)) return std::nullopt;
+  const std::string change(key_scope_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0
+                                                                        : kSeparatesDatabases);
   return CallReply{
       CallStatus::kRefused,
       change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
@@ -232,11 +235,11 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
 // Returns the plan's next move, with `number` and `sender` unset. The plan must have targets.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted] = map.plan->targets.front();
-  const KeyUnits of_one_kind = (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).units();
+  const KeyUnits candidate_units = (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).units();
   for (const GroupInfo& shard : map.shards) {
-    const KeyUnits units = of_one_kind & shard.keys().units();
+    const KeyUnits units = candidate_units & shard.keys().units();
     if (units.none()) continue;
-    const bool is_divisible = wanted.slots.empty() || rules_of(map) == KeyScope::Kind::kSlot;
+    const bool is_divisible = wanted.slots.empty() || key_scope_of(map) == KeyScope::Kind::kSlot;
     std::size_t left =
         std::max<std::size_t>(units.count() >> (is_divisible ? map.plan->failures : 0), 1);
     Move move{.from = shard.id, .to = to};
@@ -251,7 +254,7 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
 }
 
 // The inputs of advance(): the cluster's state as the leader of the system group sees it.
-struct Facts {
+struct LeaderView {
   std::uint64_t epoch = 0;  // the epoch of the next map
   std::optional<AdminRequest> request;
   MoveReport report;
@@ -263,43 +266,43 @@ struct Facts {
 
 // Advances the plan in `map` by one step, if possible. If that adds a shard, the caller must choose
 // its replicas.
-inline void advance(ShardMap& map, const Facts& facts) {
-  if (!facts.request && !is_moving(map)) return;
-  const KeyScope::Kind rules = rules_of(map);
-  const bool is_requested = facts.request && !answer_to(map, *facts.request);
-  if (is_requested && facts.request->action == AdminAction::kCancelMoves) {
+inline void advance(ShardMap& map, const LeaderView& view) {
+  if (!view.request && !is_moving(map)) return;
+  const KeyScope::Kind rules = key_scope_of(map);
+  const bool is_requested = view.request && !answer_to(map, *view.request);
+  if (is_requested && view.request->action == AdminAction::kCancelMoves) {
     detail::cancel(*map.plan);
   } else if (is_requested) {
-    map = *detail::with_plan(map, *facts.request);
-    map.plan->number = facts.epoch;
+    map = *detail::with_plan(map, *view.request);
+    map.plan->number = view.epoch;
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
     using State = MoveReport::State;
     const Move& move = *map.move;
-    const bool is_reported = facts.report.move == move.number;
-    const State state = is_reported ? facts.report.state : State::kCopying;
+    const bool is_reported = view.report.move == move.number;
+    const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_abandoned(map, move.to);
     // A node whose disk stalls stops leading, and may never learn that it is the sender.
     const bool has_sender =
-        facts.reaches(move.sender) && (is_reported || facts.leader_of(move.from) == move.sender);
+        view.reaches(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)
-      detail::decide(map, state == State::kComplete && is_wanted, facts.epoch);
+      detail::decide_move(map, state == State::kComplete && is_wanted, view.epoch);
   } else if (map.move) {
-    if (facts.finished == map.move->number) map.move.reset();
-  } else if (is_moving(map) && facts.unusable.contains(map.plan->targets.front().to)) {
-    detail::replace_target(map, facts.unusable);
+    if (view.finished == map.move->number) map.move.reset();
+  } else if (is_moving(map) && view.unusable.contains(map.plan->targets.front().to)) {
+    detail::replace_target(map, view.unusable);
   } else if (is_moving(map)) {
     Move move = next_move(map);
-    move.number = facts.epoch;
-    move.sender = facts.leader_of(move.from);
+    move.number = view.epoch;
+    move.sender = view.leader_of(move.from);
     if (std::ranges::count(groups_of(map), move.to, &GroupInfo::id) == 0) {
       map.shards.push_back({.id = move.to, .is_placed = true});
       std::ranges::sort(map.shards, {}, &GroupInfo::id);
-    } else if (move.sender != NodeId{} && facts.reaches(move.sender) &&
-               facts.leader_of(move.to) != NodeId{}) {
+    } else if (move.sender != NodeId{} && view.reaches(move.sender) &&
+               view.leader_of(move.to) != NodeId{}) {
       map.move = move;
     }
   }
-  if (rules_of(map) != rules) map.layout = map.rules_since = facts.epoch;
+  if (key_scope_of(map) != rules) map.layout = map.rules_since = view.epoch;
 }
 
 }  // namespace seshat::move_plans

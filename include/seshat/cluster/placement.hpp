@@ -77,7 +77,7 @@ class Placement {
     if (!replica.is_placed()) return;
     by_id_.at(replica.group().value) = &shards_.emplace_back();
     shards_.back().replica = &replica;
-    shards_.back().led_at_ms = environment_.clock.now_ms();
+    shards_.back().had_leader_at_ms = environment_.clock.now_ms();
   }
 
   // ---- the map
@@ -96,7 +96,7 @@ class Placement {
     std::vector<GroupId> found;
     for (const Shard& shard : shards_) {
       if (map_ && planned(shard.id())->is_abandoned) continue;
-      const bool is_gone = map_ && is_reported(shard) && !shard.members.has(node) &&
+      const bool is_gone = map_ && has_current_report(shard) && !shard.members.has(node) &&
                            !has(planned(shard.id())->replicas, node);
       if (!is_gone) found.push_back(shard.id());
     }
@@ -118,13 +118,14 @@ class Placement {
                            ? info->preferred_leader
                            : self();
     if (priorities_.differ() && replica.raft().is_leader() && !has_cut_link()) {
-      preferred = by_priority(replica, preferred);
-      preferred_leaders_.await_steady(replica.group(), preferred, environment_.clock.now_ms());
+      preferred = leader_by_priority(replica, preferred);
+      preferred_leaders_.restart_stability_timer(replica.group(), preferred,
+                                                 environment_.clock.now_ms());
     }
-    const bool gives_way = has_cut_link() && replica.raft().is_leader();
-    if (gives_way) preferred = well_connected_voter(replica);
+    const bool must_transfer = has_cut_link() && replica.raft().is_leader();
+    if (must_transfer) preferred = well_connected_voter(replica);
     preferred_leaders_.tick(replica, preferred, is_unused, environment_.clock.now_ms(),
-                            info != nullptr ? info->preferred_in : 0, gives_way);
+                            info != nullptr ? info->preferred_in : 0, must_transfer);
   }
 
   // Transfers leadership according to node.leader_priority alone. It is used for the SQL group.
@@ -133,7 +134,7 @@ class Placement {
       follow_preference(replica, false);
   }
   // Returns `preferred`, unless node.leader_priority asks for another leader of the group.
-  [[nodiscard]] NodeId by_priority(const Replica& replica, NodeId preferred) const;
+  [[nodiscard]] NodeId leader_by_priority(const Replica& replica, NodeId preferred) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
   // true if it did. Call it every tick while the shard has no leader.
   [[nodiscard]] bool recover(GroupId id);
@@ -142,7 +143,7 @@ class Placement {
   void note_report(const MoveReport& report) {
     if (report.move < move_report_.move) return;
     move_report_ = report;
-    if (report.state != MoveReport::State::kCopying) last_ended_ = report;
+    if (report.state != MoveReport::State::kCopying) last_ended_move_ = report;
   }
   void note_finished(std::uint64_t move) { finished_move_ = move; }
 
@@ -181,28 +182,29 @@ class Placement {
   // no replica.
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const {
     if (!is_placed(group)) return 1;
-    return of(group).has_replica ? of(group).replicas_so_far : 0;
+    return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
   }
   [[nodiscard]] bool has_replica(GroupId group) const { return replica_number(group) != 0; }
   [[nodiscard]] bool is_removed(GroupId group) const {
-    return is_placed(group) && of(group).is_removed;
+    return is_placed(group) && shard_state(group).is_removed;
   }
   // Returns the leader of a group that has no replica here, or nullopt if it has a replica here.
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
-    return has_replica(group) ? std::nullopt : std::optional(of(group).remote);
+    return has_replica(group) ? std::nullopt : std::optional(shard_state(group).remote);
   }
   [[nodiscard]] NodeId leader(GroupId group) const {
-    return has_replica(group) ? replicas_.at(group)->raft().leader() : of(group).remote.leader;
+    return has_replica(group) ? replicas_.at(group)->raft().leader()
+                              : shard_state(group).remote.leader;
   }
   // Returns the usage that the shard's leader last reported. Use it if there is no local replica.
-  [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return of(shard).usage; }
+  [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
   // Adds the shards and their leaders to `topology`.
   void add_to(Topology& topology, bool has_gateway) const;
 
  private:
   static constexpr std::uint64_t kCheckIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
-  static constexpr std::uint64_t kRepeatHandoverMs = 3'000;
+  static constexpr std::uint64_t kRetryTransferMs = 3'000;
   // How long a link must be down to count as cut. All nodes notice a dead node within this time, so
   // they do not mistake it for a cut link.
   static constexpr std::uint64_t kCutLinkMs = 3'000;
@@ -211,7 +213,7 @@ class Placement {
   static constexpr std::uint64_t kCutLinkOfOneShardMs = 15'000;
   static constexpr std::uint64_t kAbandonAfterMs = 10'000;
 
-  struct Holder {
+  struct ReplicaReport {
     Index commit_index;
     bool wants_recovery = false;
   };
@@ -226,18 +228,18 @@ class Placement {
     raft::Configuration members;  // the committed configuration
     raft::Position members_at;    // the leader's term and commit index when it reported `members`
     // The leader's applied index in the system group; 0 while the shard's members are changing.
-    Index knew_map_until;
+    Index leader_system_index;
     ShardUsage usage;
-    std::map<NodeId, Holder> holders;  // nodes that say they have a replica
+    std::map<NodeId, ReplicaReport> replica_reports;  // nodes that say they have a replica
     bool wants_recovery = false;
     // State computed by refresh()
     bool has_replica = false;
     bool is_removed = false;
-    std::uint64_t replicas_so_far = 0;
+    std::uint64_t replicas_created = 0;
     Leadership remote;
     std::uint64_t had_quorum_at_ms = 0;
     // The last time that the shard had a leader, or that the system group had none.
-    std::uint64_t led_at_ms = 0;
+    std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
     std::uint64_t next_check_ms = 0;
     Index committed_at_check;
@@ -246,22 +248,22 @@ class Placement {
   [[nodiscard]] static bool has(const std::vector<NodeId>& nodes, NodeId node) {
     return std::ranges::count(nodes, node) != 0;
   }
-  [[nodiscard]] static bool has_settled_members(const raft::Raft& raft) {
+  [[nodiscard]] static bool leads_with_committed_members(const raft::Raft& raft) {
     return raft.is_leader() && raft.is_current() && raft.configuration_index() != Index{} &&
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
   }
   [[nodiscard]] NodeId self() const { return environment_.membership.self().node_id; }
-  [[nodiscard]] const Shard& of(GroupId shard) const { return *by_id_.at(shard.value); }
+  [[nodiscard]] const Shard& shard_state(GroupId shard) const { return *by_id_.at(shard.value); }
   [[nodiscard]] Index system_applied() const {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
   [[nodiscard]] std::uint64_t next_epoch() const { return system_applied().value + 1; }
   // Returns whether `shard.members` was reported by a leader that knew the current map.
-  [[nodiscard]] bool is_reported(const Shard& shard) const {
-    return shard.knew_map_until != Index{} && shard.knew_map_until >= system_applied();
+  [[nodiscard]] bool has_current_report(const Shard& shard) const {
+    return shard.leader_system_index != Index{} && shard.leader_system_index >= system_applied();
   }
   [[nodiscard]] bool is_as_planned(const Shard& shard) const {
-    return is_reported(shard) &&
+    return has_current_report(shard) &&
            shard.members == raft::Configuration{planned(shard.id())->replicas, {}, {}};
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
@@ -275,7 +277,8 @@ class Placement {
   [[nodiscard]] std::set<GroupId> unusable_spares() const;
   void place(ShardMap& map, const Overrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
-  [[nodiscard]] ReplicaHosts without_dead(const ReplicaHosts& hosts, std::size_t needed) const;
+  [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
+                                                std::size_t needed) const;
   [[nodiscard]] MoveStatus move_status(const ShardMap& map) const;
   void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
@@ -294,7 +297,7 @@ class Placement {
   std::optional<std::uint64_t> cut_since_ms_;
   std::optional<ShardMap> map_;
   MoveReport move_report_;
-  MoveReport last_ended_;
+  MoveReport last_ended_move_;
   std::uint64_t finished_move_ = 0;
   std::map<NodeId, std::uint64_t> reached_at_ms_;
   std::vector<std::uint64_t> last_state_;  // the state that take_dirty() saw in its last call
@@ -341,10 +344,11 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
 // limited, so it does so only if the shard blocks a move or the removal of a node.
 inline void Placement::abandon_dead_spares(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_placed(info.id) || !is_dead_spare(of(info.id))) continue;
+    if (!is_placed(info.id) || !is_dead_spare(shard_state(info.id))) continue;
     const bool blocks = !map.leaving.empty() || owners_of(map).contains(info.id) ||
                         (map.move && map.move->from == info.id);
-    if (blocks && environment_.clock.now_ms() >= of(info.id).led_at_ms + kAbandonAfterMs)
+    if (blocks &&
+        environment_.clock.now_ms() >= shard_state(info.id).had_leader_at_ms + kAbandonAfterMs)
       info.is_abandoned = true;
   }
 }
@@ -370,7 +374,7 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   for (const NodeId node : leaving) {
     if (hosts.size() > 1 && hosts.erase(node) != 0) map.leaving.push_back(node);
   }
-  place_replicas(map, without_dead(hosts, map.replication_factor));
+  place_replicas(map, without_dead_hosts(hosts, map.replication_factor));
   for (GroupInfo& shard : map.shards) {
     const auto chosen = overrides.leaders.find(shard.id);
     if (chosen == overrides.leaders.end() || !has(shard.replicas, chosen->second)) continue;
@@ -417,7 +421,8 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 // Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`, provided
 // that the shards have leaders and `needed` usable hosts remain. A dead node stays a member. When
 // it returns, it gets replicas as a new node does.
-inline ReplicaHosts Placement::without_dead(const ReplicaHosts& hosts, std::size_t needed) const {
+inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
+                                                  std::size_t needed) const {
   const auto is_led = [this](const Shard& shard) {
     return leader(shard.id()) != NodeId{} || is_dead_spare(shard);
   };
@@ -462,8 +467,8 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
         move.decision == Move::Decision::kNone ? move.keys.units().count() : 0;
     status.percent += static_cast<std::uint32_t>(units * move_report_.percent / plan.total_units);
   }
-  if (status.problem.empty() && last_ended_.move > plan.number)
-    status.problem = last_ended_.problem;
+  if (status.problem.empty() && last_ended_move_.move > plan.number)
+    status.problem = last_ended_move_.problem;
   status.percent = std::min(status.percent, 99U);
   for (const GroupId id : {move.to, move.from, kSystemGroup}) {
     if (replicas_.contains(id) && leader(id) == NodeId{})
@@ -479,14 +484,14 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
 inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id)) continue;
-    const Shard& shard = of(info.id);
+    const Shard& shard = shard_state(info.id);
     if (!hosts.contains(info.survivor) || is_as_planned(shard)) info.survivor = {};
     if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
     std::tuple<Index, bool, NodeId> newest;
     for (const auto& [node, host] : hosts) {
       if (node != self() && !environment_.status_of(node)) return;
-      const auto holder = shard.holders.find(node);
-      if (holder == shard.holders.end()) continue;
+      const auto holder = shard.replica_reports.find(node);
+      if (holder == shard.replica_reports.end()) continue;
       newest = std::max(newest, {holder->second.commit_index, holder->second.wants_recovery, node});
     }
     if (!std::get<bool>(newest)) continue;
@@ -511,7 +516,7 @@ inline bool Placement::recover(GroupId id) {
   bool are_fenced = true;
   for (const auto& [node, info] : membership.record()->members) {
     if (node == self() || !members.has(node) || info.state != MemberState::kActive) continue;
-    if (environment_.status_of(node) && !shard.holders.contains(node)) continue;
+    if (environment_.status_of(node) && !shard.replica_reports.contains(node)) continue;
     if (!is_leaving(node) || environment_.reaches(node)) return false;
     are_fenced = are_fenced && membership.is_fenced(info.incarnation);
   }
@@ -527,7 +532,7 @@ inline void Placement::follow_map(Replica& replica) {
   Shard& shard = *by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (!map_ || !has_settled_members(raft) || now_ms < shard.next_check_ms) return;
+  if (!map_ || !leads_with_committed_members(raft) || now_ms < shard.next_check_ms) return;
   shard.next_check_ms = now_ms + kCheckIntervalMs;
   const Index required = std::exchange(shard.committed_at_check, raft.commit_index());
   const std::vector<NodeId>& wanted = planned(shard.id())->replicas;
@@ -544,7 +549,7 @@ inline void Placement::follow_map(Replica& replica) {
   const auto successor = std::ranges::find_first_of(ready, voters);
   if (successor != ready.end()) {
     replica.request_transfer(*successor);
-    shard.next_check_ms = now_ms + kRepeatHandoverMs;
+    shard.next_check_ms = now_ms + kRetryTransferMs;
     return;
   }
   voters.insert(voters.end(), added.begin(), added.end());
@@ -553,7 +558,7 @@ inline void Placement::follow_map(Replica& replica) {
 
 // If several nodes have the highest priority, placed shards are distributed among them. All other
 // groups choose the first of these nodes.
-inline NodeId Placement::by_priority(const Replica& replica, NodeId preferred) const {
+inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes = replica.is_placed() ? planned(replica.group())->replicas : voters();
   std::erase_if(nodes, [&](NodeId node) {
     return node != self() && (!environment_.reaches(node) || !replica.can_take_over(node));
@@ -568,17 +573,19 @@ inline NodeId Placement::by_priority(const Replica& replica, NodeId preferred) c
 // Returns a voter without a cut link, or else this node. The choice changes every second, because a
 // voter may lag too much to take over. A disk that has stalled lately is the last choice.
 inline NodeId Placement::well_connected_voter(const Replica& replica) const {
-  std::vector<NodeId> steady;
+  std::vector<NodeId> healthy_voters;
   NodeId last_choice = self();
   for (const NodeId voter : replica.raft().configuration().voters) {
     if (voter == self() || !environment_.reaches(voter)) continue;
     if (replica.is_placed() && !has(planned(replica.group())->replicas, voter)) continue;
     const std::optional<NodeStatus> status = environment_.status_of(voter);
     if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
-    if (!status->disk_has_stalled) steady.push_back(voter);
+    if (!status->disk_has_stalled) healthy_voters.push_back(voter);
     last_choice = voter;
   }
-  return steady.empty() ? last_choice : steady[environment_.clock.now_ms() / 1000 % steady.size()];
+  return healthy_voters.empty()
+             ? last_choice
+             : healthy_voters[environment_.clock.now_ms() / 1000 % healthy_voters.size()];
 }
 
 // Returns the sorted members that have caught up and have applied the entries that let them vote.
@@ -609,10 +616,10 @@ inline void Placement::add_to(NodeStatus& own) const {
   own.has_cut_link = has_cut_link();
   for (GroupStatus& status : own.groups) {
     if (!is_placed(status.group)) continue;
-    const raft::Raft& raft = of(status.group).replica->raft();
+    const raft::Raft& raft = shard_state(status.group).replica->raft();
     status.lacks_replica = !has_replica(status.group);
-    status.wants_recovery = of(status.group).wants_recovery;
-    if (has_settled_members(raft)) status.members = raft.configuration();
+    status.wants_recovery = shard_state(status.group).wants_recovery;
+    if (leads_with_committed_members(raft)) status.members = raft.configuration();
   }
 }
 
@@ -626,8 +633,9 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
   for (Shard& shard : shards_) {
     const auto group = std::ranges::find(status.groups, shard.id(), &GroupStatus::group);
     if (group == status.groups.end()) continue;
-    shard.holders.erase(from);
-    if (!group->lacks_replica) shard.holders[from] = {group->commit_index, group->wants_recovery};
+    shard.replica_reports.erase(from);
+    if (!group->lacks_replica)
+      shard.replica_reports[from] = {group->commit_index, group->wants_recovery};
     if (group->term < shard.term) continue;
     if (group->role != raft::Role::kLeader) {
       if (from == shard.last_leader) shard.still_leads = false;
@@ -640,7 +648,7 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
     shard.usage = group->usage.value_or(shard.usage);
     const raft::Position position{group->term, group->commit_index};
     if (position < shard.members_at) continue;
-    shard.knew_map_until = group->members ? system->applied_index : Index{};
+    shard.leader_system_index = group->members ? system->applied_index : Index{};
     if (!group->members) continue;
     shard.members = *group->members;
     shard.members_at = position;
@@ -653,8 +661,9 @@ inline bool Placement::take_dirty() {
   for (const Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
     const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
-    state.insert(state.end(), {replica_number(shard.id()), has_settled_members(raft) ? 1U : 0U,
-                               has_applied_members ? raft.configuration_index().value : 0});
+    state.insert(state.end(),
+                 {replica_number(shard.id()), leads_with_committed_members(raft) ? 1U : 0U,
+                  has_applied_members ? raft.configuration_index().value : 0});
   }
   return std::exchange(last_state_, state) != state;
 }
@@ -662,11 +671,12 @@ inline bool Placement::take_dirty() {
 // Detects whether a peer reaches a node that this node does not. A connected node counts as reached
 // only once it has sent a status, because one direction of the link may have failed.
 inline void Placement::check_links() {
-  const auto hears = [this](NodeId node) {
+  const auto is_reporting = [this](NodeId node) {
     return environment_.reaches(node) && reached_by_.contains(node);
   };
   const bool is_cut = std::ranges::any_of(reached_by_, [&](const auto& other) {
-    return other.first != self() && hears(other.first) && !std::ranges::all_of(other.second, hears);
+    return other.first != self() && is_reporting(other.first) &&
+           !std::ranges::all_of(other.second, is_reporting);
   });
   cut_since_ms_ =
       is_cut ? std::optional(cut_since_ms_.value_or(environment_.clock.now_ms())) : std::nullopt;
@@ -685,7 +695,7 @@ inline std::vector<GroupId> Placement::refresh() {
   for (Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
     if (leader(shard.id()) != NodeId{} || leader(kSystemGroup) == NodeId{})
-      shard.led_at_ms = now_ms;
+      shard.had_leader_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
     shard.is_removed = !shard.members.voters.empty() && !shard.members.has(self()) &&
                        log_end <= shard.members_at && !raft.is_leader();
@@ -697,7 +707,7 @@ inline std::vector<GroupId> Placement::refresh() {
     if (!remote.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote.lacks_quorum = now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
     if (has_replica == shard.has_replica && remote == shard.remote) continue;
-    if (has_replica) ++shard.replicas_so_far;
+    if (has_replica) ++shard.replicas_created;
     shard.has_replica = has_replica;
     shard.remote = remote;
     changed.push_back(shard.id());
@@ -712,8 +722,10 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, environment_.reaches));
   // Peers disconnect a leaving node, so it can't tell whether the shard has lost its quorum.
-  const bool stays = !is_leaving(self()) && has(this->voters(), self());
-  return {{}, shard.term, stays && !voters.empty() && reached < raft::majority_of(voters.size())};
+  const bool is_remaining_voter = !is_leaving(self()) && has(this->voters(), self());
+  return {{},
+          shard.term,
+          is_remaining_voter && !voters.empty() && reached < raft::majority_of(voters.size())};
 }
 
 inline ClusterShard Placement::view_of(const GroupInfo& info) const {
@@ -728,10 +740,11 @@ inline ClusterShard Placement::view_of(const GroupInfo& info) const {
                      info.is_placed};
   if (info.is_placed) shard.replicas = replica.raft().configuration().voters;
   if (has_replica(info.id)) return shard;
-  shard.leader = of(info.id).last_leader;
-  shard.replicas = of(info.id).members.voters;
+  shard.leader = shard_state(info.id).last_leader;
+  shard.replicas = shard_state(info.id).members.voters;
   if (!shard.replicas.empty()) return shard;
-  for (const auto& [node, holder] : of(info.id).holders) shard.replicas.push_back(node);
+  for (const auto& [node, holder] : shard_state(info.id).replica_reports)
+    shard.replicas.push_back(node);
   return shard;
 }
 
@@ -740,8 +753,8 @@ inline void Placement::add_to(Topology& topology, bool has_gateway) const {
   for (const GroupInfo& info : map.shards) {
     if (!info.has_keys()) continue;
     topology.shards.push_back(view_of(info));
-    const Term term =
-        has_replica(info.id) ? replicas_.at(info.id)->raft().current_term() : of(info.id).term;
+    const Term term = has_replica(info.id) ? replicas_.at(info.id)->raft().current_term()
+                                           : shard_state(info.id).term;
     topology.epoch.value += term.value;
     topology.ok = topology.ok || topology.shards.back().is_led;
   }

@@ -31,24 +31,24 @@ namespace seshat {
 
 namespace leaders_detail {
 
-inline std::ptrdiff_t led_by(const std::vector<GroupInfo>& shards, NodeId node) {
+inline std::ptrdiff_t preference_count(const std::vector<GroupInfo>& shards, NodeId node) {
   return std::ranges::count(shards, node, &GroupInfo::preferred_leader);
 }
 
 inline NodeId least_busy(const std::vector<GroupInfo>& shards, const std::vector<NodeId>& nodes) {
-  return std::ranges::min(nodes, {}, [&](NodeId node) { return led_by(shards, node); });
+  return std::ranges::min(nodes, {}, [&](NodeId node) { return preference_count(shards, node); });
 }
 
 // Moves one leader preference from the last node of `path` to a node that is preferred for at most
-// `most` shards. If the two share no shard, it searches for a chain of nodes that each take one
+// `max_count` shards. If the two share no shard, it searches for a chain of nodes that each take one
 // preference and give up another. Returns whether it succeeded.
-inline bool pass_on(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
-                    std::ptrdiff_t most) {
+inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
+                             std::ptrdiff_t max_count) {
   const NodeId from = path.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != from) continue;
     const NodeId to = least_busy(shards, shard.replicas);
-    if (led_by(shards, to) > most) continue;
+    if (preference_count(shards, to) > max_count) continue;
     shard.preferred_leader = to;
     return true;
   }
@@ -56,7 +56,7 @@ inline bool pass_on(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
     for (const NodeId to : shard.replicas) {
       if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
       path.push_back(to);  // never popped, so that each node is tried only once
-      if (!pass_on(shards, path, most)) continue;
+      if (!shift_preference(shards, path, max_count)) continue;
       shard.preferred_leader = to;
       return true;
     }
@@ -75,25 +75,26 @@ inline void balance_leaders(std::vector<GroupInfo>& shards) {
     if (!has_replica) shard.preferred_leader = leaders_detail::least_busy(shards, shard.replicas);
   }
   std::vector<NodeId> nodes(shards.size());
-  const auto is_relieved = [&](NodeId node) {
+  const auto try_offload = [&](NodeId node) {
     std::vector<NodeId> path = {node};
-    return leaders_detail::pass_on(shards, path, leaders_detail::led_by(shards, node) - 2);
+    return leaders_detail::shift_preference(shards, path,
+                                            leaders_detail::preference_count(shards, node) - 2);
   };
   do {
     std::ranges::transform(shards, nodes.begin(), &GroupInfo::preferred_leader);
-    std::ranges::stable_sort(nodes, {},
-                             [&](NodeId node) { return -leaders_detail::led_by(shards, node); });
-  } while (std::ranges::any_of(nodes, is_relieved));
+    std::ranges::stable_sort(
+        nodes, {}, [&](NodeId node) { return -leaders_detail::preference_count(shards, node); });
+  } while (std::ranges::any_of(nodes, try_offload));
 }
 
 // The node.leader_priority of all nodes, from their reports.
 class LeaderPriorities {
  public:
   void heard(NodeId node, const NodeStatus& status) {
-    const bool is_fit =
+    const bool can_lead =
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
     nodes_[node] = {status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
-                    is_fit};
+                    can_lead};
     differ_ = std::ranges::any_of(
         nodes_, [&](const auto& other) { return other.second.priority != of(node); });
   }
@@ -105,7 +106,7 @@ class LeaderPriorities {
   // Returns those of the `candidates` that can lead and have the highest priority.
   [[nodiscard]] std::vector<NodeId> best_of(std::vector<NodeId> candidates) const {
     std::erase_if(candidates, [this](NodeId node) {
-      return !nodes_.contains(node) || !nodes_.at(node).is_fit;
+      return !nodes_.contains(node) || !nodes_.at(node).can_lead;
     });
     std::uint32_t highest = 0;
     for (const NodeId node : candidates) highest = std::max(highest, of(node));
@@ -116,7 +117,7 @@ class LeaderPriorities {
  private:
   struct Report {
     std::uint32_t priority = 0;
-    bool is_fit = false;
+    bool can_lead = false;
   };
 
   std::map<NodeId, Report> nodes_;
@@ -142,34 +143,34 @@ class PreferredLeaders {
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
-      leading_.erase(replica.group());
+      transfers_.erase(replica.group());
       return;
     }
-    Leading& leading =
-        leading_.try_emplace(replica.group(), Leading{preferred, preferred_in, now_ms})
+    TransferState& transfer =
+        transfers_.try_emplace(replica.group(), TransferState{preferred, preferred_in, now_ms})
             .first->second;
-    if (std::exchange(leading.preferred, preferred) != preferred) leading.is_new_choice = true;
-    if (std::exchange(leading.preferred_in, preferred_in) != preferred_in || is_urgent)
-      leading.is_requested = true;
-    if (preferred == raft.id()) leading.is_requested = false;
-    if (preferred == raft.id() || raft.transferring() || now_ms < leading.next_check_ms) return;
-    leading.next_check_ms = now_ms + kCheckIntervalMs;
-    if (!may_lead(replica, leading, now_ms)) {
-      leading.steady_since_ms = now_ms;
+    if (std::exchange(transfer.preferred, preferred) != preferred) transfer.is_new_choice = true;
+    if (std::exchange(transfer.preferred_in, preferred_in) != preferred_in || is_urgent)
+      transfer.is_requested = true;
+    if (preferred == raft.id()) transfer.is_requested = false;
+    if (preferred == raft.id() || raft.transferring() || now_ms < transfer.next_check_ms) return;
+    transfer.next_check_ms = now_ms + kCheckIntervalMs;
+    if (!may_lead(replica, transfer, now_ms)) {
+      transfer.healthy_since_ms = now_ms;
       return;
     }
-    const bool is_due = is_unused || leading.is_requested || leading.is_new_choice ||
-                        now_ms - leading.steady_since_ms >= kSteadyMs;
+    const bool is_due = is_unused || transfer.is_requested || transfer.is_new_choice ||
+                        now_ms - transfer.healthy_since_ms >= kSteadyMs;
     if (!is_due) return;
     replica.request_transfer(preferred);
     // Delay the next attempt, in case this transfer fails.
-    leading = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};
+    transfer = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};
   }
   // Makes a newly preferred node wait kSteadyMs before it gets the leadership. Call it before
   // tick() if `preferred` was chosen by its priority, because the node may have just restarted.
-  void await_steady(GroupId group, NodeId preferred, std::uint64_t now_ms) {
-    const auto found = leading_.find(group);
-    if (found != leading_.end() && found->second.preferred != preferred)
+  void restart_stability_timer(GroupId group, NodeId preferred, std::uint64_t now_ms) {
+    const auto found = transfers_.find(group);
+    if (found != transfers_.end() && found->second.preferred != preferred)
       found->second = {preferred, found->second.preferred_in, now_ms};
   }
 
@@ -178,41 +179,43 @@ class PreferredLeaders {
   // How far the preferred node may lag. Nodes report their applied index only once a second.
   static constexpr std::uint64_t kMaxLagMs = 2'000;
 
-  struct Leading {
+  struct TransferState {
     NodeId preferred;
     std::uint64_t preferred_in = 0;
-    std::uint64_t steady_since_ms = 0;
+    std::uint64_t healthy_since_ms = 0;
     std::uint64_t next_check_ms = 0;
     bool is_new_choice = false;
     bool is_requested = false;  // an operator has requested the transfer
     // The index that the preferred node must have applied: an earlier commit index, which is
     // advanced every kMaxLagMs.
-    std::optional<Index> required = {};
-    Index required_next = {};
-    std::uint64_t require_at_ms = 0;
+    std::optional<Index> required_index = {};
+    Index next_required_index = {};
+    std::uint64_t advance_required_at_ms = 0;
   };
 
-  [[nodiscard]] bool may_lead(const Replica& replica, Leading& leading,
+  [[nodiscard]] bool may_lead(const Replica& replica, TransferState& transfer,
                               std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();
-    if (now_ms >= leading.require_at_ms) {
-      leading.required = leading.required ? leading.required_next : raft.commit_index();
-      leading.required_next = raft.commit_index();
-      leading.require_at_ms = now_ms + kMaxLagMs;
+    if (now_ms >= transfer.advance_required_at_ms) {
+      transfer.required_index =
+          transfer.required_index ? transfer.next_required_index : raft.commit_index();
+      transfer.next_required_index = raft.commit_index();
+      transfer.advance_required_at_ms = now_ms + kMaxLagMs;
     }
     const std::vector<raft::PeerStatus> peers = raft.peers();
-    const auto peer = std::ranges::find(peers, leading.preferred, &raft::PeerStatus::id);
+    const auto peer = std::ranges::find(peers, transfer.preferred, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
-    const std::optional<NodeStatus> status = status_of_(leading.preferred);
+    const std::optional<NodeStatus> status = status_of_(transfer.preferred);
     if (!status || status->is_stopping || status->disk_low || status->has_cut_link) return false;
-    if (status->disk_has_stalled && !leading.is_requested) return false;
+    if (status->disk_has_stalled && !transfer.is_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
     return group != status->groups.end() && !group->has_forgotten && !group->restoring &&
-           group->applied_index >= *leading.required && raft.configuration().is_voter(peer->id);
+           group->applied_index >= *transfer.required_index &&
+           raft.configuration().is_voter(peer->id);
   }
 
   const StatusOf status_of_;
-  std::map<GroupId, Leading> leading_;
+  std::map<GroupId, TransferState> transfers_;
 };
 
 }  // namespace seshat

@@ -9,15 +9,15 @@
 //   node 2 has no subscribers, but
 //   many messages arrive:             kPause   ──> node 1 sends it no more messages
 //   then one of its clients wants to
-//   subscribe: ask_for_all()? no      kResume  ──> node 1 sends messages again
-//   ask_for_all()? yes: it may        <── kResumed
+//   subscribe: try_resume_all_peers()? no      kResume  ──> node 1 sends messages again
+//   try_resume_all_peers()? yes: it may        <── kResumed
 //
 // Guarantees: A node receives the messages of another one in order, each at most once. When
-// ask_for_all() was true, it receives all that are published from then on, except those that are
+// try_resume_all_peers() was true, it receives all that are published from then on, except those that are
 // lost: because a connection breaks, because this node is too slow, or because another node did
 // not answer within kResumeTimeoutMs. Nothing is logged or repeated. Messages also keep their
 // order with those of scripts (cluster/message_order.hpp).
-// Cost:    a node without subscribers receives at most kManyMessages in a second.
+// Cost:    a node without subscribers receives at most kMaxUnwantedPerSec in a second.
 // Bounds:  those of the queues in peer/link.hpp.
 // Threads: the loop.
 // Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
@@ -63,11 +63,11 @@ class Publishing {
   static constexpr std::uint64_t kRepeatMs = 250;
   // A node whose last subscriber has left still receives messages for this long, because the next
   // subscriber often comes soon.
-  static constexpr std::uint64_t kKeepMs = 10'000;
+  static constexpr std::uint64_t kKeepReceivingMs = 10'000;
   // A node asks its peers to pause only if it receives more unwanted messages than this in a
   // second. Pausing has a cost: programs often publish right after sending SUBSCRIBE to another
   // node, without waiting for the reply, and a paused node would miss that message.
-  static constexpr std::uint64_t kManyMessages = 1'000;
+  static constexpr std::uint64_t kMaxUnwantedPerSec = 1'000;
   static constexpr std::uint64_t kAnswerTimeoutMs = 1'000;
   // The maximum number of messages that wait for deliver(). Beyond it, they are delivered at once.
   static constexpr std::size_t kMaxReceived = 4096;
@@ -96,10 +96,10 @@ class Publishing {
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
   // Delivers a message that a log entry has published to the subscribers of this node. `after` is
   // the message that it must follow; see last_sent().
-  void publish_here(GroupId group, Index entry, MessageId after, bool is_sharded,
-                    std::string_view channel, std::string_view text) {
-    const MessageId id{from_log(group), entry.value};
-    if (!has_subscribers()) return order_.pass(id);
+  void publish_locally(GroupId group, Index entry, MessageId after, bool is_sharded,
+                       std::string_view channel, std::string_view text) {
+    const MessageId id{log_source_id(group), entry.value};
+    if (!has_subscribers()) return order_.mark_handled(id);
     if (after.source != self_ && !host_.is_connected(after.source)) after = {};
     if (order_.admit(id, after, is_sharded, channel, text)) {
       subscribers_->deliver(is_sharded, channel, text);
@@ -114,12 +114,12 @@ class Publishing {
 
   // Returns the id of the last message that this node has published, if that was recently. The
   // messages of a script that is proposed now must follow it.
-  [[nodiscard]] MessageId last_sent() const { return if_recent(last_sent_); }
+  [[nodiscard]] MessageId last_sent() const { return id_if_recent(last_sent_); }
   // Records that the script in `entry` has published, so that later messages are ordered after it.
   // Call it when a client of this node gets the script's reply.
   void published_in(GroupId group, Index entry) {
-    Sent& last = last_of_scripts_[group];
-    last = {{from_log(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
+    SentMessage& last = last_script_messages_[group];
+    last = {{log_source_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
     group_of_last_script_ = group;
   }
 
@@ -128,21 +128,21 @@ class Publishing {
   void ask(const std::string& request, std::function<void(const Answers&)> done);
 
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
-  // Call it before a client subscribes. If it returns false, retry when take_change() is true.
-  [[nodiscard]] bool ask_for_all();
-  // Returns true, once, when a call of ask_for_all() that returned false would now succeed.
-  [[nodiscard]] bool take_change() {
-    if (!was_awaited_) return false;
-    was_awaited_ = std::ranges::any_of(
+  // Call it before a client subscribes. If it returns false, retry when take_all_resumed() is true.
+  [[nodiscard]] bool try_resume_all_peers();
+  // Returns true, once, when a call of try_resume_all_peers() that returned false would now succeed.
+  [[nodiscard]] bool take_all_resumed() {
+    if (!is_awaiting_resume_) return false;
+    is_awaiting_resume_ = std::ranges::any_of(
         paused_, [&](const auto& each) { return is_awaited(each.first, each.second); });
-    return !was_awaited_;
+    return !is_awaiting_resume_;
   }
 
   // Delivers the messages of other nodes to the subscribers. Call it after executing the client
   // requests that have arrived: a program may publish on another node right after it has sent
   // SUBSCRIBE to this one.
   void deliver() {
-    for (auto& [from, message] : std::exchange(received_, {})) take(from, message);
+    for (auto& [from, message] : std::exchange(received_, {})) handle_message(from, message);
     order_.release();
   }
   // Returns whether messages wait for deliver().
@@ -159,22 +159,22 @@ class Publishing {
 
  private:
   // A node that was asked to stop sending messages. It counts as paused until it answers a kResume.
-  struct Paused {
-    std::uint64_t asked_ms = 0;    // when the last kPause or kResume was sent
-    std::uint64_t number = 0;      // the request number of the kResume; 0: none was sent
-    std::uint64_t resumed_ms = 0;  // when the first kResume was sent
+  struct PausedPeer {
+    std::uint64_t last_request_ms = 0;  // when the last kPause or kResume was sent
+    std::uint64_t number = 0;           // the request number of the kResume; 0: none was sent
+    std::uint64_t resumed_ms = 0;       // when the first kResume was sent
   };
 
-  struct Sent {
+  struct SentMessage {
     MessageId id;
     std::uint64_t at_ms = 0;
   };
 
-  // A request to all nodes that is in flight. It ends when `awaited` is empty, or at `until_ms`.
+  // A request to all nodes that is in flight. It ends when `awaited` is empty, or at `deadline_ms`.
   struct Request {
     std::set<NodeId> awaited;
     Answers answers;
-    std::uint64_t until_ms = 0;
+    std::uint64_t deadline_ms = 0;
     std::function<void(const Answers&)> done;
   };
 
@@ -183,39 +183,40 @@ class Publishing {
   }
   // Returns the id of `sent` if it was sent recently, or else an empty id. An older message has
   // already arrived or is lost, and a node that has just started would wait for it in vain.
-  [[nodiscard]] MessageId if_recent(const Sent& sent) const {
+  [[nodiscard]] MessageId id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageOrder::kMaxWaitMs ? sent.id : MessageId{};
   }
-  [[nodiscard]] bool is_awaited(NodeId node, const Paused& paused) const {
+  [[nodiscard]] bool is_awaited(NodeId node, const PausedPeer& paused) const {
     if (!host_.is_connected(node)) return false;
     return paused.number == 0 || clock_.now_ms() < paused.resumed_ms + kResumeTimeoutMs;
   }
-  void ask_to_resume(NodeId node, Paused& paused) {
-    paused.asked_ms = clock_.now_ms();
+  void ask_to_resume(NodeId node, PausedPeer& paused) {
+    paused.last_request_ms = clock_.now_ms();
     if (paused.number == 0) {
-      paused.number = ++last_number_;
-      paused.resumed_ms = paused.asked_ms;
+      paused.number = ++last_request_number_;
+      paused.resumed_ms = paused.last_request_ms;
     }
     host_.send_published(node, {PublishedKind::kResume, paused.number});
   }
   void ask_to_pause(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_unwanted(now_ms)) return;
-    const auto [place, is_new] = paused_.try_emplace(node);
+    const auto [position, is_new] = paused_.try_emplace(node);
     // Do not repeat kPause at once: messages in flight keep arriving for a moment.
-    if (!is_new && now_ms < place->second.asked_ms + kRepeatMs) return;
-    place->second = {now_ms};
+    if (!is_new && now_ms < position->second.last_request_ms + kRepeatMs) return;
+    position->second = {now_ms};
     host_.send_published(node, {PublishedKind::kPause});
   }
   [[nodiscard]] bool count_unwanted(std::uint64_t now_ms) {
-    if (now_ms >= unwanted_ms_ + 1'000) {
-      unwanted_ms_ = now_ms;
-      unwanted_ = 0;
+    if (now_ms >= unwanted_since_ms_ + 1'000) {
+      unwanted_since_ms_ = now_ms;
+      unwanted_count_ = 0;
     }
-    return ++unwanted_ > kManyMessages && (!wanted_ms_ || now_ms >= *wanted_ms_ + kKeepMs);
+    return ++unwanted_count_ > kMaxUnwantedPerSec &&
+           (!had_subscribers_ms_ || now_ms >= *had_subscribers_ms_ + kKeepReceivingMs);
   }
-  void take(NodeId from, Published& message);
-  void take_answer(NodeId node, std::uint64_t number, std::string answer) {
+  void handle_message(NodeId from, Published& message);
+  void handle_answer(NodeId node, std::uint64_t number, std::string answer) {
     const auto request = requests_.find(number);
     if (request == requests_.end() || request->second.awaited.erase(node) == 0) return;
     request->second.answers.push_back(std::move(answer));
@@ -226,7 +227,7 @@ class Publishing {
   void end_requests(std::uint64_t number = 0) {
     for (auto each = requests_.lower_bound(number); each != requests_.end();) {
       number = each->first;
-      if (each->second.awaited.empty() || clock_.now_ms() >= each->second.until_ms) {
+      if (each->second.awaited.empty() || clock_.now_ms() >= each->second.deadline_ms) {
         const Request ended = std::move(each->second);
         requests_.erase(each);
         ended.done(ended.answers);
@@ -241,18 +242,18 @@ class Publishing {
   LocalSubscribers* subscribers_ = nullptr;
   MessageOrder order_{clock_,
                       [this](const auto&... message) { subscribers_->deliver(message...); }};
-  Sent last_sent_;
-  std::map<GroupId, Sent> last_of_scripts_;
+  SentMessage last_sent_;
+  std::map<GroupId, SentMessage> last_script_messages_;
   GroupId group_of_last_script_ = kFirstDataGroup;
   std::vector<std::pair<NodeId, Published>> received_;  // messages that wait for deliver()
-  std::set<NodeId> unwanted_by_;                        // peers that asked this node to pause
-  std::map<NodeId, Paused> paused_;
+  std::set<NodeId> paused_by_;                          // peers that asked this node to pause
+  std::map<NodeId, PausedPeer> paused_;
   std::map<std::uint64_t, Request> requests_;
-  std::uint64_t last_number_ = 0;
-  std::uint64_t unwanted_ = 0;  // messages without a subscriber, since unwanted_ms_
-  std::uint64_t unwanted_ms_ = 0;
-  std::optional<std::uint64_t> wanted_ms_;  // when this node last had subscribers
-  bool was_awaited_ = false;                // ask_for_all() has returned false
+  std::uint64_t last_request_number_ = 0;
+  std::uint64_t unwanted_count_ = 0;  // messages without a subscriber, since unwanted_since_ms_
+  std::uint64_t unwanted_since_ms_ = 0;
+  std::optional<std::uint64_t> had_subscribers_ms_;  // when this node last had subscribers
+  bool is_awaiting_resume_ = false;                  // try_resume_all_peers() has returned false
 };
 
 // =================================================================================================
@@ -265,29 +266,29 @@ inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::
                                 GroupId shard) {
   const MessageId id{self_, last_sent_.id.number + 1};
   if (shard == GroupId{}) shard = group_of_last_script_;
-  const MessageId after = if_recent(last_of_scripts_[shard]);
+  const MessageId after = id_if_recent(last_script_messages_[shard]);
   last_sent_ = {id, clock_.now_ms()};
   for (const auto& [node, addr] : host_.other_nodes()) {
-    if (unwanted_by_.contains(node)) continue;
+    if (paused_by_.contains(node)) continue;
     const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
     host_.send_published(node, {kind, id.number, channel.size(), std::string(channel).append(text),
                                 Index{after.number}, shard});
   }
   if (has_subscribers()) return order_.admit(id, after, is_sharded, channel, text);
-  order_.pass(id);
+  order_.mark_handled(id);
   return true;
 }
 
 // ---- Requests ----------------------------------------------------------------------------------
 
 inline void Publishing::ask(const std::string& request, std::function<void(const Answers&)> done) {
-  const std::uint64_t number = ++last_number_;
-  Request& asked = requests_[number];
-  asked.until_ms = clock_.now_ms() + kAnswerTimeoutMs;
-  asked.done = std::move(done);
+  const std::uint64_t number = ++last_request_number_;
+  Request& pending = requests_[number];
+  pending.deadline_ms = clock_.now_ms() + kAnswerTimeoutMs;
+  pending.done = std::move(done);
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
-    asked.awaited.insert(node);
+    pending.awaited.insert(node);
     host_.send_published(node, {PublishedKind::kCountRequest, number, 0, request});
   }
   end_requests(number);
@@ -295,13 +296,13 @@ inline void Publishing::ask(const std::string& request, std::function<void(const
 
 // ---- Receiving ----------------------------------------------------------------------------------
 
-inline void Publishing::take(NodeId from, Published& message) {
+inline void Publishing::handle_message(NodeId from, Published& message) {
   switch (message.kind) {
     case PublishedKind::kPause:
-      unwanted_by_.insert(from);
+      paused_by_.insert(from);
       return;
     case PublishedKind::kResume:
-      unwanted_by_.erase(from);
+      paused_by_.erase(from);
       return host_.send_published(from, {PublishedKind::kResumed, message.number});
     case PublishedKind::kResumed: {
       const auto paused = paused_.find(from);
@@ -313,34 +314,34 @@ inline void Publishing::take(NodeId from, Published& message) {
           from, {PublishedKind::kCountReply, message.number, 0,
                  subscribers_ != nullptr ? subscribers_->answer(message.body) : ""});
     case PublishedKind::kCountReply:
-      return take_answer(from, message.number, std::move(message.body));
+      return handle_answer(from, message.number, std::move(message.body));
     case PublishedKind::kMessage:
     case PublishedKind::kShardMessage:
       break;
   }
   if (message.channel_size_bytes > message.body.size()) return;
   if (!has_subscribers()) {
-    order_.pass({from, message.number});
+    order_.mark_handled({from, message.number});
     return ask_to_pause(from);
   }
   const bool is_sharded = message.kind == PublishedKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
   const std::string_view text = std::string_view(message.body).substr(channel.size());
-  const MessageId after{from_log(message.after_group), message.after_entry.value};
+  const MessageId after{log_source_id(message.after_group), message.after_entry.value};
   if (order_.admit({from, message.number}, after, is_sharded, channel, text))
     subscribers_->deliver(is_sharded, channel, text);
 }
 
 // ---- Who wants messages -------------------------------------------------------------------------
 
-inline bool Publishing::ask_for_all() {
-  wanted_ms_ = clock_.now_ms();
+inline bool Publishing::try_resume_all_peers() {
+  had_subscribers_ms_ = clock_.now_ms();
   bool is_waiting = false;
   for (auto& [node, paused] : paused_) {
     if (paused.number == 0) ask_to_resume(node, paused);
     is_waiting = is_waiting || is_awaited(node, paused);
   }
-  was_awaited_ = was_awaited_ || is_waiting;
+  is_awaiting_resume_ = is_awaiting_resume_ || is_waiting;
   return !is_waiting;
 }
 
@@ -349,9 +350,9 @@ inline void Publishing::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   end_requests();
   order_.release();
-  if (has_subscribers()) wanted_ms_ = now_ms;
+  if (has_subscribers()) had_subscribers_ms_ = now_ms;
   for (auto& [node, paused] : paused_) {
-    const bool is_due = paused.number != 0 && now_ms >= paused.asked_ms + kRepeatMs;
+    const bool is_due = paused.number != 0 && now_ms >= paused.last_request_ms + kRepeatMs;
     if (is_due && host_.is_connected(node)) ask_to_resume(node, paused);
   }
 }
@@ -360,7 +361,7 @@ inline void Publishing::tick() {
 inline void Publishing::peer_down(NodeId peer) {
   deliver();  // handle the messages of the ended stream before resetting the peer's state
   order_.forget(peer);
-  unwanted_by_.erase(peer);
+  paused_by_.erase(peer);
   for (auto& [number, request] : requests_) request.awaited.erase(peer);
   end_requests();
 }

@@ -47,7 +47,7 @@ struct RaftEvent {
 struct Traced {
   std::uint64_t id = 0;      // 0: this request is not traced
   std::uint32_t min_us = 1;  // keep the trace only if the request takes at least this long
-  bool is_asked = false;     // the client asked for the trace
+  bool is_requested_by_client = false;  // the client asked for the trace
 
   explicit operator bool() const { return id != 0; }
 };

@@ -55,7 +55,7 @@ class Replica {
     LeadershipObserver& observer;
     RaftListener* listener = nullptr;   // may be null
     GroupKind kind = GroupKind::kData;  // the group's kind in the shard map
-    bool is_placed = false;  // the group has replicas on selected nodes only
+    bool is_placed = false;             // the group has replicas on selected nodes only
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
@@ -71,7 +71,7 @@ class Replica {
   [[nodiscard]] bool readable(Index after) {
     if (abandoned_) return false;
     const auto index = raft_.lease_read(environment_.clock.now_ms());
-    return index && raft_.last_applied() >= std::max(*index, in_log(after));
+    return index && raft_.last_applied() >= std::max(*index, clamp_to_log(after));
   }
   // Calls waiter.readable() as soon as readable(after) is true.
   void read(Index after, Waiter& waiter);
@@ -83,7 +83,7 @@ class Replica {
   void tick() {
     raft_.tick(environment_.clock.now_ms());
     report_step();
-    expire();
+    expire_requests();
   }
   void receive(const raft::Message& message) {
     if (environment_.listener != nullptr) environment_.listener->on_received(group_, message);
@@ -181,9 +181,9 @@ class Replica {
   // ---- state
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
-  // Limits the log's memory to the limits in `whole` divided by `parts`.
-  void share_memory(const raft::Config& whole, std::size_t parts) {
-    raft_.limit_log(whole.max_log_memory_size_bytes / parts, whole.applied_tail_size_bytes / parts);
+  // Limits the log's memory to the limits in `total` divided by `parts`.
+  void share_memory(const raft::Config& total, std::size_t parts) {
+    raft_.limit_log(total.max_log_memory_size_bytes / parts, total.applied_tail_size_bytes / parts);
   }
   [[nodiscard]] bool has_lease() const { return raft_.has_lease(environment_.clock.now_ms()); }
   // Returns whether a majority seems unreachable: this node stepped down for that reason, or it has
@@ -208,7 +208,7 @@ class Replica {
 
  private:
   // A proposal's timeout grows by 1 ms for this many bytes.
-  static constexpr std::size_t kSlowBytesPerMs = 4'000;
+  static constexpr std::size_t kBytesPerTimeoutMs = 4'000;
 
   struct Proposal {
     Index index;
@@ -220,7 +220,7 @@ class Replica {
     std::uint64_t deadline_ms;
     Index after;
     Waiter* waiter;
-    std::optional<Index> applying = {};  // the index to wait for, once the read is confirmed
+    std::optional<Index> awaited_index = {};  // the index to wait for, once the read is confirmed
   };
 
   [[nodiscard]] bool has_listener() const {
@@ -254,12 +254,12 @@ class Replica {
   }
   // Clamps `after` to the end of the log. Another leader may have truncated a write that timed out,
   // and a read would wait for its index forever.
-  [[nodiscard]] Index in_log(Index after) const {
+  [[nodiscard]] Index clamp_to_log(Index after) const {
     return std::min(after, raft_.log().last_index());
   }
   void await_applied(std::uint64_t read_id, Index index) {
-    reads_.at(read_id).applying = index;
-    applying_.emplace(index, read_id);
+    reads_.at(read_id).awaited_index = index;
+    confirmed_reads_.emplace(index, read_id);
   }
   void apply(std::vector<raft::Entry> entries) {
     AwaitedEntries awaited = awaited_among(entries);
@@ -278,17 +278,17 @@ class Replica {
     }
     return awaited;
   }
-  void confirm(const raft::ReadResult& result);
+  void confirm_read(const raft::ReadResult& result);
   void serve_applied_reads() {
-    while (!applying_.empty() && applying_.begin()->first <= raft_.last_applied()) {
-      const auto read = reads_.find(applying_.begin()->second);
-      applying_.erase(applying_.begin());
+    while (!confirmed_reads_.empty() && confirmed_reads_.begin()->first <= raft_.last_applied()) {
+      const auto read = reads_.find(confirmed_reads_.begin()->second);
+      confirmed_reads_.erase(confirmed_reads_.begin());
       Waiter* waiter = read->second.waiter;
       reads_.erase(read);
       waiter->readable();
     }
   }
-  void expire();
+  void expire_requests();
   // Fails a proposal and counts the failure, unless the client is only redirected to the leader.
   void fail(Waiter& proposal, Refusal refusal) {
     const bool is_redirect = refusal == Refusal::kNotLeader && raft_.leader() != NodeId{};
@@ -297,20 +297,20 @@ class Replica {
   }
   // Fails all waiting requests. Runs when leadership is lost, so that none waits for its timeout.
   void fail_all_waiting() { fail_all_waiting(refusal()); }
-  void fail_all_waiting(Refusal of_reads) {
+  void fail_all_waiting(Refusal read_refusal) {
     for (const Proposal& proposal : std::exchange(proposals_, {})) {
       if (proposal.waiter != nullptr) fail(*proposal.waiter, Refusal::kUnknown);
     }
-    applying_.clear();
-    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(of_reads);
+    confirmed_reads_.clear();
+    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(read_refusal);
   }
-  void notice_leadership();
+  void check_leadership_change();
   // Returns whether this node has lost leadership since the last pump(). It may even have been
   // elected, accepted a proposal and been deposed in that time. The entry that is applied at the
   // proposal's index may then be another leader's.
   [[nodiscard]] bool lost_leadership() const {
     const bool leading = raft_.is_leader();
-    if (seen_leading_ && (!leading || raft_.current_term() != seen_term_)) return true;
+    if (was_leader_ && (!leading || raft_.current_term() != seen_term_)) return true;
     if (proposals_.empty()) return false;
     return !leading || proposals_.front().term != raft_.current_term();
   }
@@ -324,7 +324,7 @@ class Replica {
   std::deque<Proposal> proposals_;       // proposals not yet applied, in index order
   std::map<std::uint64_t, Read> reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>>
-      applying_;  // confirmed reads, by the index that has to be applied
+      confirmed_reads_;  // confirmed reads, by the index that has to be applied
   std::uint64_t next_read_id_ = 1;
   bool abandoned_ = false;
   std::uint64_t failed_proposals_ = 0;
@@ -334,7 +334,7 @@ class Replica {
   Term seen_term_;
   NodeId seen_leader_;
   NodeId last_leader_;
-  bool seen_leading_ = false;
+  bool was_leader_ = false;
 };
 
 // =================================================================================================
@@ -355,7 +355,7 @@ inline Index Replica::propose(std::string data, Waiter& waiter) {
     return {};
   }
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  const std::uint64_t deadline_ms = now_ms + request_timeout_ms_ + data.size() / kSlowBytesPerMs;
+  const std::uint64_t deadline_ms = now_ms + request_timeout_ms_ + data.size() / kBytesPerTimeoutMs;
   const raft::Proposed proposed =
       raft_.propose(now_ms, std::make_shared<const std::string>(std::move(data)));
   if (proposed.status == raft::ProposeStatus::kAccepted) {
@@ -377,7 +377,7 @@ inline void Replica::read(Index after, Waiter& waiter) {
     using Kind = RequestEvent::Kind;
     report(raft_.has_lease(now_ms) ? Kind::kCatchUp : Kind::kAskMajority, waiter);
   }
-  reads_.emplace(id, Read{now_ms + request_timeout_ms_, in_log(after), &waiter});
+  reads_.emplace(id, Read{now_ms + request_timeout_ms_, clamp_to_log(after), &waiter});
 }
 
 inline void Replica::read_at(Index index, Waiter& waiter) {
@@ -429,16 +429,16 @@ inline void Replica::pump(bool hold_proposals) {
     if (!ready.committed.empty()) apply(std::move(ready.committed));
     for (const raft::Fetch& fetch : ready.fetches) environment_.log_store.fetch(group_, fetch);
     for (const NodeId peer : ready.snapshots) environment_.snapshots.send_snapshot(group_, peer);
-    for (const raft::ReadResult& result : ready.reads) confirm(result);
+    for (const raft::ReadResult& result : ready.reads) confirm_read(result);
   }
   // Until the next call, new proposals are held back. Otherwise a few at a time would be sent with
   // each answer to a peer.
   raft_.hold_proposals(true);
-  notice_leadership();
+  check_leadership_change();
   serve_applied_reads();
 }
 
-inline void Replica::confirm(const raft::ReadResult& result) {
+inline void Replica::confirm_read(const raft::ReadResult& result) {
   const auto found = reads_.find(result.id);
   if (found == reads_.end()) return;  // the read has timed out
   Waiter* waiter = found->second.waiter;
@@ -456,7 +456,7 @@ inline void Replica::confirm(const raft::ReadResult& result) {
 
 // Fails the requests that have timed out, in order of arrival. A large proposal has a longer
 // timeout, and so also delays the timeouts of the proposals after it.
-inline void Replica::expire() {
+inline void Replica::expire_requests() {
   const std::uint64_t now_ms = environment_.clock.now_ms();
   // Iterate by position, because a waiter may propose again, which invalidates iterators.
   for (std::size_t i = 0; i < proposals_.size() && proposals_[i].deadline_ms <= now_ms; ++i) {
@@ -467,17 +467,17 @@ inline void Replica::expire() {
   while (!reads_.empty() && reads_.begin()->second.deadline_ms <= now_ms) {
     const auto [id, read] = *reads_.begin();
     reads_.erase(reads_.begin());
-    if (read.applying) applying_.erase({*read.applying, id});
+    if (read.awaited_index) confirmed_reads_.erase({*read.awaited_index, id});
     read.waiter->failed(Refusal::kTimeout);
   }
 }
 
-inline void Replica::notice_leadership() {
+inline void Replica::check_leadership_change() {
   const bool lost = lost_leadership();
   const bool leading = raft_.is_leader();
-  const bool changed = leading != seen_leading_ || raft_.leader() != seen_leader_ ||
+  const bool changed = leading != was_leader_ || raft_.leader() != seen_leader_ ||
                        raft_.current_term() != seen_term_;
-  seen_leading_ = leading;
+  was_leader_ = leading;
   if (raft_.leader() != NodeId{} && raft_.leader() != last_leader_) {
     last_leader_ = raft_.leader();
     ++leader_changes_;

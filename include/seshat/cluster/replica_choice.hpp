@@ -43,8 +43,8 @@ inline std::ptrdiff_t replicas_on(const ShardMap& map, NodeId node) {
 }
 
 // Counts the shard's replicas in the zone of `node`, ignoring the replica on `except`.
-inline std::ptrdiff_t in_zone_of(const GroupInfo& shard, NodeId node, NodeId except,
-                                 const ReplicaHosts& hosts) {
+inline std::ptrdiff_t replicas_in_zone_of(const GroupInfo& shard, NodeId node, NodeId except,
+                                          const ReplicaHosts& hosts) {
   const std::string& zone = hosts.at(node).zone;
   return std::ranges::count_if(shard.replicas, [&](NodeId other) {
     return other != except && !zone.empty() && hosts.at(other).zone == zone;
@@ -68,7 +68,7 @@ inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
     const auto cost = [&](const auto& host) {
       return std::tuple(choice_detail::has(shard, host.first), !host.second.is_reachable,
                         !host.second.has_room,
-                        choice_detail::in_zone_of(shard, host.first, {}, hosts),
+                        choice_detail::replicas_in_zone_of(shard, host.first, {}, hosts),
                         choice_detail::replicas_on(map, host.first));
     };
     while (shard.replicas.size() < wanted) {
@@ -89,8 +89,8 @@ inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
     for (const NodeId from : shard.replicas) {
       for (const auto& [to, count] : counts) {
         if (choice_detail::has(shard, to) || !hosts.at(to).has_room) continue;
-        const std::tuple gain(choice_detail::in_zone_of(shard, from, from, hosts) -
-                                  choice_detail::in_zone_of(shard, to, from, hosts),
+        const std::tuple gain(choice_detail::replicas_in_zone_of(shard, from, from, hosts) -
+                                  choice_detail::replicas_in_zone_of(shard, to, from, hosts),
                               counts[from] - count, from != shard.preferred_leader);
         if (gain <= best_gain) continue;
         best_gain = gain;

@@ -173,7 +173,7 @@ enum class Refusal : std::uint8_t {
   kRetry = 10,           // nothing was done: a key is locked, or has moved
 };
 
-[[nodiscard]] constexpr bool leaves_outcome_open(Refusal refusal) {
+[[nodiscard]] constexpr bool is_outcome_unknown(Refusal refusal) {
   return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
 }
 

@@ -87,10 +87,10 @@ class SnapshotExchange final : public SnapshotSender {
   [[nodiscard]] bool has_long_log() const;
   // Takes and keeps a snapshot of every group that has applied an entry. `done` receives the
   // result.
-  void take_all(const std::function<void(CallReply)>& done);
+  void snapshot_all_groups(const std::function<void(CallReply)>& done);
   // Removes all snapshots that no member needs, to free the disk space of deleted data.
   void release_unused() {
-    to_keep_.clear();
+    pinned_snapshots_.clear();
     for (const auto& [group, replica] : replicas_) remove_if_unused(group);
   }
 
@@ -106,10 +106,10 @@ class SnapshotExchange final : public SnapshotSender {
   void offered(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
   void received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                 std::function<void(SnapshotReply)> done);
-  void broken(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-              const std::string& reason);
-  void failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-              const std::string& reason);
+  void on_connection_lost(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
+                          const std::string& reason);
+  void on_receive_failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
+                         const std::string& reason);
   void installed(GroupId group);
   // Deletes this node's keys and log of a shard from which it was removed, by installing an empty
   // snapshot. Call it every tick, because the deletion may be delayed or fail.
@@ -121,21 +121,22 @@ class SnapshotExchange final : public SnapshotSender {
   // When more than this many times snapshot_interval_entries could be compacted, applied changes
   // are flushed early to allow it. Flushing later is cheaper, because later changes replace earlier
   // ones.
-  static constexpr std::uint64_t kMaxIntervals = 8;
+  static constexpr std::uint64_t kMaxUnflushedIntervals = 8;
   static constexpr std::uint64_t kRetryMs = 1'000;
   static constexpr std::uint64_t kQuickRetries = 30;
   static constexpr std::uint64_t kDropPauseMs = 250;
-  static constexpr std::uint64_t kAbandonedMs = 60'000;  // how long an unused snapshot is kept
+  static constexpr std::uint64_t kIdleSnapshotTimeoutMs =
+      60'000;  // how long an unused snapshot is kept
 
   using Route = std::pair<GroupId, NodeId>;
   struct Outgoing {
-    std::uint64_t number = 0;  // identifies the attempt, so that stale callbacks are ignored
+    std::uint64_t attempt = 0;  // identifies the attempt, so that stale callbacks are ignored
     Index index;
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // set after a failure
   };
   // A member that was sent a snapshot and has not caught up yet. The log is kept for it.
-  struct Served {
+  struct LogHold {
     std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t reachable_at_ms = 0;
   };
@@ -160,7 +161,7 @@ class SnapshotExchange final : public SnapshotSender {
     }
     return std::nullopt;
   }
-  void retry_due() {
+  void retry_due_transfers() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
     for (const auto& [route, sending] : std::map(outgoing_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
@@ -168,20 +169,21 @@ class SnapshotExchange final : public SnapshotSender {
       find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a new one
     }
   }
-  void drop_abandoned() {
+  void drop_abandoned_incoming() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
     std::vector<GroupId> abandoned;
-    for (const auto& [group, coming] : incoming_) {
-      if (!coming.is_idle()) continue;
-      const bool needed = find(group)->raft().needs(coming.metadata.snapshot);
-      if (!needed || now_ms > coming.idle_since_ms + kAbandonedMs) abandoned.push_back(group);
+    for (const auto& [group, incoming] : incoming_) {
+      if (!incoming.is_idle()) continue;
+      const bool needed = find(group)->raft().needs(incoming.metadata.snapshot);
+      if (!needed || now_ms > incoming.idle_since_ms + kIdleSnapshotTimeoutMs)
+        abandoned.push_back(group);
     }
     for (const GroupId group : abandoned) drop_incoming(group);
   }
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
-  void consider_cut(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether large entries have grown the log beyond quick_cut_bytes() within a second of
+  void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
+  // Returns whether large entries have grown the log beyond early_compaction_bytes() within a second of
   // its last compaction. Compacting it now, and not a few seconds later, lets RocksDB drop these
   // entries from memory instead of writing them to disk again.
   [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log) const {
@@ -189,9 +191,9 @@ class SnapshotExchange final : public SnapshotSender {
     return cut_at_ms != cut_at_ms_.end() &&
            environment_.clock.now_ms() < cut_at_ms->second + 1000 &&
            log.last_index < log.first_index + options_.snapshot_interval_entries &&
-           log.size_bytes > quick_cut_bytes();
+           log.size_bytes > early_compaction_bytes();
   }
-  [[nodiscard]] std::uint64_t quick_cut_bytes() const {
+  [[nodiscard]] std::uint64_t early_compaction_bytes() const {
     return options_.snapshot_interval_bytes / 12;
   }
   // Returns the size above which a group's log is compacted. While all logs together exceed the
@@ -208,26 +210,26 @@ class SnapshotExchange final : public SnapshotSender {
   }
   [[nodiscard]] std::uint64_t max_log_size_bytes(GroupId group) const {
     std::uint64_t held_bytes = 0;
-    for (const auto& [route, served] : served_) {
-      if (route.first == group) held_bytes = std::max(held_bytes, served.size_bytes);
+    for (const auto& [route, hold] : log_holds_) {
+      if (route.first == group) held_bytes = std::max(held_bytes, hold.size_bytes);
     }
     return options_.max_log_size_bytes + (environment_.store.disk_low() ? 0 : held_bytes);
   }
-  void release_served() {
-    for (auto at = served_.begin(); at != served_.end();) {
-      at = renew_hold(at->first, at->second) ? std::next(at) : served_.erase(at);
+  void release_log_holds() {
+    for (auto at = log_holds_.begin(); at != log_holds_.end();) {
+      at = renew_hold(at->first, at->second) ? std::next(at) : log_holds_.erase(at);
     }
   }
   // Returns whether extra log must still be kept for a peer that was sent a snapshot. It is kept
   // until the peer's last entry would survive a compaction to max_log_size_bytes, because
   // AppendEntries needs the term of that entry.
-  [[nodiscard]] bool renew_hold(Route route, Served& served) const {
+  [[nodiscard]] bool renew_hold(Route route, LogHold& hold) const {
     const raft::Raft& raft = find(route.first)->raft();
     const auto peer = status_of(route);
     if (!raft.is_leader() || !peer) return false;
     const std::uint64_t now_ms = environment_.clock.now_ms();
-    if (peer->reachable) served.reachable_at_ms = now_ms;
-    if (now_ms - served.reachable_at_ms > raft.config().keep_log_for_ms) return false;
+    if (peer->reachable) hold.reachable_at_ms = now_ms;
+    if (now_ms - hold.reachable_at_ms > raft.config().keep_log_for_ms) return false;
     if (peer->needs_snapshot || outgoing_.contains(route)) return true;
     const SnapshotStore& store = environment_.store;
     return peer->match_index <= store.cut_point(route.first, options_.max_log_size_bytes) ||
@@ -235,7 +237,7 @@ class SnapshotExchange final : public SnapshotSender {
   }
   // Stops transfers if this node no longer leads the group, or if the receiver is no longer a
   // member.
-  void stop_unneeded() {
+  void stop_unneeded_transfers() {
     for (const auto& [route, sending] : std::map(outgoing_)) {
       const raft::Raft& raft = find(route.first)->raft();
       if (raft.is_leader() && raft.configuration().has(route.second)) continue;
@@ -245,26 +247,26 @@ class SnapshotExchange final : public SnapshotSender {
     }
   }
 
-  using Built = std::function<void(const Result<SnapshotMetadata>&)>;
-  // Starts building a snapshot. `also`, if set, receives the result before the snapshot is sent to
+  using BuildCallback = std::function<void(const Result<SnapshotMetadata>&)>;
+  // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is sent to
   // the members that wait for it.
-  void build(GroupId group, const Built& also) {
+  void build(GroupId group, const BuildCallback& on_result) {
     building_.insert(group);
     const ClusterMembership membership =
         environment_.membership.record().value_or(ClusterMembership{});
     environment_.store.build_snapshot(
-        group, membership, [this, group, also](Result<SnapshotMetadata> snapshot) {
-          environment_.post([this, group, also, snapshot = std::move(snapshot)] {
-            if (also) also(snapshot);
-            built(group, snapshot);
+        group, membership, [this, group, on_result](Result<SnapshotMetadata> snapshot) {
+          environment_.post([this, group, on_result, snapshot = std::move(snapshot)] {
+            if (on_result) on_result(snapshot);
+            on_built(group, snapshot);
           });
         });
   }
-  void built(GroupId group, const Result<SnapshotMetadata>& snapshot);
-  void begin(GroupId group, NodeId peer, const SnapshotMetadata& snapshot);
-  void opened(Route route, std::uint64_t number, const SnapshotMetadata& snapshot,
-              Result<std::shared_ptr<SnapshotReader>> reader);
-  void ended(Route route, std::uint64_t number, const Result<Index>& outcome);
+  void on_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
+  void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& snapshot);
+  void on_opened(Route route, std::uint64_t attempt, const SnapshotMetadata& snapshot,
+                 Result<std::shared_ptr<SnapshotReader>> reader);
+  void on_transfer_ended(Route route, std::uint64_t attempt, const Result<Index>& outcome);
   void send_again_later(Route route, const std::string& why) {
     logger_.warn("could not send a snapshot, trying again",
                  {{"group", route.first}, {"peer", route.second}, {"reason", why}});
@@ -273,18 +275,18 @@ class SnapshotExchange final : public SnapshotSender {
   void wait_to_retry(Route route) {
     Outgoing& sending = outgoing_[route];
     sending.transfer = nullptr;
-    sending.number = next_number_++;
+    sending.attempt = next_attempt_++;
     sending.retry_at_ms = environment_.clock.now_ms() + kRetryMs;
   }
   // Removes a snapshot that can't be read. A new one can be built from the database.
   void remove_damaged(GroupId group, Index index) {
     logger_.warn("removed a snapshot that can't be read", {{"group", group}, {"index", index}});
-    if (is_kept(group, index)) to_keep_.erase(group);
+    if (is_pinned(group, index)) pinned_snapshots_.erase(group);
     environment_.store.remove_snapshot(group, index);
   }
-  [[nodiscard]] bool is_kept(GroupId group, Index index) const {
-    const auto kept = to_keep_.find(group);
-    return kept != to_keep_.end() && kept->second == index;
+  [[nodiscard]] bool is_pinned(GroupId group, Index index) const {
+    const auto kept = pinned_snapshots_.find(group);
+    return kept != pinned_snapshots_.end() && kept->second == index;
   }
   // Removes the group's snapshot unless one is being sent or built. A snapshot keeps old database
   // files alive, so it takes more disk space the longer it exists.
@@ -296,7 +298,7 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void remove_newest(GroupId group) {
     const auto newest = environment_.store.newest_snapshot(group);
-    if (!newest || is_kept(group, newest->snapshot.last_included_index)) return;
+    if (!newest || is_pinned(group, newest->snapshot.last_included_index)) return;
     environment_.store.remove_snapshot(group, newest->snapshot.last_included_index);
   }
   void remove_unused();
@@ -304,7 +306,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Returns the lowest index that a snapshot for this peer must include. For a placed shard, that
   // is the last membership change (see "Empty replicas" in raft.hpp). Returns nullopt if the peer
   // must wait until that change is applied.
-  [[nodiscard]] std::optional<Index> least_index_for(Route route) const {
+  [[nodiscard]] std::optional<Index> min_snapshot_index_for(Route route) const {
     const raft::Raft& raft = find(route.first)->raft();
     if (!find(route.first)->is_placed()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
@@ -317,10 +319,10 @@ class SnapshotExchange final : public SnapshotSender {
   // Discards the group's incoming snapshot. The store destroys its writer on another thread,
   // because deleting the files may take time.
   void drop_incoming(GroupId group) {
-    const auto coming = incoming_.find(group);
-    if (coming == incoming_.end()) return;
-    std::shared_ptr<SnapshotWriter> writer = std::move(coming->second.writer);
-    incoming_.erase(coming);
+    const auto incoming = incoming_.find(group);
+    if (incoming == incoming_.end()) return;
+    std::shared_ptr<SnapshotWriter> writer = std::move(incoming->second.writer);
+    incoming_.erase(incoming);
     if (!writer) return;
     environment_.store.discard_snapshot(std::move(writer));
   }
@@ -335,16 +337,16 @@ class SnapshotExchange final : public SnapshotSender {
   Environment environment_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> cut_asked_;          // index of the last compaction request
-  std::map<GroupId, std::uint64_t> cut_at_ms_;  // time of the last compaction request
+  std::map<GroupId, Index> requested_cut_index_;  // index of the last compaction request
+  std::map<GroupId, std::uint64_t> cut_at_ms_;    // time of the last compaction request
 
-  std::uint64_t next_number_ = 1;
+  std::uint64_t next_attempt_ = 1;
   std::map<Route, Outgoing> outgoing_;
-  std::map<Route, Served> served_;
-  std::map<Route, std::uint64_t> failures_;      // failed transfers since the last success
-  std::map<GroupId, std::set<NodeId>> waiting_;  // peers that wait for a snapshot to be built
+  std::map<Route, LogHold> log_holds_;
+  std::map<Route, std::uint64_t> failures_;            // failed transfers since the last success
+  std::map<GroupId, std::set<NodeId>> waiting_peers_;  // peers that wait for a snapshot to be built
   std::multiset<GroupId> building_;
-  std::map<GroupId, Index> to_keep_;             // snapshots that an administrator requested
+  std::map<GroupId, Index> pinned_snapshots_;    // snapshots that an administrator requested
   std::map<GroupId, std::uint64_t> used_at_ms_;  // when the newest snapshot was last used
 
   std::map<GroupId, Incoming> incoming_;
@@ -361,18 +363,18 @@ class SnapshotExchange final : public SnapshotSender {
 // =================================================================================================
 
 inline void SnapshotExchange::tick() {
-  release_served();
+  release_log_holds();
   const std::uint64_t share_bytes = log_share_bytes();
-  for (const auto& [group, replica] : replicas_) consider_cut(group, *replica, share_bytes);
-  stop_unneeded();
-  retry_due();
+  for (const auto& [group, replica] : replicas_) compact_log_if_due(group, *replica, share_bytes);
+  stop_unneeded_transfers();
+  retry_due_transfers();
   for (auto& [group, dropping] : dropping_) {
     if (!dropping.retry_at_ms || *dropping.retry_at_ms > environment_.clock.now_ms()) continue;
     dropping.retry_at_ms.reset();
     install_empty(group, dropping.position);
   }
   remove_unused();
-  drop_abandoned();
+  drop_abandoned_incoming();
 }
 
 inline bool SnapshotExchange::has_long_log() const {
@@ -385,18 +387,19 @@ inline bool SnapshotExchange::has_long_log() const {
 
 // ---- Compaction ---------------------------------------------------------------------------------
 
-inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
-                                           std::uint64_t share_bytes) {
+inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica,
+                                                 std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = environment_.store.log_stats(group);
-  if (fills_quickly(group, log)) share_bytes = std::min(share_bytes, quick_cut_bytes());
-  const Index cut = std::max(cut_asked_[group], log.first_index - 1);
+  if (fills_quickly(group, log)) share_bytes = std::min(share_bytes, early_compaction_bytes());
+  const Index cut = std::max(requested_cut_index_[group], log.first_index - 1);
   Index to = replica.raft().compactable_index();
-  const std::uint64_t most_bytes = max_log_size_bytes(group);
-  const bool too_long = log.size_bytes > most_bytes;
-  if (too_long) to = std::max(to, environment_.store.cut_point(group, most_bytes));
-  const bool many = to > cut && to - cut > kMaxIntervals * options_.snapshot_interval_entries;
-  if (to > log.applied_durable && (many || log.size_bytes > share_bytes)) {
+  const std::uint64_t max_bytes = max_log_size_bytes(group);
+  const bool too_long = log.size_bytes > max_bytes;
+  if (too_long) to = std::max(to, environment_.store.cut_point(group, max_bytes));
+  const bool has_many_entries =
+      to > cut && to - cut > kMaxUnflushedIntervals * options_.snapshot_interval_entries;
+  if (to > log.applied_durable && (has_many_entries || log.size_bytes > share_bytes)) {
     environment_.store.write_soon(group);
   }
   to = std::min(to, log.applied_durable);
@@ -409,7 +412,7 @@ inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
     if (store.log_size_until(group, to) - store.log_size_until(group, cut) < share_bytes / 10)
       return;
   }
-  cut_asked_[group] = to;
+  requested_cut_index_[group] = to;
   cut_at_ms_[group] = environment_.clock.now_ms();
   environment_.store.cut_log(group, to);
 }
@@ -433,17 +436,18 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (!status || !status->reachable) return wait_to_retry(route);
   const auto newest = environment_.store.newest_snapshot(group);
   const Index first = environment_.store.log_stats(group).first_index;
-  const Index least = std::max({first, cut_asked_[group], least_index_for(route).value_or(first)});
-  if (newest && newest->snapshot.last_included_index >= least) {
-    return begin(group, peer, *newest);
+  const Index min_index =
+      std::max({first, requested_cut_index_[group], min_snapshot_index_for(route).value_or(first)});
+  if (newest && newest->snapshot.last_included_index >= min_index) {
+    return begin_transfer(group, peer, *newest);
   }
-  waiting_[group].insert(peer);
+  waiting_peers_[group].insert(peer);
   if (!building_.contains(group)) build(group, nullptr);
 }
 
-inline void SnapshotExchange::built(GroupId group, const Result<SnapshotMetadata>& snapshot) {
+inline void SnapshotExchange::on_built(GroupId group, const Result<SnapshotMetadata>& snapshot) {
   building_.erase(building_.find(group));
-  const std::set<NodeId> peers = std::exchange(waiting_[group], {});
+  const std::set<NodeId> peers = std::exchange(waiting_peers_[group], {});
   if (snapshot) {
     used_at_ms_[group] = environment_.clock.now_ms();
     logger_.info("took a snapshot", {{"group", group},
@@ -453,38 +457,39 @@ inline void SnapshotExchange::built(GroupId group, const Result<SnapshotMetadata
   }
   for (const NodeId peer : peers) {
     if (snapshot) {
-      begin(group, peer, *snapshot);
+      begin_transfer(group, peer, *snapshot);
     } else {
       send_again_later({group, peer}, snapshot.error().text);
     }
   }
 }
 
-inline void SnapshotExchange::begin(GroupId group, NodeId peer, const SnapshotMetadata& snapshot) {
+inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
+                                             const SnapshotMetadata& snapshot) {
   const Route route{group, peer};
-  const std::optional<Index> least = least_index_for(route);
-  if (!least || snapshot.snapshot.last_included_index < *least) return wait_to_retry(route);
+  const std::optional<Index> min_index = min_snapshot_index_for(route);
+  if (!min_index || snapshot.snapshot.last_included_index < *min_index) return wait_to_retry(route);
   Outgoing& sending = outgoing_[route];
   sending = {};
-  sending.number = next_number_++;
+  sending.attempt = next_attempt_++;
   sending.index = snapshot.snapshot.last_included_index;
-  served_[route] = {snapshot.size_bytes, environment_.clock.now_ms()};
+  log_holds_[route] = {snapshot.size_bytes, environment_.clock.now_ms()};
   find(group)->on_sending_snapshot(peer, sending.index);
   environment_.store.open_snapshot(
       group, sending.index,
-      [this, route, number = sending.number,
+      [this, route, attempt = sending.attempt,
        snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
-        environment_.post([this, route, number, snapshot, reader = std::move(reader)] {
-          opened(route, number, snapshot, reader);
+        environment_.post([this, route, attempt, snapshot, reader = std::move(reader)] {
+          on_opened(route, attempt, snapshot, reader);
         });
       });
 }
 
-inline void SnapshotExchange::opened(Route route, std::uint64_t number,
-                                     const SnapshotMetadata& snapshot,
-                                     Result<std::shared_ptr<SnapshotReader>> reader) {
+inline void SnapshotExchange::on_opened(Route route, std::uint64_t attempt,
+                                        const SnapshotMetadata& snapshot,
+                                        Result<std::shared_ptr<SnapshotReader>> reader) {
   const auto found = outgoing_.find(route);
-  if (found == outgoing_.end() || found->second.number != number) return;
+  if (found == outgoing_.end() || found->second.attempt != attempt) return;
   const auto [group, peer] = route;
   // Give up if this node has lost leadership, because the offer would carry another leader's term.
   // Forget the transfer now, so that a new one can start if this node leads again before the next
@@ -506,17 +511,19 @@ inline void SnapshotExchange::opened(Route route, std::uint64_t number,
   options.max_bytes_per_second = options_.max_bytes_per_second;
   logger_.info("sending a snapshot",
                {{"group", group}, {"peer", peer}, {"index", found->second.index}});
-  found->second.transfer = environment_.peers->send_snapshot(
-      addr, offer, std::move(*reader), options,
-      [this, route, number](const Result<Index>& outcome) {
-        environment_.post([this, route, number, outcome] { ended(route, number, outcome); });
-      });
+  found->second.transfer =
+      environment_.peers->send_snapshot(addr, offer, std::move(*reader), options,
+                                        [this, route, attempt](const Result<Index>& outcome) {
+                                          environment_.post([this, route, attempt, outcome] {
+                                            on_transfer_ended(route, attempt, outcome);
+                                          });
+                                        });
 }
 
-inline void SnapshotExchange::ended(Route route, std::uint64_t number,
-                                    const Result<Index>& outcome) {
+inline void SnapshotExchange::on_transfer_ended(Route route, std::uint64_t attempt,
+                                                const Result<Index>& outcome) {
   const auto found = outgoing_.find(route);
-  if (found == outgoing_.end() || found->second.number != number) return;
+  if (found == outgoing_.end() || found->second.attempt != attempt) return;
   const auto [group, peer] = route;
   const SnapshotProgress progress =
       found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
@@ -526,7 +533,7 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
     // Repeated failures suggest a lasting cause, such as a full disk. Then wait longer, and remove
     // the snapshot to free its space until the next attempt.
     if (++failures_[route] % kQuickRetries != 0) return;
-    found->second.retry_at_ms = environment_.clock.now_ms() + kAbandonedMs;
+    found->second.retry_at_ms = environment_.clock.now_ms() + kIdleSnapshotTimeoutMs;
     return remove_newest(group);
   }
   failures_.erase(route);
@@ -538,7 +545,7 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
   remove_if_unused(group);
 }
 
-// Removes snapshots that were not used for kAbandonedMs, including those from before a restart.
+// Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a restart.
 inline void SnapshotExchange::remove_unused() {
   if (environment_.store.disk_nearly_low()) release_unused();
   const std::uint64_t now_ms = environment_.clock.now_ms();
@@ -550,41 +557,41 @@ inline void SnapshotExchange::remove_unused() {
         });
     const std::uint64_t used_at_ms = used_at_ms_.try_emplace(group, now_ms).first->second;
     if (used) used_at_ms_[group] = now_ms;
-    if (used || now_ms < used_at_ms + kAbandonedMs) continue;
+    if (used || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
     used_at_ms_[group] = now_ms;
     remove_newest(group);
   }
 }
 
-inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& done) {
-  struct Taken {
-    std::size_t left;
+inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallReply)>& done) {
+  struct Totals {
+    std::size_t groups_left;
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
     std::string problem = {};  // the first error
   };
-  std::map<GroupId, Replica*> filled = replicas_;
-  std::erase_if(filled, [](const auto& group) {
+  std::map<GroupId, Replica*> nonempty_replicas = replicas_;
+  std::erase_if(nonempty_replicas, [](const auto& group) {
     const raft::Raft& raft = group.second->raft();
     return raft.is_empty() || raft.last_applied() == Index{};
   });
-  if (filled.empty())
+  if (nonempty_replicas.empty())
     return done({CallStatus::kRefused, "this node has not applied any entry yet"});
-  const auto taken = std::make_shared<Taken>(Taken{filled.size()});
-  for (const auto& [group, replica] : filled) {
-    build(group, [this, taken, done, group = group](const Result<SnapshotMetadata>& snapshot) {
+  const auto totals = std::make_shared<Totals>(Totals{nonempty_replicas.size()});
+  for (const auto& [group, replica] : nonempty_replicas) {
+    build(group, [this, totals, done, group = group](const Result<SnapshotMetadata>& snapshot) {
       if (snapshot) {
-        to_keep_[group] = snapshot->snapshot.last_included_index;
-        taken->rows += snapshot->row_count;
-        taken->size_bytes += snapshot->size_bytes;
-      } else if (taken->problem.empty()) {
-        taken->problem = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
+        pinned_snapshots_[group] = snapshot->snapshot.last_included_index;
+        totals->rows += snapshot->row_count;
+        totals->size_bytes += snapshot->size_bytes;
+      } else if (totals->problem.empty()) {
+        totals->problem = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
       }
-      if (--taken->left > 0) return;
-      if (!taken->problem.empty()) return done({CallStatus::kRefused, taken->problem});
+      if (--totals->groups_left > 0) return;
+      if (!totals->problem.empty()) return done({CallStatus::kRefused, totals->problem});
       done({CallStatus::kAccepted,
-            "a snapshot of every group was built: " + std::to_string(taken->rows) + " rows, " +
-                std::to_string(taken->size_bytes) + " bytes"});
+            "a snapshot of every group was built: " + std::to_string(totals->rows) + " rows, " +
+                std::to_string(totals->size_bytes) + " bytes"});
     });
   }
 }
@@ -627,7 +634,7 @@ inline void SnapshotExchange::offered(const SnapshotOffer& offer,
   }
   if (!known->second.writer) return answer({refusal("the transfer has already begun"), {}});
   known->second.idle_since_ms = 0;
-  answer({{SnapshotReply::Status::kGoOn}, known->second.writer});
+  answer({{SnapshotReply::Status::kContinue}, known->second.writer});
 }
 
 inline void SnapshotExchange::receive(const SnapshotOffer& offer,
@@ -641,15 +648,15 @@ inline void SnapshotExchange::receive(const SnapshotOffer& offer,
                                         {"bytes", offer.metadata.size_bytes}});
   const auto ready = [this, group, metadata = offer.metadata, answer = std::move(answer)](
                          const Result<std::shared_ptr<SnapshotWriter>>& writer) {
-    const auto coming = incoming_.find(group);
-    const bool wanted = coming != incoming_.end() && coming->second.metadata == metadata;
+    const auto incoming = incoming_.find(group);
+    const bool wanted = incoming != incoming_.end() && incoming->second.metadata == metadata;
     if (!wanted) return answer({refusal("it was replaced by another snapshot"), {}});
     if (!writer) {
-      incoming_.erase(coming);
+      incoming_.erase(incoming);
       return answer({refusal(writer.error().text), {}});
     }
-    coming->second.writer = *writer;
-    answer({{SnapshotReply::Status::kGoOn}, *writer});
+    incoming->second.writer = *writer;
+    answer({{SnapshotReply::Status::kContinue}, *writer});
   };
   environment_.store.receive_snapshot(
       offer.metadata, [this, ready](Result<std::shared_ptr<SnapshotWriter>> writer) {
@@ -659,46 +666,49 @@ inline void SnapshotExchange::receive(const SnapshotOffer& offer,
 
 inline void SnapshotExchange::received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                                        std::function<void(SnapshotReply)> done) {
-  const auto coming = incoming_.find(group);
-  if (coming == incoming_.end() || coming->second.writer != writer) {
+  const auto incoming = incoming_.find(group);
+  if (incoming == incoming_.end() || incoming->second.writer != writer) {
     return done(refusal("it was replaced by another snapshot"));
   }
   Replica& replica = *find(group);
-  if (!replica.begin_install(coming->second.metadata.snapshot)) {
+  if (!replica.begin_install(incoming->second.metadata.snapshot)) {
     done(already_applied(replica.raft()));
     return drop_incoming(group);
   }
-  coming->second.done = std::move(done);
+  incoming->second.done = std::move(done);
   environment_.store.install_snapshot(group, writer);
 }
 
 inline void SnapshotExchange::installed(GroupId group) {
   Replica& replica = *find(group);
   replica.on_installed();
-  cut_asked_.erase(group);
+  requested_cut_index_.erase(group);
   if (dropping_.erase(group) != 0) {
     logger_.info("deleted its replica, which other nodes have now", {{"group", group}});
   }
-  const auto coming = incoming_.find(group);
-  if (coming == incoming_.end()) return;
-  logger_.info("installed a snapshot",
-               {{"group", group}, {"index", coming->second.metadata.snapshot.last_included_index}});
-  if (coming->second.done) coming->second.done(already_applied(replica.raft()));
+  const auto incoming = incoming_.find(group);
+  if (incoming == incoming_.end()) return;
+  logger_.info(
+      "installed a snapshot",
+      {{"group", group}, {"index", incoming->second.metadata.snapshot.last_included_index}});
+  if (incoming->second.done) incoming->second.done(already_applied(replica.raft()));
   drop_incoming(group);
 }
 
-inline void SnapshotExchange::broken(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-                                     const std::string& reason) {
-  const auto coming = incoming_.find(group);
-  if (coming == incoming_.end() || coming->second.writer != writer) return;
+inline void SnapshotExchange::on_connection_lost(GroupId group,
+                                                 const std::shared_ptr<SnapshotWriter>& writer,
+                                                 const std::string& reason) {
+  const auto incoming = incoming_.find(group);
+  if (incoming == incoming_.end() || incoming->second.writer != writer) return;
   logger_.info("the connection for a snapshot broke", {{"group", group}, {"reason", reason}});
-  coming->second.idle_since_ms = environment_.clock.now_ms();
+  incoming->second.idle_since_ms = environment_.clock.now_ms();
 }
 
-inline void SnapshotExchange::failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-                                     const std::string& reason) {
-  const auto coming = incoming_.find(group);
-  if (coming == incoming_.end() || coming->second.writer != writer) return;
+inline void SnapshotExchange::on_receive_failed(GroupId group,
+                                                const std::shared_ptr<SnapshotWriter>& writer,
+                                                const std::string& reason) {
+  const auto incoming = incoming_.find(group);
+  if (incoming == incoming_.end() || incoming->second.writer != writer) return;
   logger_.warn("a snapshot could not be received", {{"group", group}, {"reason", reason}});
   drop_incoming(group);
 }
@@ -708,8 +718,9 @@ inline void SnapshotExchange::failed(GroupId group, const std::shared_ptr<Snapsh
 inline void SnapshotExchange::drop_replica(GroupId group) {
   // Discard a broken transfer, because no leader resumes it for a removed node. An empty replica
   // keeps what it has received, because it may be rejoining the shard.
-  const auto coming = incoming_.find(group);
-  if (coming != incoming_.end() && coming->second.is_idle() && !find(group)->raft().is_empty()) {
+  const auto incoming = incoming_.find(group);
+  if (incoming != incoming_.end() && incoming->second.is_idle() &&
+      !find(group)->raft().is_empty()) {
     drop_incoming(group);
   }
   if (incoming_.contains(group) || building_.contains(group)) return;
@@ -719,7 +730,7 @@ inline void SnapshotExchange::drop_replica(GroupId group) {
   if (environment_.clock.now_ms() < next_drop_ms_) return;
   const std::optional<raft::Snapshot> position = find(group)->begin_drop();
   if (!position) return;
-  to_keep_.erase(group);
+  pinned_snapshots_.erase(group);
   remove_newest(group);
   dropping_[group] = {*position};
   install_empty(group, *position);

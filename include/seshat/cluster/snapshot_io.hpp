@@ -54,7 +54,7 @@ class SnapshotStore {
 
   using Built = std::function<void(Result<SnapshotMetadata>)>;
   using Opened = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
-  using Receiving = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
+  using ReceiveCallback = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
   // Builds a snapshot and replaces the previous one, unless that is just as new. `membership` is
   // stored with it.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, Built done) = 0;
@@ -64,7 +64,7 @@ class SnapshotStore {
   // Removes a snapshot. newest_snapshot() no longer returns it, and its files are deleted after its
   // last reader is destroyed.
   virtual void remove_snapshot(GroupId group, Index index) = 0;
-  virtual void receive_snapshot(SnapshotMetadata metadata, Receiving done) = 0;
+  virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, after all earlier appends and applies,
   // and then calls on_installed(). The writer must come from receive_snapshot(), and its finish()
   // must have succeeded. Until on_installed(), the caller may append only hard state to the group,
@@ -76,7 +76,7 @@ class SnapshotStore {
 
 // ---- The network --------------------------------------------------------------------------------
 
-// The answer to an offered snapshot. kGoOn comes with a writer, and the sender resumes after its
+// The answer to an offered snapshot. kContinue comes with a writer, and the sender resumes after its
 // last_key(). kInstalled comes with the index up to which the receiver has everything. kRefused
 // comes with a reason.
 struct SnapshotAnswer {

@@ -48,8 +48,8 @@ struct RecoveryLosses {
   };
   // A multi-shard command whose changes survived in only some of its shards.
   struct TornCommand {
-    std::vector<std::string> keys;  // some of the keys that the command changed
-    std::vector<GroupId> lacking;  // shards whose part is lost
+    std::vector<std::string> keys;     // some of the keys that the command changed
+    std::vector<GroupId> lost_shards;  // shards whose part is lost
   };
 
   KeySet keys;                          // keys of which no shard has a complete copy
@@ -59,7 +59,7 @@ struct RecoveryLosses {
   Sql sql = Sql::kNothing;
 
   // Returns whether old data may be lost too, and not only the last writes.
-  [[nodiscard]] bool are_grave() const {
+  [[nodiscard]] bool include_old_data() const {
     return !keys.empty() || !outdated.empty() || sql != Sql::kNothing;
   }
 };
@@ -77,7 +77,7 @@ struct RecoveryPlan {
   std::map<GroupId, raft::Entry> last_entries;
   std::string sql_copy;  // new value of Survivor::sql_copy; empty: unchanged
   RecoveryLosses losses;
-  std::vector<GroupId> behind_map;  // shards that have missed the end of a move
+  std::vector<GroupId> lagging_shards;  // shards that have missed the end of a move
 };
 
 // Returns the newest shard map in the rows or in the log of the system group.
@@ -91,7 +91,7 @@ struct RecoveryPlan {
     if (!operation || operation->type != OperationType::kSetShardMap) continue;
     if (const auto newer = codec::decode_shard_map(operation->arguments.at(0))) *map = *newer;
   }
-  return completed(map->value_or(founding_map(survivor.identity.shards)));
+  return with_missing_groups(map->value_or(founding_map(survivor.identity.shards)));
 }
 
 // Plans the new cluster, and changes nothing. `cluster_id` is 32 random hex digits, and `now_ms` is

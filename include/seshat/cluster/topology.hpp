@@ -108,11 +108,12 @@ struct Topology {
                        (shard.is_led || leader->connected || leader->id == topology.self);
     if (shard.is_placed && !is_up) shard.leader = stand_in;
     if (shard.is_placed) shard.replicas = {shard.leader};
-    const auto same = std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
-    if (same == topology.shards.end()) {
+    const auto same_leader =
+        std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
+    if (same_leader == topology.shards.end()) {
       topology.shards.push_back(std::move(shard));
     } else {
-      same->slots.insert(same->slots.end(), shard.slots.begin(), shard.slots.end());
+      same_leader->slots.insert(same_leader->slots.end(), shard.slots.begin(), shard.slots.end());
     }
   }
   return topology;
@@ -129,7 +130,7 @@ struct MemberStatus {
   bool connected = false;  // whether the member is this node or is connected to it
   bool is_self = false;
   std::optional<NodeStatus> status = {};  // the last report; nullopt: none has arrived
-  std::uint64_t heard_ms_ago = 0;
+  std::uint64_t status_age_ms = 0;
 };
 
 // The members that the system group lists, each with its last report.
@@ -156,7 +157,7 @@ struct ClusterStatus {
 // The peer channel knows which peers are connected (Network::is_connected).
 class PeerStatuses {
  public:
-  struct Heard {
+  struct StatusReport {
     NodeStatus status;
     std::uint64_t at_ms = 0;
   };
@@ -174,45 +175,46 @@ class PeerStatuses {
 
   void heard(NodeId node, NodeStatus status, std::uint64_t now_ms) {
     const auto found = states_.find(node);
-    if (found != states_.end()) found->second.heard = Heard{std::move(status), now_ms};
+    if (found != states_.end()) found->second.report = StatusReport{std::move(status), now_ms};
   }
   // Records that this node refused `node`, or was refused by it. Returns true if the reason is new
   // and should be logged. A refused node retries every second, which would flood the log.
-  bool refused(NodeId node, const std::string& reason) {
+  bool record_refusal(NodeId node, const std::string& reason) {
     const auto found = states_.find(node);
     constexpr std::size_t kMaxNonMembers = 16;
     if (found == states_.end() && non_members_refused_.size() >= kMaxNonMembers) {
       non_members_refused_.clear();
     }
-    std::string& told = found == states_.end() ? non_members_refused_[node] : found->second.refused;
-    return std::exchange(told, reason) != reason;
+    std::string& logged_reason =
+        found == states_.end() ? non_members_refused_[node] : found->second.logged_refusal;
+    return std::exchange(logged_reason, reason) != reason;
   }
   // Records that this node and `node` accept each other, so that the next refusal is logged again.
   void accepted(NodeId node) {
     const auto found = states_.find(node);
-    if (found != states_.end()) found->second.refused.clear();
+    if (found != states_.end()) found->second.logged_refusal.clear();
   }
 
   // Returns the last status report of `node`, or null if there is none.
-  [[nodiscard]] const Heard* last_heard(NodeId node) const {
+  [[nodiscard]] const StatusReport* last_status_report(NodeId node) const {
     const State* state = find(node);
-    return state != nullptr && state->heard ? &*state->heard : nullptr;
+    return state != nullptr && state->report ? &*state->report : nullptr;
   }
-  // Returns the last status of `node`, or nullopt if there is none or it is older than kFreshMs.
+  // Returns the last status of `node`, or nullopt if there is none or it is older than kMaxStatusAgeMs.
   [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node, std::uint64_t now_ms) const {
     const State* state = find(node);
-    if (state == nullptr || !state->heard) return std::nullopt;
-    if (now_ms - state->heard->at_ms > kFreshMs) return std::nullopt;
-    return state->heard->status;
+    if (state == nullptr || !state->report) return std::nullopt;
+    if (now_ms - state->report->at_ms > kMaxStatusAgeMs) return std::nullopt;
+    return state->report->status;
   }
 
  private:
   // How long a status stays valid. Peers report every second, so a few reports may be late.
-  static constexpr std::uint64_t kFreshMs = 5'000;
+  static constexpr std::uint64_t kMaxStatusAgeMs = 5'000;
 
   struct State {
-    std::optional<Heard> heard;
-    std::string refused;  // the last logged reason for a refusal
+    std::optional<StatusReport> report;
+    std::string logged_refusal;  // the last logged reason for a refusal
   };
 
   [[nodiscard]] const State* find(NodeId node) const {

@@ -67,14 +67,14 @@ inline constexpr std::size_t kScoreBytes = 8;
 inline constexpr std::size_t kHashBytes = 6;
 // The fixed cost of a search in a packed collection, for OrderedMap::count_work(). Elements that
 // are compared one by one cost extra.
-inline constexpr std::uint64_t kSearchBytes = 64;
+inline constexpr std::uint64_t kSearchCostBytes = 64;
 
 // Decodes a header. Returns nullopt if the collection is packed, or the data is damaged.
 [[nodiscard]] std::optional<Header> read_header(std::string_view data);
 [[nodiscard]] std::string write_header(const Header& header, Order order);
 // Returns `data` with the database number in its header replaced by `number`. A packed collection
 // is returned unchanged. `data` must have no head (see Collection::head()).
-[[nodiscard]] inline std::string in_database(std::string_view data, std::uint32_t number) {
+[[nodiscard]] inline std::string with_database_number(std::string_view data, std::uint32_t number) {
   const std::optional<Header> header = read_header(data);
   if (!header) return std::string(data);
   std::string moved(data.substr(0, 1 + varint_bytes(header->id.slot)));
@@ -83,13 +83,13 @@ inline constexpr std::uint64_t kSearchBytes = 64;
   return moved.append(data);
 }
 // Returns the number of elements of a collection, given the data stored with its key.
-[[nodiscard]] std::uint64_t count_in(std::string_view data);
+[[nodiscard]] std::uint64_t element_count_in(std::string_view data);
 // Returns the hash that orders fields and members, and serves as a scan cursor. The algorithm must
 // never change.
 [[nodiscard]] inline std::uint64_t element_hash(std::string_view field) {
-  constexpr std::uint64_t kOddFraction = 0x9e3779b97f4a7c15;  // from the golden ratio
+  constexpr std::uint64_t kMultiplier = 0x9e3779b97f4a7c15;  // from the golden ratio
   const std::uint64_t hash = fnv1a(field);
-  return ((hash ^ hash >> 32) * kOddFraction) >> (64 - 8 * kHashBytes);
+  return ((hash ^ hash >> 32) * kMultiplier) >> (64 - 8 * kHashBytes);
 }
 
 class Collection {
@@ -109,15 +109,15 @@ class Collection {
 
   [[nodiscard]] bool failed() const { return problem() != Lookup::kFound; }
   [[nodiscard]] Lookup problem() const {
-    if (is_refused_) return Lookup::kNotInMemory;
+    if (is_over_budget_) return Lookup::kNotInMemory;
     return damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
   }
 
   // Charges work to the request's budget (see OrderedMap::count_work()). If that is exceeded, marks
   // the collection as failed and returns false.
   bool count_work(std::uint64_t bytes) {
-    is_refused_ = is_refused_ || !map_.count_work(bytes);
-    return !is_refused_;
+    is_over_budget_ = is_over_budget_ || !map_.count_work(bytes);
+    return !is_over_budget_;
   }
   [[nodiscard]] std::uint64_t read_bytes() const { return rows_ ? rows_->read_bytes() : 0; }
   [[nodiscard]] std::uint64_t written_bytes() const { return rows_ ? rows_->written_bytes() : 0; }
@@ -134,7 +134,7 @@ class Collection {
 
   // Looks up a key and returns its rank. If the key is absent, this is the rank at which it would
   // be inserted.
-  [[nodiscard]] Tree::Place find(std::string_view key);
+  [[nodiscard]] Tree::Position find(std::string_view key);
   // Returns the value of the element that find() has found. It is valid until the next call.
   [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : value_; }
   // Visits a range of ranks, as Tree::visit() does. An element is valid only during its callback.
@@ -180,7 +180,9 @@ class Collection {
     key_ = hashed(key);
     return key_;
   }
-  [[nodiscard]] std::string_view keep(std::string_view bytes) { return kept_.emplace_front(bytes); }
+  [[nodiscard]] std::string_view store_copy(std::string_view bytes) {
+    return owned_bytes_.emplace_front(bytes);
+  }
 
   const OrderedMap& map_;
   Batch* batch_;
@@ -188,13 +190,14 @@ class Collection {
   const NewId new_id_;
   std::string data_;
   bool damaged_ = false;
-  bool is_refused_ = false;  // OrderedMap::count_work() has returned false
+  bool is_over_budget_ = false;  // OrderedMap::count_work() has returned false
   bool has_shrunk_ = false;
   bool has_made_tree_ = false;  // the tree is new, so no stored value refers to its pages yet
   // The state of a packed collection.
   Page page_;
   std::size_t page_bytes_ = 0;
-  std::forward_list<std::string> kept_;  // owns the keys and values that were added to `page_`
+  std::forward_list<std::string>
+      owned_bytes_;  // owns the keys and values that were added to `page_`
   std::string_view value_;
   // The state of a collection that is a tree.
   Header header_;
@@ -269,7 +272,7 @@ inline std::string write_header(const Header& header, Order order) {
   return data;
 }
 
-inline std::uint64_t count_in(std::string_view data) {
+inline std::uint64_t element_count_in(std::string_view data) {
   if (const auto header = read_header(data)) return header->root.count;
   (void)collection_detail::take_head(data);
   Page page;
@@ -289,7 +292,7 @@ inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_v
     damaged_ = !decode(elements, page_) || !page_.is_leaf();
     if (damaged_) page_ = {};
     page_bytes_ = elements.size();
-    count_work(page_.entries.size() * kDecodeBytes);
+    count_work(page_.entries.size() * kDecodeCostBytes);
   }
 }
 
@@ -307,7 +310,7 @@ inline std::string Collection::encoded() {
   if (tree_ && has_shrunk_) pack_if_small();
   if (tree_) return write_header(header_, order_);
   std::string elements;
-  count_work(page_.entries.size() * kDecodeBytes);
+  count_work(page_.entries.size() * kDecodeCostBytes);
   encode(page_, elements);
   if (header_.head.empty()) return elements;
   std::string data;
@@ -318,7 +321,7 @@ inline std::string Collection::encoded() {
 // ---- From one form to the other
 
 inline void Collection::unpack_if_large() {
-  if (page_bytes_ <= kPackedBytes || damaged_) return;
+  if (page_bytes_ <= kMaxPackedBytes || damaged_) return;
   header_.id = new_id_();
   has_made_tree_ = true;
   header_.numbers = {};
@@ -334,14 +337,14 @@ inline void Collection::unpack_if_large() {
     members_->put(hashed(entry.key.substr(kScoreBytes)), entry.key.substr(0, kScoreBytes));
   }
   page_ = {};
-  kept_.clear();
+  owned_bytes_.clear();
 }
 
 // Converts a tree back to the packed form if it is small enough. Its pages become garbage. If the
 // stored value refers to them, the caller drops them when it replaces that value. Otherwise this
 // function drops them.
 inline void Collection::pack_if_small() {
-  if (size() > kUnpackedBytes / 2 || failed()) return;
+  if (size() > kMinTreeBytes / 2 || failed()) return;
   Page page;
   std::forward_list<std::string> kept;
   std::size_t bytes = 1;
@@ -351,12 +354,12 @@ inline void Collection::pack_if_small() {
     page.entries.push_back(
         small_element(kept.emplace_front(key), kept.emplace_front(element.value)));
     bytes += size_bytes(page.entries.back(), true);
-    return bytes < kUnpackedBytes;
+    return bytes < kMinTreeBytes;
   });
-  if (failed() || bytes >= kUnpackedBytes) return;
+  if (failed() || bytes >= kMinTreeBytes) return;
   if (has_made_tree_) rows_->drop_all();
   page_ = std::move(page);
-  kept_ = std::move(kept);
+  owned_bytes_ = std::move(kept);
   page_bytes_ = bytes;
   members_.reset();
   tree_.reset();
@@ -365,7 +368,7 @@ inline void Collection::pack_if_small() {
 
 // ---- Reading
 
-inline Tree::Place Collection::find(std::string_view key) {
+inline Tree::Position Collection::find(std::string_view key) {
   if (tree_) return tree_->find(tree_key(key));
   const auto begin = page_.entries.begin();
   const auto end = page_.entries.end();
@@ -378,7 +381,7 @@ inline Tree::Place Collection::find(std::string_view key) {
   const bool found = at != end && at->key == key;
   value_ = found ? at->value : std::string_view();
   const auto rank = static_cast<std::uint64_t>(at - begin);
-  count_work(kSearchBytes + (order_ == Order::kHash ? 4 * rank : 0));
+  count_work(kSearchCostBytes + (order_ == Order::kHash ? 4 * rank : 0));
   return {rank, found};
 }
 
@@ -393,7 +396,7 @@ bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direc
   }
   if (first >= size()) return !failed();
   count = std::min(count, size() - first);
-  if (!count_work(count * kVisitBytes)) return false;
+  if (!count_work(count * kVisitCostBytes)) return false;
   for (std::uint64_t i = 0; i < count; ++i) {
     const std::uint64_t at = direction == Direction::kForward ? first + i : first + count - 1 - i;
     const Entry& entry = page_.entries[static_cast<std::size_t>(at)];
@@ -441,7 +444,7 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
 
 inline bool Collection::put(std::string_view key, std::string_view value) {
   if (tree_) return tree_->put(tree_key(key), value);
-  const Tree::Place place = find(key);
+  const Tree::Position place = find(key);
   if (place.found) {
     replace_at(place.rank, value);
   } else {
@@ -453,7 +456,7 @@ inline bool Collection::put(std::string_view key, std::string_view value) {
 inline bool Collection::erase(std::string_view key) {
   has_shrunk_ = true;
   if (tree_) return tree_->erase(tree_key(key));
-  const Tree::Place place = find(key);
+  const Tree::Position place = find(key);
   if (place.found) erase_range(place.rank, 1);
   return place.found;
 }
@@ -461,7 +464,7 @@ inline bool Collection::erase(std::string_view key) {
 inline void Collection::insert_at(std::uint64_t rank, std::string_view key,
                                   std::string_view value) {
   if (tree_) return tree_->insert_at(rank, key, value);
-  const Entry entry = small_element(keep(key), keep(value));
+  const Entry entry = small_element(store_copy(key), store_copy(value));
   page_.entries.insert(page_.entries.begin() + static_cast<std::ptrdiff_t>(rank), entry);
   page_bytes_ += size_bytes(entry, true);
   unpack_if_large();
@@ -472,7 +475,7 @@ inline void Collection::replace_at(std::uint64_t rank, std::string_view value) {
   if (tree_) return tree_->replace_at(rank, value);
   Entry& entry = page_.entries.at(static_cast<std::size_t>(rank));
   page_bytes_ -= size_bytes(entry, true);
-  entry = small_element(entry.key, keep(value));
+  entry = small_element(entry.key, store_copy(value));
   page_bytes_ += size_bytes(entry, true);
   unpack_if_large();
 }
@@ -494,7 +497,7 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
   }
   if (elements.empty()) return added;
   if (order_ != Order::kHash) return added + tree_->put_all(elements);
-  if (!count_work(elements.size() * kSortBytes)) return added;
+  if (!count_work(elements.size() * kSortCostBytes)) return added;
   std::vector<std::string> keys;
   keys.reserve(elements.size());  // keeps the views in `sorted` valid
   std::vector<Element> sorted;
@@ -519,7 +522,7 @@ inline std::uint64_t Collection::erase_all(std::span<const std::string_view> key
     return erased;
   }
   if (order_ != Order::kHash) return tree_->erase_all(keys);
-  if (!count_work(keys.size() * kSortBytes)) return erased;
+  if (!count_work(keys.size() * kSortCostBytes)) return erased;
   std::vector<std::string> sorted;
   sorted.reserve(keys.size());
   for (const std::string_view key : keys) sorted.push_back(hashed(key));

@@ -59,7 +59,7 @@ struct PendingEntry {
     ByteReader in(value);
     return {in.number32(), in.number(), in.number()};
   }
-  [[nodiscard]] std::string written() const {
+  [[nodiscard]] std::string encoded() const {
     std::string value;
     append_varint(value, consumer);
     append_varint(value, delivered_ms);
@@ -80,7 +80,7 @@ class ConsumerGroup {
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the group's number, which is part of the keys of its consumers and pending entries.
   [[nodiscard]] std::uint32_t number() const { return number_; }
-  [[nodiscard]] static std::uint32_t number_in(std::string_view key) {
+  [[nodiscard]] static std::uint32_t group_number_in(std::string_view key) {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
     return static_cast<std::uint32_t>(read_big_endian(number));
   }
@@ -105,7 +105,7 @@ class ConsumerGroup {
   std::uint64_t erase_consumer(std::string_view name);
   [[nodiscard]] std::uint64_t consumer_count() { return stream_.with_prefix(key(kConsumer)).count; }
   [[nodiscard]] std::string name_of(std::uint32_t consumer) {
-    if (!elements_.find(numbered(kName, consumer)).found) return {};
+    if (!elements_.find(key_prefix(kName, consumer)).found) return {};
     return std::string(elements_.value());
   }
   // Calls visit(name, consumer) for each consumer, until it returns false.
@@ -113,24 +113,24 @@ class ConsumerGroup {
   void visit_consumers(Visit visit);
 
   // ---- Pending entries, of the group or of one consumer
-  using OfConsumer = std::optional<std::uint32_t>;
+  using ConsumerFilter = std::optional<std::uint32_t>;
   [[nodiscard]] std::optional<PendingEntry> pending(const StreamId& id) {
     if (!elements_.find(key(id)).found) return std::nullopt;
     return PendingEntry::read(elements_.value());
   }
-  [[nodiscard]] std::uint64_t pending_count(OfConsumer consumer = {});
+  [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
   // Calls visit(id, entry) for ids from `first` to `last`, until it returns false. visit() may read
   // the stream, but must not change it.
   template <class Visit>
-  void visit_pending(const StreamId& first, const StreamId& last, OfConsumer consumer, Visit visit,
-                     Direction direction = Direction::kForward);
+  void visit_pending(const StreamId& first, const StreamId& last, ConsumerFilter consumer,
+                     Visit visit, Direction direction = Direction::kForward);
 
   // Makes entries pending for this consumer, and no longer for any other. The ids must ascend.
   void deliver(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
   // Adds or changes one pending entry. `before` must be the current result of pending(id).
   void assign(const StreamId& id, const PendingEntry& entry,
               const std::optional<PendingEntry>& before) {
-    elements_.put(key(id), entry.written());
+    elements_.put(key(id), entry.encoded());
     if (before && before->consumer == entry.consumer) return;
     if (before) elements_.erase(key(id, before->consumer));
     elements_.put(key(id, entry.consumer), {});
@@ -147,29 +147,29 @@ class ConsumerGroup {
   // Decodes an element of a group, and calls on_consumer(name, consumer) or on_pending(id, entry).
   // Skips elements that are only index entries.
   template <class OnConsumer, class OnPending>
-  static void describe(const Element& element, OnConsumer on_consumer, OnPending on_pending);
+  static void decode_element(const Element& element, OnConsumer on_consumer, OnPending on_pending);
 
  private:
   enum Part : char { kConsumer = '\x01', kName = '\x02', kPending = '\x03', kByConsumer = '\x04' };
 
-  [[nodiscard]] std::string key(Part part) const { return numbered(part, {}); }
+  [[nodiscard]] std::string key(Part part) const { return key_prefix(part, {}); }
   [[nodiscard]] std::string key(Part part, std::string_view rest) const {
-    return numbered(part, {}).append(rest);
+    return key_prefix(part, {}).append(rest);
   }
-  [[nodiscard]] std::string key(const StreamId& id, OfConsumer consumer = {}) const {
-    std::string key = numbered(consumer ? kByConsumer : kPending, consumer);
+  [[nodiscard]] std::string key(const StreamId& id, ConsumerFilter consumer = {}) const {
+    std::string key = key_prefix(consumer ? kByConsumer : kPending, consumer);
     Stream::append_id(key, id);
     return key;
   }
-  [[nodiscard]] std::string numbered(Part part, OfConsumer consumer) const {
-    std::string key(1, Stream::kMemberKey);
+  [[nodiscard]] std::string key_prefix(Part part, ConsumerFilter consumer) const {
+    std::string key(1, Stream::kGroupElementKey);
     append_big_endian(key, number_, 4);
     key += static_cast<char>(part);
     if (consumer) append_big_endian(key, *consumer, 4);
     return key;
   }
   // Removes these entries from the pending lists of their current consumers.
-  void take_back(std::span<const StreamId> ids);
+  void unassign(std::span<const StreamId> ids);
 
   Stream& stream_;
   Collection& elements_;
@@ -217,9 +217,9 @@ inline void ConsumerGroup::set(const StreamId& last_id, const EntriesRead& entri
 }
 
 inline void ConsumerGroup::erase() {
-  std::string all = key(kConsumer);
-  all.pop_back();
-  const Stream::Range range = stream_.with_prefix(std::move(all));
+  std::string group_prefix = key(kConsumer);
+  group_prefix.pop_back();
+  const Stream::Range range = stream_.with_prefix(std::move(group_prefix));
   elements_.erase_range(range.first, range.count);
   elements_.erase(Stream::kGroupKey + name_);
   stream_.set_dirty();  // wakes clients that wait in this group
@@ -239,25 +239,27 @@ inline std::uint32_t ConsumerGroup::add_consumer(std::string_view name, std::uin
   append_varint(value, now_ms);
   append_varint(value, active_ms);
   elements_.put(key(kConsumer, name), value);
-  if (!known) elements_.put(numbered(kName, number), name);
+  if (!known) elements_.put(key_prefix(kName, number), name);
   return number;
 }
 
 inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
   const std::optional<Consumer> known = consumer(name);
   if (!known) return 0;
-  const Stream::Range own = stream_.with_prefix(numbered(kByConsumer, known->number));
+  const Stream::Range consumer_range = stream_.with_prefix(key_prefix(kByConsumer, known->number));
   std::vector<std::string> pending;
-  elements_.visit(own.first, own.count, Direction::kForward, [&](const Element& element) {
-    const std::size_t id_at = element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-    pending.push_back(key(kPending, element.key.substr(id_at)));
-    return true;
-  });
-  elements_.erase_range(own.first, own.count);
+  elements_.visit(consumer_range.first, consumer_range.count, Direction::kForward,
+                  [&](const Element& element) {
+                    const std::size_t id_at =
+                        element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
+                    pending.push_back(key(kPending, element.key.substr(id_at)));
+                    return true;
+                  });
+  elements_.erase_range(consumer_range.first, consumer_range.count);
   elements_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
-  elements_.erase(numbered(kName, known->number));
+  elements_.erase(key_prefix(kName, known->number));
   elements_.erase(key(kConsumer, name));
-  return own.count;
+  return consumer_range.count;
 }
 
 template <class Visit>
@@ -272,27 +274,28 @@ void ConsumerGroup::visit_consumers(Visit visit) {
 // ---- Elements -----------------------------------------------------------------------------------
 
 template <class OnConsumer, class OnPending>
-void ConsumerGroup::describe(const Element& element, OnConsumer on_consumer, OnPending on_pending) {
-  constexpr std::size_t kPartAt = 5;
-  if (element.key.size() <= kPartAt) return;
-  const std::string_view rest = element.key.substr(kPartAt + 1);
-  if (element.key[kPartAt] == kConsumer) on_consumer(rest, Consumer::read(element.value));
-  if (element.key[kPartAt] != kPending) return;
+void ConsumerGroup::decode_element(const Element& element, OnConsumer on_consumer,
+                                   OnPending on_pending) {
+  constexpr std::size_t kPartOffset = 5;
+  if (element.key.size() <= kPartOffset) return;
+  const std::string_view rest = element.key.substr(kPartOffset + 1);
+  if (element.key[kPartOffset] == kConsumer) on_consumer(rest, Consumer::read(element.value));
+  if (element.key[kPartOffset] != kPending) return;
   on_pending(Stream::read_id(rest), PendingEntry::read(element.value));
 }
 
 // ---- Pending entries ----------------------------------------------------------------------------
 
-inline std::uint64_t ConsumerGroup::pending_count(OfConsumer consumer) {
-  return stream_.with_prefix(numbered(consumer ? kByConsumer : kPending, consumer)).count;
+inline std::uint64_t ConsumerGroup::pending_count(ConsumerFilter consumer) {
+  return stream_.with_prefix(key_prefix(consumer ? kByConsumer : kPending, consumer)).count;
 }
 
 template <class Visit>
-void ConsumerGroup::visit_pending(const StreamId& first, const StreamId& last, OfConsumer consumer,
-                                  Visit visit, Direction direction) {
+void ConsumerGroup::visit_pending(const StreamId& first, const StreamId& last,
+                                  ConsumerFilter consumer, Visit visit, Direction direction) {
   if (first > last) return;
   const std::uint64_t from = elements_.find(key(first, consumer)).rank;
-  const Tree::Place end = elements_.find(key(last, consumer));
+  const Tree::Position end = elements_.find(key(last, consumer));
   const std::uint64_t to = end.rank + (end.found ? 1 : 0);
   elements_.visit(from, to - std::min(from, to), direction, [&](const Element& element) {
     const std::size_t id_at = element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
@@ -307,8 +310,8 @@ inline void ConsumerGroup::deliver(std::span<const StreamId> ids, std::uint32_t 
                                    std::uint64_t now_ms) {
   if (ids.empty()) return;
   // Some ids may already be pending if XGROUP SETID has moved the group backwards.
-  take_back(ids);
-  const std::string value = PendingEntry{consumer, now_ms, 1}.written();
+  unassign(ids);
+  const std::string value = PendingEntry{consumer, now_ms, 1}.encoded();
   std::vector<std::string> keys;
   keys.reserve(2 * ids.size());
   std::vector<Element> elements;
@@ -320,16 +323,16 @@ inline void ConsumerGroup::deliver(std::span<const StreamId> ids, std::uint32_t 
   elements_.put_all(elements);
 }
 
-inline void ConsumerGroup::take_back(std::span<const StreamId> ids) {
+inline void ConsumerGroup::unassign(std::span<const StreamId> ids) {
   std::vector<std::string> keys;
-  const auto take = [&](const StreamId& id, const PendingEntry& entry) {
+  const auto collect_key = [&](const StreamId& id, const PendingEntry& entry) {
     if (std::ranges::binary_search(ids, id)) keys.push_back(key(id, entry.consumer));
     return true;
   };
   if (ids.size() > 1) {
-    visit_pending(ids.front(), ids.back(), {}, take);
+    visit_pending(ids.front(), ids.back(), {}, collect_key);
   } else if (const auto entry = pending(ids.front())) {
-    take(ids.front(), *entry);
+    collect_key(ids.front(), *entry);
   }
   for (const std::string& key : keys) elements_.erase(key);
 }

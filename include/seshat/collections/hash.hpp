@@ -65,7 +65,7 @@ class Hash {
     const auto stored = FieldTimes::of(data);
     if (!stored) return;
     times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
-    if (stored->first_ms <= now_ms) expired_ = count_expired_by(now_ms);
+    if (stored->first_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
   Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::NewId new_id)
       : fields_(batch, data, Order::kHash, new_id),
@@ -75,12 +75,12 @@ class Hash {
     const auto stored = FieldTimes::of(data);
     if (!stored) return;
     times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, new_id_);
-    if (stored->first_ms <= now_ms) expired_ = count_expired_by(now_ms);
+    if (stored->first_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
 
   // Lets visit() search for the live fields, instead of skipping expired ones, if nearly all have
   // expired. The hash must not change afterwards.
-  void allow_search() { may_search_ = true; }
+  void allow_live_field_search() { may_search_ = true; }
 
   // Returns the stored fields, including expired ones.
   [[nodiscard]] Collection& collection() { return fields_; }
@@ -88,7 +88,7 @@ class Hash {
   [[nodiscard]] Collection* times() { return times_ ? &times_->collection() : nullptr; }
   [[nodiscard]] bool failed() const { return fields_.failed() || (times_ && times_->failed()); }
   [[nodiscard]] std::uint64_t size() const {
-    return fields_.size() - std::min(expired_, fields_.size());
+    return fields_.size() - std::min(expired_count_, fields_.size());
   }
   [[nodiscard]] bool empty() const { return size() == 0; }
   [[nodiscard]] std::string encoded() {
@@ -104,8 +104,8 @@ class Hash {
 
   // ---- Fields
 
-  [[nodiscard]] Tree::Place find(std::string_view field) {
-    return is_expired(field) ? Tree::Place{} : fields_.find(field);
+  [[nodiscard]] Tree::Position find(std::string_view field) {
+    return is_expired(field) ? Tree::Position{} : fields_.find(field);
   }
   [[nodiscard]] std::string_view value() { return fields_.value(); }
   template <class Visit>
@@ -150,10 +150,10 @@ class Hash {
   // store the hash only if the result is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!times_) return fields_.erase_all(fields);
-    std::vector<std::string_view> others(fields.begin(), fields.end());
-    std::erase_if(others, [this](std::string_view field) { return is_expired(field); });
-    for (const std::string_view field : others) times_->erase(field);
-    return fields_.erase_all(others);
+    std::vector<std::string_view> live_fields(fields.begin(), fields.end());
+    std::erase_if(live_fields, [this](std::string_view field) { return is_expired(field); });
+    for (const std::string_view field : live_fields) times_->erase(field);
+    return fields_.erase_all(live_fields);
   }
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
@@ -165,7 +165,7 @@ class Hash {
   // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
   // in the future.
   void set_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
-    if (is_expired(field)) --expired_;
+    if (is_expired(field)) --expired_count_;
     if (!at_ms) {
       if (times_) times_->erase(field);
       return;
@@ -180,23 +180,23 @@ class Hash {
     times_->add_all(times);
   }
   // Returns whether a field that is live now will have expired by the time `ms`.
-  [[nodiscard]] bool loses_field_by(std::uint64_t ms) {
-    return times_ && count_expired_by(ms) > expired_;
+  [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
+    return times_ && count_expired_by(ms) > expired_count_;
   }
   // Removes some of the expired fields, the oldest first.
   void remove_expired() {
-    constexpr std::uint64_t kAtOnce = 256;
-    constexpr std::size_t kBytesAtOnce = 64 << 10;
-    if (expired_ == 0) return;
+    constexpr std::uint64_t kMaxFieldsPerCall = 256;
+    constexpr std::size_t kMaxBytesPerCall = 64 << 10;
+    if (expired_count_ == 0) return;
     std::vector<std::string> names;
     std::size_t size_bytes = 0;
-    times_->visit(0, std::min(expired_, kAtOnce), Direction::kForward,
+    times_->visit(0, std::min(expired_count_, kMaxFieldsPerCall), Direction::kForward,
                   [&](std::string_view field, double) {
-                    return (size_bytes += names.emplace_back(field).size()) < kBytesAtOnce;
+                    return (size_bytes += names.emplace_back(field).size()) < kMaxBytesPerCall;
                   });
     times_->erase_range(0, names.size());
     fields_.erase_all(std::vector<std::string_view>(names.begin(), names.end()));
-    expired_ -= names.size();
+    expired_count_ -= names.size();
   }
 
  private:
@@ -204,7 +204,7 @@ class Hash {
     return times_->count_up_to(static_cast<double>(ms));
   }
   [[nodiscard]] bool is_expired(std::string_view field) {
-    return expired_ != 0 && expiry(field).value_or(now_ms_ + 1) <= now_ms_;
+    return expired_count_ != 0 && expiry(field).value_or(now_ms_ + 1) <= now_ms_;
   }
   [[nodiscard]] std::uint64_t time_at(std::uint64_t rank) {
     double found = 0;
@@ -217,8 +217,8 @@ class Hash {
   // Converts a rank among the live fields to a rank among all stored fields. The hash must not
   // change between calls.
   [[nodiscard]] std::uint64_t stored_rank(std::uint64_t rank) {
-    if (expired_ != 0 && gaps_.empty()) {
-      times_->visit(0, expired_, Direction::kForward, [&](std::string_view field, double) {
+    if (expired_count_ != 0 && gaps_.empty()) {
+      times_->visit(0, expired_count_, Direction::kForward, [&](std::string_view field, double) {
         gaps_.push_back(fields_.find(field).rank);
         return !failed();
       });
@@ -231,10 +231,10 @@ class Hash {
   // Fills live_ranks_ and returns true, unless it is cheaper to skip the expired fields one by one.
   bool find_few_live_ranks() {
     constexpr std::uint64_t kFieldsPerSearch = 32;
-    if (!may_search_ || expired_ <= kFieldsPerSearch * size() || fields_.is_packed() ||
+    if (!may_search_ || expired_count_ <= kFieldsPerSearch * size() || fields_.is_packed() ||
         times()->is_packed())
       return false;
-    times_->visit(expired_, times_->size() - expired_, Direction::kForward,
+    times_->visit(expired_count_, times_->size() - expired_count_, Direction::kForward,
                   [&](std::string_view field, double) {
                     live_ranks_.push_back(fields_.find(field).rank);
                     return !failed();
@@ -265,7 +265,7 @@ class Hash {
   Batch* const batch_ = nullptr;
   const Collection::NewId new_id_;
   std::unique_ptr<SortedSet> times_;
-  std::uint64_t expired_ = 0;        // number of expired fields; they come first in times_
+  std::uint64_t expired_count_ = 0;  // number of expired fields; they come first in times_
   std::vector<std::uint64_t> gaps_;  // for each expired field, the number of live fields before it
   bool may_search_ = false;
   std::vector<std::uint64_t> live_ranks_;  // ranks in fields_; empty: not searched yet

@@ -31,18 +31,18 @@ namespace seshat::collections {
 
 // These constants decide which rows a replica has, so they must be the same on all replicas. They
 // change only with a new record version.
-inline constexpr std::size_t kSplitBytes = 2048;     // a page that is larger is split
-inline constexpr std::size_t kSmallBytes = 512;      // a smaller page may be merged with a sibling
-inline constexpr std::size_t kMergedBytes = 1536;    // the largest page that a merge may produce
-inline constexpr std::size_t kInlineBytes = 512;     // a larger element has a row of its own
-inline constexpr std::size_t kKeyPartBytes = 128;    // key prefix of a large element in its page
-inline constexpr std::size_t kPackedBytes = 4096;    // a larger collection becomes a tree
-inline constexpr std::size_t kUnpackedBytes = 1024;  // a smaller tree is packed again
+inline constexpr std::size_t kSplitBytes = 2048;      // a page that is larger is split
+inline constexpr std::size_t kMergeBelowBytes = 512;  // a smaller page may be merged with a sibling
+inline constexpr std::size_t kMaxMergedBytes = 1536;  // the largest page that a merge may produce
+inline constexpr std::size_t kMaxInlineBytes = 512;   // a larger element has a row of its own
+inline constexpr std::size_t kKeyPrefixBytes = 128;   // key prefix of a large element in its page
+inline constexpr std::size_t kMaxPackedBytes = 4096;  // a larger collection becomes a tree
+inline constexpr std::size_t kMinTreeBytes = 1024;    // a smaller tree is packed again
 
 // An element of a leaf, or a child of an inner page. The views point into the bytes of the page or,
 // for new and changed entries, into buffers of the caller.
 struct Entry {
-  std::string_view key = {};  // an element's key (only a prefix if large), or a child's separator
+  std::string_view key = {};    // an element's key (only a prefix if large), or a child's separator
   std::string_view value = {};  // empty for a large element
   std::uint64_t row = 0;        // a child's page, or a large element's overflow row; otherwise 0
   std::uint64_t count = 1;      // number of elements below a child; 1 for an element
@@ -190,7 +190,7 @@ inline void read_element(ByteReader& in, Entry& entry) {
   const auto key_bytes = static_cast<std::size_t>(key / 2);
   const auto value_bytes = static_cast<std::size_t>(in.number());
   entry.row = is_large ? in.number() : 0;
-  entry.key = in.bytes(is_large && key_bytes > kKeyPartBytes ? kKeyPartBytes : key_bytes);
+  entry.key = in.bytes(is_large && key_bytes > kKeyPrefixBytes ? kKeyPrefixBytes : key_bytes);
   entry.value = in.bytes(is_large ? 0 : value_bytes);
   entry.count = 1;
   entry.key_bytes = key_bytes;
@@ -240,7 +240,7 @@ inline void encode(const Page& page, std::string& out) {
 
 // `flatten` keeps the reader in registers, also with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  constexpr std::size_t kFewEntries = 12;  // small blocks are much cheaper to allocate
+  constexpr std::size_t kInitialEntries = 12;  // small blocks are much cheaper to allocate
   ByteReader in(bytes);
   const std::string_view level = in.bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
@@ -248,7 +248,7 @@ inline void encode(const Page& page, std::string& out) {
   while (!in.at_end()) {
     const auto read_bytes = static_cast<std::size_t>(in.position() - bytes.data());
     if (count == page.entries.size())
-      page.entries.resize(kFewEntries + count * bytes.size() / read_bytes);
+      page.entries.resize(kInitialEntries + count * bytes.size() / read_bytes);
     count += page_detail::read_entries(in, page.is_leaf(), std::span(page.entries).subspan(count));
   }
   page.entries.resize(count);

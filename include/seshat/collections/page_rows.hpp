@@ -67,9 +67,9 @@ struct PageNumbers {
 };
 
 // Costs for each element, which OrderedMap::count_work() is charged in addition to the bytes read.
-inline constexpr std::uint64_t kDecodeBytes = 10;  // cost of decoding or encoding an element
-inline constexpr std::uint64_t kVisitBytes = 50;   // cost of visiting an element
-inline constexpr std::uint64_t kSortBytes = 600;   // cost of hashing and sorting an element
+inline constexpr std::uint64_t kDecodeCostBytes = 10;  // cost of decoding or encoding an element
+inline constexpr std::uint64_t kVisitCostBytes = 50;   // cost of visiting an element
+inline constexpr std::uint64_t kSortCostBytes = 600;   // cost of hashing and sorting an element
 
 class PageRows {
  public:
@@ -96,7 +96,9 @@ class PageRows {
   // Reads a page into `bytes`. Returns false if its row can't be read.
   [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
   // Charges the request's budget for searches in pages that were already read.
-  bool search(std::uint64_t elements = 1) { return count_work(elements * kLookupBytes); }
+  bool count_searches(std::uint64_t elements = 1) {
+    return count_work(elements * kLookupCostBytes);
+  }
   bool count_work(std::uint64_t bytes) {
     return map_.count_work(bytes) || fail(Lookup::kNotInMemory);
   }
@@ -146,14 +148,14 @@ class PageRows {
 
 struct Sweep {
   std::vector<std::string> rows;  // keys of the rows to remove
-  bool is_complete = false;  // `rows` ends with the garbage row itself; if false, sweep again
+  bool is_complete = false;       // `rows` ends with the garbage row itself; if false, sweep again
 };
 
-// Finds up to `most` rows that `garbage_row` marks for removal. Returns kFound, or why a row could
+// Finds up to `max_rows` rows that `garbage_row` marks for removal. Returns kFound, or why a row could
 // not be read. A subtree is swept from its leaves upwards, so that an interrupted sweep can resume.
 // `swept_until` is the last row that the previous call found for this garbage row.
-[[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t most,
-                           Sweep& found, std::string_view swept_until = {});
+[[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row,
+                           std::size_t max_rows, Sweep& found, std::string_view swept_until = {});
 
 // =================================================================================================
 // Bodies
@@ -201,7 +203,7 @@ inline std::string page_row(std::string_view collection, std::uint64_t page) {
 // Adds the rows of a subtree to `found`, children first. Skips missing pages, which an earlier
 // sweep has removed.
 inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std::uint64_t number,
-                         std::size_t most, Sweep& found) {
+                         std::size_t max_rows, Sweep& found) {
   const std::string row = page_row(collection, number);
   std::string bytes;
   const Lookup lookup = map.get(row, bytes);
@@ -209,21 +211,21 @@ inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std
   Page page;
   if (!decode(bytes, page)) return Lookup::kFailed;
   for (const Entry& entry : page.entries) {
-    if (found.rows.size() >= most) return Lookup::kFound;
+    if (found.rows.size() >= max_rows) return Lookup::kFound;
     if (page.is_leaf()) {
       if (entry.row != 0) found.rows.push_back(page_row(collection, entry.row));
       continue;
     }
-    const Lookup below = sweep_page(map, collection, entry.row, most, found);
+    const Lookup below = sweep_page(map, collection, entry.row, max_rows, found);
     if (below != Lookup::kFound) return below;
   }
-  if (found.rows.size() < most) found.rows.push_back(row);
+  if (found.rows.size() < max_rows) found.rows.push_back(row);
   return Lookup::kFound;
 }
 
 }  // namespace garbage_detail
 
-inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t most,
+inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t max_rows,
                     Sweep& found, std::string_view swept_until) {
   found = {};
   std::string collection(garbage_row.substr(0, kCollectionKeyBytes));
@@ -236,13 +238,13 @@ inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::si
     const std::string_view from = swept_until.empty() ? collection : swept_until;
     lookup = map.scan(from, end, [&](std::string_view row, std::string_view) {
       found.rows.emplace_back(row);
-      return found.rows.size() < most;
+      return found.rows.size() < max_rows;
     });
   } else {
     const std::uint64_t number = read_big_endian(page);
-    lookup = garbage_detail::sweep_page(map, collection, number, most, found);
+    lookup = garbage_detail::sweep_page(map, collection, number, max_rows, found);
   }
-  if (lookup != Lookup::kFound || found.rows.size() >= most) return lookup;
+  if (lookup != Lookup::kFound || found.rows.size() >= max_rows) return lookup;
   found.rows.emplace_back(garbage_row);
   found.is_complete = true;
   return Lookup::kFound;

@@ -115,15 +115,15 @@ class SortedSet {
   void erase_range(std::uint64_t first, std::uint64_t count);
   // Makes erase_range() read fewer members at a time if they are large. This affects which pages
   // are written, so all replicas must make the same choice.
-  void limit_memory() { max_bytes_at_once_ = 16 << 20; }
+  void limit_memory() { max_batch_bytes_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
-  static constexpr std::uint64_t kAtOnce = 65'536;
+  static constexpr std::uint64_t kMaxMembersPerBatch = 65'536;
   // These remove a range of members from the member-to-score tree, or add it. They return how many
   // members they processed, which may be fewer than `count`.
-  std::uint64_t forget_members(std::uint64_t first, std::uint64_t count);
-  std::uint64_t remember_members(std::uint64_t first, std::uint64_t count);
+  std::uint64_t unindex_members(std::uint64_t first, std::uint64_t count);
+  std::uint64_t index_members(std::uint64_t first, std::uint64_t count);
   // Inserts pairs of hashed member and encoded score into the member-to-score tree.
   void put_members(std::vector<std::pair<std::string, std::string>> by_name) {
     std::ranges::sort(by_name);
@@ -134,7 +134,7 @@ class SortedSet {
   }
 
   Collection elements_;
-  std::uint64_t max_bytes_at_once_ = Budget::kUnlimited;
+  std::uint64_t max_batch_bytes_ = Budget::kUnlimited;
 };
 
 // =================================================================================================
@@ -191,9 +191,9 @@ std::uint64_t SortedSet::scan(std::uint64_t cursor, std::uint64_t count, Visit v
 inline void SortedSet::put(std::string_view member, double score,
                            const std::optional<double>& before) {
   if (before) elements_.erase(score_key(*before, member));
-  const bool has_members = elements_.members() != nullptr;
+  const bool has_member_tree = elements_.members() != nullptr;
   elements_.put(score_key(score, member), {});
-  if (!has_members) return;  // if put() has unpacked the set, both trees have the member
+  if (!has_member_tree) return;  // if put() has unpacked the set, both trees have the member
   elements_.members()->put(Collection::hashed(member), score_key(score, {}));
 }
 
@@ -201,7 +201,7 @@ inline void SortedSet::add_all(std::span<const Scored> members) {
   for (; elements_.is_packed() && !members.empty(); members = members.subspan(1)) {
     put(members.front().member, members.front().score, std::nullopt);
   }
-  if (members.empty() || !elements_.count_work(members.size() * kSortBytes)) return;
+  if (members.empty() || !elements_.count_work(members.size() * kSortCostBytes)) return;
   std::vector<std::string> keys;
   std::vector<std::pair<std::string, std::string>> by_name;
   keys.reserve(members.size());
@@ -218,28 +218,29 @@ inline void SortedSet::add_all(std::span<const Scored> members) {
   put_members(std::move(by_name));
 }
 
-inline std::uint64_t SortedSet::forget_members(std::uint64_t first, std::uint64_t count) {
-  if (!elements_.count_work(count * kSortBytes)) return count;
+inline std::uint64_t SortedSet::unindex_members(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.count_work(count * kSortCostBytes)) return count;
   std::uint64_t size_bytes = 0;
-  std::vector<std::string> gone;
+  std::vector<std::string> erased_keys;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double) {
-    gone.push_back(Collection::hashed(member));
-    return (size_bytes += member.size()) < max_bytes_at_once_;
+    erased_keys.push_back(Collection::hashed(member));
+    return (size_bytes += member.size()) < max_batch_bytes_;
   });
-  std::ranges::sort(gone);
-  elements_.members()->erase_all(std::vector<std::string_view>(gone.begin(), gone.end()));
-  return size_bytes < max_bytes_at_once_ ? count : gone.size();
+  std::ranges::sort(erased_keys);
+  elements_.members()->erase_all(
+      std::vector<std::string_view>(erased_keys.begin(), erased_keys.end()));
+  return size_bytes < max_batch_bytes_ ? count : erased_keys.size();
 }
 
-inline std::uint64_t SortedSet::remember_members(std::uint64_t first, std::uint64_t count) {
-  if (!elements_.count_work(count * kSortBytes)) return count;
+inline std::uint64_t SortedSet::index_members(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.count_work(count * kSortCostBytes)) return count;
   std::uint64_t size_bytes = 0;
   std::vector<std::pair<std::string, std::string>> by_name;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
     by_name.emplace_back(Collection::hashed(member), score_key(score, {}));
-    return (size_bytes += member.size()) < max_bytes_at_once_;
+    return (size_bytes += member.size()) < max_batch_bytes_;
   });
-  if (size_bytes >= max_bytes_at_once_) count = by_name.size();
+  if (size_bytes >= max_batch_bytes_) count = by_name.size();
   put_members(std::move(by_name));
   return count;
 }
@@ -247,16 +248,16 @@ inline std::uint64_t SortedSet::remember_members(std::uint64_t first, std::uint6
 inline void SortedSet::erase_range(std::uint64_t first, std::uint64_t count) {
   first = std::min(first, size());
   count = std::min(count, size() - first);
-  const bool has_members = elements_.members() != nullptr && count > 0;
-  const bool goes_most = count > size() - count;
-  for (std::uint64_t done = 0; has_members && !goes_most && done < count;) {
-    done += forget_members(first + done, std::min(kAtOnce, count - done));
+  const bool has_member_tree = elements_.members() != nullptr && count > 0;
+  const bool erases_majority = count > size() - count;
+  for (std::uint64_t done = 0; has_member_tree && !erases_majority && done < count;) {
+    done += unindex_members(first + done, std::min(kMaxMembersPerBatch, count - done));
   }
   elements_.erase_range(first, count);
-  if (!has_members || !goes_most) return;
+  if (!has_member_tree || !erases_majority) return;
   elements_.members()->erase_range(0, elements_.members()->size());
   for (std::uint64_t done = 0; done < size();) {
-    done += remember_members(done, std::min(kAtOnce, size() - done));
+    done += index_members(done, std::min(kMaxMembersPerBatch, size() - done));
   }
 }
 

@@ -82,7 +82,7 @@ class Stream {
  public:
   // Approximate trimming (~) removes entries in blocks of this size. Redis removes whole nodes of
   // its tree, which have 100 entries by default.
-  static constexpr std::uint64_t kTrimmedTogether = 100;
+  static constexpr std::uint64_t kTrimBlockEntries = 100;
 
   struct Head {
     StreamId last_id = {};     // the highest id ever added, unless XSETID has changed it
@@ -115,14 +115,14 @@ class Stream {
   [[nodiscard]] std::uint64_t length() const { return head_.length; }
   // These return the id of the first and of the last entry, or 0-0 if the stream is empty.
   [[nodiscard]] StreamId first_id() { return id_at(0); }
-  [[nodiscard]] StreamId top_id() { return id_at(head_.length - 1); }
+  [[nodiscard]] StreamId last_entry_id() { return id_at(head_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. The common cases, reading
   // from the beginning and reading only new entries, need no search.
   [[nodiscard]] std::uint64_t position_of(const StreamId& id) {
     if (id == StreamId{} || head_.length == 0) return 0;
     if (id > head_.last_id) return head_.length;
     const std::uint64_t rank = elements_.find(key_of(id)).rank;
-    return rank - std::min(rank, others());
+    return rank - std::min(rank, group_element_count());
   }
   [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(key_of(id)).found; }
   // Returns an entry's encoded fields (see Fields), or nullopt if there is no such entry. They are
@@ -140,14 +140,14 @@ class Stream {
   [[nodiscard]] Range between(const StreamId& first, const StreamId& last) {
     if (first > last) return {};
     const std::uint64_t from = position_of(first);
-    const std::optional<StreamId> behind = next(last);
-    const std::uint64_t to = behind ? position_of(*behind) : head_.length;
+    const std::optional<StreamId> after_last = next(last);
+    const std::uint64_t to = after_last ? position_of(*after_last) : head_.length;
     return {from, to - std::min(from, to)};
   }
   // Calls visit(id, fields) for each entry in `range`, until it returns false.
   template <class Visit>
   bool visit(const Range& range, Direction direction, Visit visit) {
-    return elements_.visit(others() + range.first, range.count, direction,
+    return elements_.visit(group_element_count() + range.first, range.count, direction,
                            [&](const Element& element) {
                              if (!element.key.starts_with(kEntryKey)) return false;
                              return visit(read_id(element.key.substr(1)), element.value);
@@ -171,7 +171,7 @@ class Stream {
   void erase_first(std::uint64_t count) {
     count = std::min(count, head_.length);
     if (count == 0) return;
-    elements_.erase_range(others(), count);
+    elements_.erase_range(group_element_count(), count);
     head_.length -= count;
   }
 
@@ -188,8 +188,9 @@ class Stream {
   // Calls visit(element) for the elements of consumer groups, from position `first` on, until it
   // returns false.
   template <class Visit>
-  bool visit_others(std::uint64_t first, Visit visit) {
-    return elements_.visit(first, others() - std::min(first, others()), Direction::kForward, visit);
+  bool visit_group_elements(std::uint64_t first, Visit visit) {
+    return elements_.visit(first, group_element_count() - std::min(first, group_element_count()),
+                           Direction::kForward, visit);
   }
 
   // ---- For ConsumerGroup
@@ -202,7 +203,7 @@ class Stream {
     return {first, end - std::min(first, end)};
   }
   static constexpr char kGroupKey = '\x01';
-  static constexpr char kMemberKey = '\x02';
+  static constexpr char kGroupElementKey = '\x02';
   static constexpr char kEntryKey = '\x03';
   static constexpr std::size_t kIdBytes = 16;
   static void append_id(std::string& key, const StreamId& id) {
@@ -218,7 +219,7 @@ class Stream {
   void read_head();
   [[nodiscard]] StreamId id_at(std::uint64_t position);
   // Returns the number of elements of consumer groups, which come before the entries.
-  [[nodiscard]] std::uint64_t others() const {
+  [[nodiscard]] std::uint64_t group_element_count() const {
     return elements_.size() - std::min(elements_.size(), head_.length);
   }
   [[nodiscard]] std::string_view key_of(const StreamId& id) {
@@ -275,7 +276,7 @@ inline std::string Stream::encoded() {
 
 // ---- Entries ------------------------------------------------------------------------------------
 
-// Returns the id of the entry at `position`, or 0-0 if there is none. For an empty stream, top_id()
+// Returns the id of the entry at `position`, or 0-0 if there is none. For an empty stream, last_entry_id()
 // passes 2^64 - 1.
 inline StreamId Stream::id_at(std::uint64_t position) {
   StreamId found;

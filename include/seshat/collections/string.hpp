@@ -136,13 +136,13 @@ inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) 
   if (!header_) return unpaged().substr(offset, count);
   result_.clear();
   result_.reserve(count);
-  std::string unkept;
+  std::string uncached;
   while (result_.size() < count && problem_ == Lookup::kFound) {
     const std::uint64_t page = (offset + result_.size()) / kPageBytes;
     const std::uint64_t first = (offset + result_.size()) % kPageBytes;
-    const bool keeps = count <= kPageBytes || pages_.contains(page);
-    if (!keeps) read_page(page, unkept);
-    const std::string& bytes = keeps ? load(page).bytes : unkept;
+    const bool uses_cache = count <= kPageBytes || pages_.contains(page);
+    if (!uses_cache) read_page(page, uncached);
+    const std::string& bytes = uses_cache ? load(page).bytes : uncached;
     const std::uint64_t end = std::min(count, result_.size() + kPageBytes - first);
     if (first < bytes.size()) result_.append(bytes, first, end - result_.size());
     result_.resize(end, '\0');

@@ -57,12 +57,12 @@ class Tree {
 
   [[nodiscard]] std::uint64_t size() const { return root_.count; }
 
-  struct Place {
+  struct Position {
     std::uint64_t rank = 0;  // rank of the first element whose key is not less than the search key
     bool found = false;      // whether an element has exactly the search key
   };
   // Looks up a key. value() then returns its value, which is valid until the next call.
-  [[nodiscard]] Place find(std::string_view key);
+  [[nodiscard]] Position find(std::string_view key);
   [[nodiscard]] std::string_view value() { return element().value; }
 
   // Calls visit(element) for `count` elements from rank `first` on, until it returns false.
@@ -88,7 +88,7 @@ class Tree {
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
-  static constexpr std::size_t kMinSplit = 4;  // an inner page with fewer entries is not split
+  static constexpr std::size_t kMinSplitSize = 4;  // an inner page with fewer entries is not split
 
   // A page on the path from the root to a leaf, and the position of the entry on that path.
   struct Node {
@@ -96,12 +96,12 @@ class Tree {
     std::string bytes = {};
     Page page = {};
     std::size_t at = 0;
-    // Whether `bytes` matches `page`, so that neither needs converting. Only enter() sets it.
+    // Whether `bytes` matches `page`, so that neither needs converting. Only load_level() sets it.
     bool is_encoded = false;
   };
 
   // Buffers that a tree passes on to the next tree on its thread, as each command creates its own
-  // trees. This saves allocations, and enter() need not decode an unchanged page again.
+  // trees. This saves allocations, and load_level() need not decode an unchanged page again.
   struct Buffers {
     std::vector<Node> path;
     std::string encoded;
@@ -116,7 +116,7 @@ class Tree {
     return path_.emplace_back();
   }
   // Reads a page into path_[level]. A leaf ends the path. Returns false if the read fails.
-  bool enter(std::size_t level, std::uint64_t number);
+  bool load_level(std::size_t level, std::uint64_t number);
   bool read(std::uint64_t number, Node& node);
   bool decode_page(Node& node);
   void write(Node& node);
@@ -128,7 +128,7 @@ class Tree {
   bool seek(std::string_view key);
   bool descend_to_rank(std::uint64_t rank);
   [[nodiscard]] Element element();
-  [[nodiscard]] Element whole(const Entry& entry, std::string& storage);
+  [[nodiscard]] Element load_element(const Entry& entry, std::string& storage);
 
   [[nodiscard]] Entry make_entry(std::string_view key, std::string_view value, std::uint64_t row);
   void insert_here(std::string_view key, std::string_view value);
@@ -149,7 +149,7 @@ class Tree {
 
   // Writes the leaf of the path after a change, and updates the pages above. Splits and merges
   // pages if needed.
-  void settle(std::int64_t added, bool check_all = false);
+  void rebalance(std::int64_t added, bool check_all = false);
   static void set_count_in(Node& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.at];
     parent.is_encoded = parent.is_encoded && set_count(child, count, parent.bytes);
@@ -157,11 +157,11 @@ class Tree {
   }
   void remove_empty(std::size_t level);
   void split(std::size_t level, std::size_t changed);
-  [[nodiscard]] std::size_t split_at(std::size_t level, std::size_t changed) const;
+  [[nodiscard]] std::size_t split_point(std::size_t level, std::size_t changed) const;
   [[nodiscard]] std::string_view separator(const Entry& left, const Entry& right);
   bool merge(std::size_t level);
-  void shrink();
-  bool cut(std::uint64_t number, std::uint64_t first, std::uint64_t count);
+  void collapse_root();
+  bool cut_range(std::uint64_t number, std::uint64_t first, std::uint64_t count);
   void drop(std::uint8_t level, std::vector<Entry> children);
 
   template <class Visit>
@@ -179,9 +179,9 @@ class Tree {
   std::forward_list<std::string> separators_;  // separators created by the current change
   std::string encoded_;
   std::string large_;     // buffer for a large element, which has an overflow row
-  std::string other_;     // buffer for a large element that is compared
+  std::string compared_;  // buffer for a large element that is compared
   std::string replaced_;  // buffer for a large element whose value changes
-  std::string written_;   // buffer for an overflow row that is written
+  std::string overflow_;  // buffer for an overflow row that is written
 };
 
 // =================================================================================================
@@ -216,12 +216,12 @@ inline bool Tree::read(std::uint64_t number, Node& node) {
 inline bool Tree::decode_page(Node& node) {
   if (!node.is_encoded && (!decode(node.bytes, node.page) || node.page.entries.empty()))
     return rows_.fail();
-  return rows_.count_work(node.page.entries.size() * kDecodeBytes);
+  return rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
 }
 
 // The upper pages are usually those of the last search. They are still read again, because each
 // read counts towards the work limit of a log entry.
-inline bool Tree::enter(std::size_t level, std::uint64_t number) {
+inline bool Tree::load_level(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)rows_.fail();
   if (!rows_.read(number, encoded_)) return false;
   if (level == path_.size()) extend_path();
@@ -235,14 +235,14 @@ inline bool Tree::enter(std::size_t level, std::uint64_t number) {
 }
 
 inline void Tree::write(Node& node) {
-  (void)rows_.count_work(node.page.entries.size() * kDecodeBytes);
+  (void)rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
   if (node.is_encoded) return rows_.write(node.number, node.bytes);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, encoded_);
   rows_.write(node.number, encoded_);
 }
 
-inline Element Tree::whole(const Entry& entry, std::string& storage) {
+inline Element Tree::load_element(const Entry& entry, std::string& storage) {
   if (entry.row == 0) return {entry.key, entry.value};
   std::string rest;
   if (!rows_.read(entry.row, rest)) return {};
@@ -260,7 +260,7 @@ inline Element Tree::whole(const Entry& entry, std::string& storage) {
 inline int Tree::compare(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_bytes) return entry.key.compare(key);
   const int by_part = entry.key.compare(key.substr(0, entry.key.size()));
-  return by_part != 0 ? by_part : whole(entry, other_).key.compare(key);
+  return by_part != 0 ? by_part : load_element(entry, compared_).key.compare(key);
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
@@ -268,7 +268,7 @@ inline bool Tree::descend_to_key(std::string_view key) {
   rank_ = 0;
   found_ = is_after_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
-    if (!enter(level, number)) return false;
+    if (!load_level(level, number)) return false;
     Node& node = path_[level];
     if (node.page.is_leaf()) {
       find_in_leaf(key);
@@ -305,7 +305,7 @@ inline bool Tree::seek(std::string_view key) {
   }
   rank_ -= path_.back().at;
   find_in_leaf(key);
-  return rows_.search();
+  return rows_.count_searches();
 }
 
 // Points the path at the element with this rank, or past the last element if `rank` is size().
@@ -314,7 +314,7 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
   rank_ = rank;
   found_ = is_after_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
-    if (!enter(level, number)) return false;
+    if (!load_level(level, number)) return false;
     Node& node = path_[level];
     const std::vector<Entry>& entries = node.page.entries;
     if (node.page.is_leaf()) {
@@ -331,15 +331,15 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
   return path_.empty() || rows_.fail();
 }
 
-inline Tree::Place Tree::find(std::string_view key) {
+inline Tree::Position Tree::find(std::string_view key) {
   is_after_find_ = seek(key);
-  return is_after_find_ ? Place{rank_, found_} : Place{};
+  return is_after_find_ ? Position{rank_, found_} : Position{};
 }
 
 inline Element Tree::element() {
   if (!found_ || rows_.failed()) return {};
   const Node& leaf = path_.back();
-  return whole(leaf.page.entries[leaf.at], large_);
+  return load_element(leaf.page.entries[leaf.at], large_);
 }
 
 template <class Visit>
@@ -353,7 +353,7 @@ bool Tree::visit(std::uint64_t first, std::uint64_t count, Direction direction, 
 // Visits one element, unless its row can't be read. Returns false if the traversal must stop.
 template <class Visit>
 bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& storage) {
-  const Element element = whole(entry, storage);
+  const Element element = load_element(entry, storage);
   return !rows_.failed() && visit(element) && !rows_.failed();
 }
 
@@ -365,7 +365,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
   if (!read(number, node)) return false;
   const std::vector<Entry>& entries = node.page.entries;
   const bool is_leaf = node.page.is_leaf();
-  if (is_leaf && !rows_.count_work(count * kVisitBytes)) return false;
+  if (is_leaf && !rows_.count_work(count * kVisitCostBytes)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
   std::uint64_t before = forward ? 0 : node.page.count();  // elements before the next entry
@@ -390,15 +390,15 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
 
 // Returns a leaf entry. A large element is written to the overflow `row`, or a new row if it is 0.
 inline Entry Tree::make_entry(std::string_view key, std::string_view value, std::uint64_t row) {
-  if (key.size() + value.size() <= kInlineBytes) {
+  if (key.size() + value.size() <= kMaxInlineBytes) {
     if (row != 0) rows_.erase(row);
     return small_element(key, value);
   }
   if (row == 0) row = rows_.allocate();
-  const std::string_view part = key.substr(0, kKeyPartBytes);
-  written_.assign(key.substr(part.size()));
-  written_ += value;
-  rows_.write(row, written_);
+  const std::string_view part = key.substr(0, kKeyPrefixBytes);
+  overflow_.assign(key.substr(part.size()));
+  overflow_ += value;
+  rows_.write(row, overflow_);
   return {part, {}, row, 1, key.size(), value.size()};
 }
 
@@ -431,16 +431,16 @@ inline void Tree::insert_here(std::string_view key, std::string_view value) {
   }
   Node& leaf = path_.back();
   leaf.page.entries.insert(leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.at), entry);
-  settle(1);
+  rebalance(1);
 }
 
 inline void Tree::replace_here(std::string_view value) {
   Node& leaf = path_.back();
   Entry& entry = leaf.page.entries[leaf.at];
-  const std::string_view key = whole(entry, replaced_).key;
+  const std::string_view key = load_element(entry, replaced_).key;
   if (rows_.failed()) return;
   entry = make_entry(key, value, entry.row);
-  settle(0);
+  rebalance(0);
 }
 
 inline void Tree::erase_here() {
@@ -448,7 +448,7 @@ inline void Tree::erase_here() {
   const auto at = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.at);
   if (at->row != 0) rows_.erase(at->row);
   leaf.page.entries.erase(at);
-  settle(-1);
+  rebalance(-1);
 }
 
 // ---- Changing many elements
@@ -463,7 +463,7 @@ inline std::optional<std::string_view> Tree::end_of_leaf() const {
 
 inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
   const std::uint64_t before = root_.count;
-  (void)rows_.search(elements.size());
+  (void)rows_.count_searches(elements.size());
   while (!elements.empty() && descend_to_key(elements.front().key)) {
     if (path_.empty()) {
       insert_here(elements.front().key, elements.front().value);
@@ -501,12 +501,12 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
       ++added;
     }
   }
-  if (is_changed || added > 0) settle(added);
+  if (is_changed || added > 0) rebalance(added);
   return done;
 }
 
 inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> elements) {
-  (void)rows_.search(elements.size());
+  (void)rows_.count_searches(elements.size());
   while (!elements.empty() && descend_to_rank(rank)) {
     std::size_t done = 1;
     if (path_.empty()) {
@@ -533,13 +533,13 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.at), added.begin(),
                  added.end());
   leaf.at += added.size() - 1;
-  settle(static_cast<std::int64_t>(added.size()));
+  rebalance(static_cast<std::int64_t>(added.size()));
   return added.size();
 }
 
 inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
   std::uint64_t erased = 0;
-  (void)rows_.search(keys.size());
+  (void)rows_.count_searches(keys.size());
   while (!keys.empty() && descend_to_key(keys.front()) && !path_.empty()) {
     keys = keys.subspan(erase_in_leaf(keys, erased));
   }
@@ -562,14 +562,14 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
     entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.at));
     --added;
   }
-  if (added != 0) settle(added);
+  if (added != 0) rebalance(added);
   erased += static_cast<std::uint64_t>(-added);
   return done;
 }
 
 // ---- After a change
 
-inline void Tree::settle(std::int64_t added, bool check_all) {
+inline void Tree::rebalance(std::int64_t added, bool check_all) {
   separators_.clear();
   root_.count += static_cast<std::uint64_t>(added);
   std::size_t changed = path_.back().at;  // position of the added entry, if any
@@ -577,14 +577,14 @@ inline void Tree::settle(std::int64_t added, bool check_all) {
     Node& node = path_[level];
     if (check_all || node.page.is_leaf()) node.is_encoded = false;
     const std::size_t size = node.is_encoded ? node.bytes.size() : node.page.size_bytes();
-    const std::size_t least = node.page.is_leaf() ? 2 : kMinSplit;
+    const std::size_t min_count = node.page.is_leaf() ? 2 : kMinSplitSize;
     if (node.page.entries.empty()) {
       remove_empty(level);
-    } else if (size > kSplitBytes && node.page.entries.size() >= least) {
+    } else if (size > kSplitBytes && node.page.entries.size() >= min_count) {
       split(level, changed);
       if (level == 0) return;
       changed = path_[level - 1].at + 1;
-    } else if (level > 0 && size < kSmallBytes && merge(level)) {
+    } else if (level > 0 && size < kMergeBelowBytes && merge(level)) {
       changed = path_[level - 1].at;
     } else {
       write(node);
@@ -596,7 +596,7 @@ inline void Tree::settle(std::int64_t added, bool check_all) {
     }
     check_all = true;  // the page above has changed
   }
-  shrink();
+  collapse_root();
 }
 
 inline void Tree::remove_empty(std::size_t level) {
@@ -611,30 +611,31 @@ inline void Tree::remove_empty(std::size_t level) {
 
 // Returns the position at which to split a page. A page that grows at an end of the tree is left
 // full, so that a list has few pages.
-inline std::size_t Tree::split_at(std::size_t level, std::size_t changed) const {
+inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) const {
   const Page& page = path_[level].page;
   const std::size_t size = page.entries.size();
-  const std::size_t least = page.is_leaf() ? 1 : 2;
+  const std::size_t min_count = page.is_leaf() ? 1 : 2;
   bool is_first = changed == 0 && page.is_leaf();
   bool is_last = changed + 1 == size;
   for (std::size_t i = 0; i < level; ++i) {
     is_first = is_first && path_[i].at == 0;
     is_last = is_last && path_[i].at + 1 == path_[i].page.entries.size();
   }
-  if (is_last) return size - least;
-  if (is_first) return least;
+  if (is_last) return size - min_count;
+  if (is_first) return min_count;
   const std::size_t half = page.size_bytes() / 2;
   std::size_t bytes = 0;
   std::size_t at = 0;
-  while (at < size - least && bytes < half) bytes += size_bytes(page.entries[at++], page.is_leaf());
-  return std::clamp(at, least, size - least);
+  while (at < size - min_count && bytes < half)
+    bytes += size_bytes(page.entries[at++], page.is_leaf());
+  return std::clamp(at, min_count, size - min_count);
 }
 
 inline void Tree::split(std::size_t level, std::size_t changed) {
   Node& left = path_[level];
   left.is_encoded = false;
   std::vector<Entry>& entries = left.page.entries;
-  const auto at = static_cast<std::ptrdiff_t>(split_at(level, changed));
+  const auto at = static_cast<std::ptrdiff_t>(split_point(level, changed));
   Node right;
   right.number = rows_.allocate();
   right.page.level = left.page.level;
@@ -663,8 +664,8 @@ inline void Tree::split(std::size_t level, std::size_t changed) {
 
 // Returns the shortest prefix of the right key that is greater than the left key.
 inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
-  const std::string_view low = whole(left, other_).key;
-  const std::string_view high = whole(right, large_).key;
+  const std::string_view low = load_element(left, compared_).key;
+  const std::string_view high = load_element(right, large_).key;
   const auto differ = std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
   const auto common = static_cast<std::size_t>(differ - high.begin());
   return separators_.emplace_front(high.substr(0, common + 1));
@@ -681,11 +682,12 @@ inline bool Tree::merge(std::size_t level) {
   const std::size_t at = is_last ? parent.at - 1 : parent.at;  // position of the left page
   const Entry& other = siblings[is_last ? at : at + 1];
   const std::size_t size = node.page.size_bytes();
-  const std::uint64_t room = (kMergedBytes - size) * node.page.count();
+  const std::uint64_t room = (kMaxMergedBytes - size) * node.page.count();
   if (other.count > room / size) return false;
   Node sibling;
   if (!read(other.row, sibling) || sibling.page.level != node.page.level) return false;
-  if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMergedBytes) return false;
+  if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMaxMergedBytes)
+    return false;
   node.is_encoded = false;
   Node& left = is_last ? sibling : node;
   Node& right = is_last ? node : sibling;
@@ -701,7 +703,7 @@ inline bool Tree::merge(std::size_t level) {
 }
 
 // Replaces the root with its child, as long as it has only one.
-inline void Tree::shrink() {
+inline void Tree::collapse_root() {
   if (root_.page == 0) return;
   Node& root = path_.front();
   while (!rows_.failed() && !root.page.is_leaf() && root.page.entries.size() == 1) {
@@ -726,15 +728,15 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
     root_ = {};
     return;
   }
-  if (!cut(root_.page, first, count)) return;
+  if (!cut_range(root_.page, first, count)) return;
   root_.count -= count;
   // The pages at both sides of the gap may be nearly empty now.
-  if (first > 0 && descend_to_rank(first - 1)) settle(0, true);
-  if (first < root_.count && descend_to_rank(first)) settle(0, true);
+  if (first > 0 && descend_to_rank(first - 1)) rebalance(0, true);
+  if (first < root_.count && descend_to_rank(first)) rebalance(0, true);
 }
 
 // Removes a range of elements from the subtree of page `number`. At least one must remain.
-inline bool Tree::cut(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
+inline bool Tree::cut_range(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
   Node node;
   if (!read(number, node)) return false;
   const std::uint64_t end = first + count;
@@ -745,7 +747,7 @@ inline bool Tree::cut(std::uint64_t number, std::uint64_t first, std::uint64_t c
     const std::uint64_t from = std::max(first, before);
     const std::uint64_t to = std::min(end, before + entry.count);
     const std::uint64_t removed = from < to ? to - from : 0;
-    if (removed > 0 && removed < entry.count && !cut(entry.row, from - before, removed)) {
+    if (removed > 0 && removed < entry.count && !cut_range(entry.row, from - before, removed)) {
       return false;
     }
     before += entry.count;

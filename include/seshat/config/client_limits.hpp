@@ -40,9 +40,9 @@ struct OutputLimits {
 // and g are powers of ten.
 [[nodiscard]] std::optional<std::uint64_t> parse_memory_size(std::string_view text);
 
-// Parses a size, or a percentage of `whole_bytes` such as "5%".
+// Parses a size, or a percentage of `total_bytes` such as "5%".
 [[nodiscard]] std::optional<std::uint64_t> parse_memory_share(std::string_view text,
-                                                              std::uint64_t whole_bytes);
+                                                              std::uint64_t total_bytes);
 
 // Parses one or more "CLASS HARD SOFT SECONDS". Classes that are not named stay as in `before`.
 [[nodiscard]] std::optional<OutputLimits> parse_output_limits(std::string_view text,
@@ -91,11 +91,11 @@ inline std::optional<std::uint64_t> parse_memory_size(std::string_view text) {
 }
 
 inline std::optional<std::uint64_t> parse_memory_share(std::string_view text,
-                                                       std::uint64_t whole_bytes) {
+                                                       std::uint64_t total_bytes) {
   if (!text.ends_with('%')) return parse_memory_size(text);
   const auto percent = client_limits_detail::take_number(text);
   if (!percent || text != "%" || *percent > 100) return std::nullopt;
-  return whole_bytes / 100 * *percent;
+  return total_bytes / 100 * *percent;
 }
 
 namespace client_limits_detail {

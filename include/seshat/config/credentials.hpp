@@ -63,7 +63,9 @@ namespace credentials_detail {
 class Loader {
  public:
   explicit Loader(Settings& settings)
-      : line_(settings.line), config_(line_.config), credentials_(settings.credentials) {}
+      : command_line_(settings.line),
+        config_(command_line_.config),
+        credentials_(settings.credentials) {}
 
   void load_certificates() {
     if (config_.has_redis_or_http_tls() || config_.has_sql_tls()) load_client_tls();
@@ -90,7 +92,7 @@ class Loader {
     const bool is_protected =
         config_.has_secret() || config_.has_peer_tls() || config_.cluster.private_network;
     if (!port || is_loopback_host(port->host) || is_protected) return;
-    (may_have_data() && !config_.sql.enabled ? line_.warnings : line_.problems)
+    (may_have_data() && !config_.sql.enabled ? command_line_.warnings : command_line_.problems)
         .push_back(problem(
             "node.internal_addr", config::show(config_.node.internal_addr),
             "anyone who can reach this port can read and write all data. Make a secret with "
@@ -116,8 +118,8 @@ class Loader {
   void load_client_tls() {
     const Config::Client& client = config_.client;
     if (!tls::kIsAvailable) {
-      line_.problems.push_back(problem("client.tls_port", std::to_string(client.tls_port),
-                                       std::string(tls::kNotAvailable)));
+      command_line_.problems.push_back(problem("client.tls_port", std::to_string(client.tls_port),
+                                               std::string(tls::kNotAvailable)));
       return;
     }
     const tls::Files files = {{"client.tls_cert_file", client.tls_cert_file},
@@ -125,19 +127,19 @@ class Loader {
                               {"client.tls_ca_file", client.tls_ca_file}};
     const auto context = std::make_shared<tls::Context>();
     const auto verify = static_cast<tls::Verify>(client.tls_auth_clients);
-    if (!take(*context, files, verify)) return;
+    if (!load_context(*context, files, verify)) return;
     credentials_.clients = context;
     if (config_.has_sql_tls()) load_sql_tls(files);
     std::uint64_t& hash = credentials_.clients_hash;
     hash = fnv1a(std::to_string(static_cast<int>(verify)));
     for (const tls::File& file : {files.certificate, files.private_key, files.authority}) {
-      if (!file.path.empty()) hash = fnv1a(contents(file.key, file.path), hash);
+      if (!file.path.empty()) hash = fnv1a(read_contents(file.key, file.path), hash);
     }
     if (!config_.admin.tls) return;
-    credentials_.http.certificate = contents(files.certificate.key, files.certificate.path);
-    credentials_.http.private_key = contents(files.private_key.key, files.private_key.path);
+    credentials_.http.certificate = read_contents(files.certificate.key, files.certificate.path);
+    credentials_.http.private_key = read_contents(files.private_key.key, files.private_key.path);
     if (verify == tls::Verify::kYes) {
-      credentials_.http.authority = contents(files.authority.key, files.authority.path);
+      credentials_.http.authority = read_contents(files.authority.key, files.authority.path);
     }
   }
 
@@ -162,7 +164,7 @@ class Loader {
       const tls::Files files = {{"peer_tls.cert_file", tls.cert_file},
                                 {"peer_tls.key_file", tls.key_file},
                                 {"peer_tls.ca_file", tls.ca_file}};
-      if (!take(checked, files, tls::Verify::kYes)) return;
+      if (!load_context(checked, files, tls::Verify::kYes)) return;
       if (const auto why = checked.why_not_signed_by_authority()) {
         return refuse("peer_tls.cert_file", tls.cert_file,
                       "it was not signed by the authority in " + tls.ca_file + ": " + *why);
@@ -171,9 +173,9 @@ class Loader {
     }
     credentials_.peers_expire_at_secs = expires_at_secs;
     PeerSecurity& peers = credentials_.peers;
-    peers.certificate = contents("peer_tls.cert_file", tls.cert_file);
-    peers.private_key = contents("peer_tls.key_file", tls.key_file);
-    peers.authority = contents("peer_tls.ca_file", tls.ca_file);
+    peers.certificate = read_contents("peer_tls.cert_file", tls.cert_file);
+    peers.private_key = read_contents("peer_tls.key_file", tls.key_file);
+    peers.authority = read_contents("peer_tls.ca_file", tls.ca_file);
     peers.server_name = tls.server_name;
   }
 
@@ -185,18 +187,18 @@ class Loader {
     const std::string& path = config_.cluster.secret_file;
     if (path.empty()) return;
     const std::string key = "cluster.secret_file";
-    const std::size_t problems = line_.problems.size();
-    std::istringstream text(contents(key, path));
-    if (line_.problems.size() > problems) return;
+    const std::size_t problems = command_line_.problems.size();
+    std::istringstream text(read_contents(key, path));
+    if (command_line_.problems.size() > problems) return;
     std::string line;
     for (int number = 1; std::getline(text, line); ++number) {
       line.resize(std::min(line.find('\r'), line.size()));
-      const auto why = config::why_not_secret(line);
+      const auto why = config::secret_error(line);
       if (why && number == 1) return refuse(key, path, "its first line " + *why);
       if (!why) {
         secrets.push_back(line);
       } else if (!line.empty()) {
-        line_.warnings.push_back(
+        command_line_.warnings.push_back(
             problem(key, config::show(path),
                     "line " + std::to_string(number) + " is ignored: a secret " + *why));
       }
@@ -206,22 +208,25 @@ class Loader {
 
   // Returns a Problem for the setting `key`, with the file, variable or flag that set it.
   [[nodiscard]] Problem problem(const std::string& key, std::string value, std::string what) const {
-    const auto place = line_.places.find(key);
-    if (place == line_.places.end()) return {"", 0, key, std::move(value), std::move(what)};
-    return {place->second.source, place->second.line, key, std::move(value), std::move(what)};
+    const auto location = command_line_.locations.find(key);
+    if (location == command_line_.locations.end())
+      return {"", 0, key, std::move(value), std::move(what)};
+    return {location->second.source, location->second.line, key, std::move(value), std::move(what)};
   }
   void refuse(const std::string& key, const std::string& path, std::string what) {
-    line_.problems.push_back(problem(key, config::show(path), std::move(what)));
+    command_line_.problems.push_back(problem(key, config::show(path), std::move(what)));
   }
 
   // Loads `files` into `context`, and reports errors and warnings. Returns false after an error.
-  [[nodiscard]] bool take(tls::Context& context, const tls::Files& files, tls::Verify verify) {
+  [[nodiscard]] bool load_context(tls::Context& context, const tls::Files& files,
+                                  tls::Verify verify) {
     if (const auto fault = context.load(files, tls::Role::kServer, verify)) {
       refuse(fault->key, fault->path, fault->what);
       return false;
     }
-    if (const auto soon = context.expiry_warning()) {
-      line_.warnings.push_back(problem(soon->key, config::show(soon->path), soon->what));
+    if (const auto warning = context.expiry_warning()) {
+      command_line_.warnings.push_back(
+          problem(warning->key, config::show(warning->path), warning->what));
     }
     warn_if_others_can_read(files.private_key.key, files.private_key.path);
     return true;
@@ -234,11 +239,11 @@ class Loader {
         (permissions & std::filesystem::perms::others_read) == std::filesystem::perms::none) {
       return;
     }
-    line_.warnings.push_back(problem(key, config::show(path),
-                                     "can be read by every user of this machine; use chmod 600"));
+    command_line_.warnings.push_back(problem(
+        key, config::show(path), "can be read by every user of this machine; use chmod 600"));
   }
 
-  [[nodiscard]] std::string contents(const std::string& key, const std::string& path) {
+  [[nodiscard]] std::string read_contents(const std::string& key, const std::string& path) {
     errno = 0;
     std::ifstream stream(path, std::ios::binary);
     std::ostringstream text;
@@ -250,7 +255,7 @@ class Loader {
     return text.str();
   }
 
-  CommandLine& line_;
+  CommandLine& command_line_;
   const Config& config_;
   Credentials& credentials_;
 };
@@ -261,9 +266,9 @@ inline Settings load_settings(const Arguments& arguments, const Environment& env
                               const CheckFile& check_acl_file) {
   Settings settings{parse_command_line(arguments, environment), {}};
   CommandLine& line = settings.line;
-  const bool is_for_node =
+  const bool needs_credentials =
       line.action == CommandLine::Action::kRun || line.action == CommandLine::Action::kCheckConfig;
-  if (!is_for_node) return settings;
+  if (!needs_credentials) return settings;
   credentials_detail::Loader(settings).load(check_acl_file);
   if (!line.problems.empty()) line.action = CommandLine::Action::kRefuse;
   return settings;

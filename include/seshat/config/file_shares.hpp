@@ -28,7 +28,7 @@ namespace seshat {
 struct FileShares {
   // The number of open files that the store needs. With fewer, a large compaction or a snapshot may
   // fail.
-  static constexpr std::size_t kSafeForStore = 128;
+  static constexpr std::size_t kSafeStoreFiles = 128;
 
   std::size_t store = 0;
   std::size_t peers = 0;    // connections from and to other nodes
@@ -42,7 +42,7 @@ struct FileShares {
 
 namespace file_shares_detail {
 
-inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .closing = 512};
+inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256, .closing = 512};
 
 // Returns how many files the process itself needs: standard streams, listening sockets, and the
 // descriptors of event loops and gRPC.
@@ -61,17 +61,18 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
 // exceeds a very low `limit`.
 [[nodiscard]] inline FileShares file_shares(const Config& config,
                                             std::size_t limit = open_file_limit()) {
-  using file_shares_detail::kLargest;
-  constexpr std::size_t kFew = 4;
-  const std::size_t all = limit - std::min(limit, file_shares_detail::program_files(config));
+  using file_shares_detail::kMaxShares;
+  constexpr std::size_t kMinShare = 4;
+  const std::size_t available = limit - std::min(limit, file_shares_detail::program_files(config));
   FileShares shares;
-  const std::size_t least_for_store = std::min(FileShares::kSafeForStore, all / 5 * 3 + 2);
-  shares.store = std::clamp(all / 8 * 3, least_for_store, kLargest.store);
-  if (config.listens_for_peers()) shares.peers = std::clamp(all / 8, 3 * kFew, kLargest.peers);
-  shares.http = std::clamp(all / 16, kFew, kLargest.http);
-  shares.closing = std::clamp(all / 16, kFew, kLargest.closing);
-  shares.sql = std::min(file_shares_detail::sql_files(config), all / 4);
-  shares.clients = std::max(all - std::min(all, shares.without_clients()), kFew);
+  const std::size_t min_store_files = std::min(FileShares::kSafeStoreFiles, available / 5 * 3 + 2);
+  shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxShares.store);
+  if (config.listens_for_peers())
+    shares.peers = std::clamp(available / 8, 3 * kMinShare, kMaxShares.peers);
+  shares.http = std::clamp(available / 16, kMinShare, kMaxShares.http);
+  shares.closing = std::clamp(available / 16, kMinShare, kMaxShares.closing);
+  shares.sql = std::min(file_shares_detail::sql_files(config), available / 4);
+  shares.clients = std::max(available - std::min(available, shares.without_clients()), kMinShare);
   return shares;
 }
 
@@ -80,7 +81,7 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
 [[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
   raise_file_limit(file_shares_detail::program_files(config) +
                    file_shares_detail::sql_files(config) +
-                   file_shares_detail::kLargest.without_clients() + clients);
+                   file_shares_detail::kMaxShares.without_clients() + clients);
   return std::min(clients, file_shares(config).clients);
 }
 

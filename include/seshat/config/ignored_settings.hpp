@@ -61,7 +61,7 @@ struct Setting {
   std::string_view name;
   std::string_view old_name;  // alias from older versions of Redis; empty: none
   Type type;
-  std::string_view at_start;
+  std::string_view default_value;
   std::int64_t min = 0;
   std::int64_t max = kMaxLong;
   std::string_view choices = {};
@@ -184,7 +184,7 @@ inline void IgnoredSettings::append_to(
     std::vector<std::pair<std::string, std::string>>& settings) const {
   for (const ignored_settings_detail::Setting& setting : ignored_settings_detail::kSettings) {
     const auto set = values_.find(setting.name);
-    const std::string_view value = set == values_.end() ? setting.at_start : set->second;
+    const std::string_view value = set == values_.end() ? setting.default_value : set->second;
     settings.emplace_back(setting.name, value);
     if (!setting.old_name.empty()) settings.emplace_back(setting.old_name, value);
   }

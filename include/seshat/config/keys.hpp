@@ -160,11 +160,11 @@ struct Config {
     bool tls = false;                          // serve HTTPS with client.tls_cert_file
     std::string page_addr;                     // another origin of the dashboard; empty: none
     // Not a setting: whether the user has set http_addr or advertise_http_addr.
-    bool has_given_addr = false;
+    bool has_explicit_addr = false;
 
     // Returns whether the HTTP endpoint may use the next free port if its own is taken.
-    [[nodiscard]] bool may_move() const {
-      return !has_given_addr && http_addr == Admin().http_addr;
+    [[nodiscard]] bool may_change_port() const {
+      return !has_explicit_addr && http_addr == Admin().http_addr;
     }
     friend bool operator==(const Admin& a, const Admin& b) {
       return a.http_addr == b.http_addr && a.advertise_http_addr == b.advertise_http_addr &&
@@ -288,7 +288,7 @@ enum class KeyType : std::uint8_t {
 };
 
 // One setting. `get` and `set` access its field in a Config. `set` requires a value for which
-// why_not() returned nothing.
+// why_invalid() returned nothing.
 struct Key {
   std::string_view path;  // "section.name"
   KeyType type = KeyType::kText;
@@ -326,7 +326,7 @@ struct Key {
 
 // Returns why `value` is invalid, as "must be ...", or nothing if it is valid. Ids and addresses in
 // lists are checked elsewhere.
-[[nodiscard]] std::optional<std::string> why_not(const Key& key, const Value& value);
+[[nodiscard]] std::optional<std::string> why_invalid(const Key& key, const Value& value);
 
 // Formats a value for messages: 290, true, "text", 1=host:port,2=host:port.
 [[nodiscard]] std::string show(const Value& value);
@@ -721,33 +721,34 @@ namespace detail {
 }
 
 // Returns why `text` is invalid for a setting that is stored as text, or nullopt if it is valid.
-[[nodiscard]] inline std::optional<std::string> why_not_text(const Key& key,
-                                                             std::string_view text) {
+[[nodiscard]] inline std::optional<std::string> why_invalid_text(const Key& key,
+                                                                 std::string_view text) {
   if (text.empty() && key.may_be_empty) return std::nullopt;
-  bool fits = !text.empty();
+  bool is_valid = !text.empty();
   if (key.type == KeyType::kListenAddress || key.type == KeyType::kDialAddress) {
-    fits = is_valid_address(key.type, text);
+    is_valid = is_valid_address(key.type, text);
   } else if (key.type == KeyType::kMemoryShare) {
-    fits = parse_memory_share(text, 0).has_value();
+    is_valid = parse_memory_share(text, 0).has_value();
   } else if (key.type == KeyType::kOutputLimit) {
-    fits = parse_output_limits(text).has_value();
+    is_valid = parse_output_limits(text).has_value();
   } else if (key.type == KeyType::kKeyEvents) {
-    fits = parse_key_event_classes(text).has_value();
+    is_valid = parse_key_event_classes(text).has_value();
   } else if (key.type == KeyType::kChoice) {
-    fits = std::ranges::find(key.choices, text) != key.choices.end();
+    is_valid = std::ranges::find(key.choices, text) != key.choices.end();
   }
-  return fits ? std::nullopt : std::optional("must be " + expectation(key));
+  return is_valid ? std::nullopt : std::optional("must be " + expectation(key));
 }
 
 }  // namespace detail
 
-inline std::optional<std::string> why_not(const Key& key, const Value& value) {
-  const Value fitting = key.get(Config{});
-  if (value.index() != fitting.index()) return "must be " + expectation(key);
+inline std::optional<std::string> why_invalid(const Key& key, const Value& value) {
+  const Value default_value = key.get(Config{});
+  if (value.index() != default_value.index()) return "must be " + expectation(key);
   if (const auto* number = std::get_if<std::int64_t>(&value)) {
     if (*number < key.min || *number > key.max) return "must be " + expectation(key);
   }
-  if (const auto* text = std::get_if<std::string>(&value)) return detail::why_not_text(key, *text);
+  if (const auto* text = std::get_if<std::string>(&value))
+    return detail::why_invalid_text(key, *text);
   return std::nullopt;
 }
 
@@ -767,7 +768,7 @@ namespace detail {
 
 inline std::string show(const Value& value) {
   if (const auto* number = std::get_if<std::int64_t>(&value)) return std::to_string(*number);
-  if (const auto* truth = std::get_if<bool>(&value)) return *truth ? "true" : "false";
+  if (const auto* boolean = std::get_if<bool>(&value)) return *boolean ? "true" : "false";
   if (const auto* text = std::get_if<std::string>(&value)) {
     std::string quoted;
     append_quoted(quoted, *text);

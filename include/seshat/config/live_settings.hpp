@@ -66,7 +66,7 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 });
 
 // The result of reading the configuration again.
-struct ReadAgain {
+struct ReloadResult {
   Config live;
   std::vector<const config::Key*> changed;       // settings whose new values are in `live`
   std::vector<const config::Key*> need_restart;  // settings whose new values need a restart
@@ -84,7 +84,7 @@ namespace live_settings_detail {
 
 // Returns `limit_bytes`, raised if needed to fit the largest request; 0 (no limit) stays 0. The
 // factor allows for a growing buffer, which may be twice as large as its contents.
-inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limit_bytes) {
+inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t limit_bytes) {
   return limit_bytes == 0 ? 0 : std::max(limit_bytes, 3 * config.limits.max_request_size_bytes);
 }
 
@@ -93,12 +93,12 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
 // Returns the memory limit for all clients together, or 0 for no limit. It is always enough to
 // receive the largest request.
 [[nodiscard]] inline std::uint64_t max_client_memory_bytes(const Config& config) {
-  const std::uint64_t whole_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
+  const std::uint64_t total_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const std::string& text = config.limits.maxmemory_clients;
   const std::uint64_t limit_bytes = text.empty()
-                                        ? memory_shares(whole_mb).clients_mb << 20
-                                        : parse_memory_share(text, whole_mb << 20).value_or(0);
-  return live_settings_detail::room_for_a_request(config, limit_bytes);
+                                        ? memory_shares(total_mb).clients_mb << 20
+                                        : parse_memory_share(text, total_mb << 20).value_or(0);
+  return live_settings_detail::raise_to_fit_request(config, limit_bytes);
 }
 
 // Returns the limits for data that waits to be sent to one client. A hard limit for normal clients
@@ -107,12 +107,13 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
   OutputLimits limits =
       parse_output_limits(config.limits.client_output_buffer_limit).value_or(OutputLimits{});
   std::uint64_t& hard_bytes = limits.normal.hard_bytes;
-  hard_bytes = live_settings_detail::room_for_a_request(config, hard_bytes);
+  hard_bytes = live_settings_detail::raise_to_fit_request(config, hard_bytes);
   return limits;
 }
 
 // Formats a setting's value as Redis shows it: yes, no, a number or a text.
-[[nodiscard]] inline std::string show_live(const LiveSetting& setting, const Config& config) {
+[[nodiscard]] inline std::string show_live_setting(const LiveSetting& setting,
+                                                   const Config& config) {
   const config::Key& key = *config::find_key(setting.path);
   const config::Value value = key.get(config);
   if (key.type == config::KeyType::kOutputLimit) return show_output_limits(output_limits(config));
@@ -123,7 +124,7 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
     return show_key_event_classes(
         parse_key_event_classes(std::get<std::string>(value)).value_or(0));
   }
-  if (const auto* truth = std::get_if<bool>(&value)) return *truth ? "yes" : "no";
+  if (const auto* boolean = std::get_if<bool>(&value)) return *boolean ? "yes" : "no";
   if (const auto* text = std::get_if<std::string>(&value)) return *text;
   return std::to_string(std::get<std::int64_t>(value));
 }
@@ -149,7 +150,7 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
       {"tls-protocols", "TLSv1.2 TLSv1.3"},
   };
   for (const LiveSetting& setting : kLiveSettings) {
-    settings.emplace_back(std::string(setting.name), show_live(setting, live));
+    settings.emplace_back(std::string(setting.name), show_live_setting(setting, live));
   }
   for (const config::Key& key : config::keys()) {
     if (!key.is_secret) settings.emplace_back(std::string(key.path), config::show(key.get(live)));
@@ -177,17 +178,17 @@ namespace live_settings_detail {
 
 // Returns whether a reload applies this setting without a restart. That holds for kLiveSettings,
 // cluster.dial, and credentials, whose files are read again too.
-inline bool takes_effect_at_once(std::string_view path, bool has_same_kind_of_peers) {
+inline bool takes_effect_at_once(std::string_view path, bool has_same_peer_tls_mode) {
   if (find_live_setting(path) != nullptr) return true;
-  if (path.starts_with("peer_tls.")) return has_same_kind_of_peers;
-  constexpr std::array<std::string_view, 7> kOthers = {"client.tls_auth_clients",
-                                                       "client.tls_ca_file",
-                                                       "client.tls_cert_file",
-                                                       "client.tls_key_file",
-                                                       "cluster.secret",
-                                                       "cluster.secret_file",
-                                                       "cluster.dial"};
-  return std::ranges::find(kOthers, path) != kOthers.end();
+  if (path.starts_with("peer_tls.")) return has_same_peer_tls_mode;
+  constexpr std::array<std::string_view, 7> kReloadablePaths = {"client.tls_auth_clients",
+                                                                "client.tls_ca_file",
+                                                                "client.tls_cert_file",
+                                                                "client.tls_key_file",
+                                                                "cluster.secret",
+                                                                "cluster.secret_file",
+                                                                "cluster.dial"};
+  return std::ranges::find(kReloadablePaths, path) != kReloadablePaths.end();
 }
 
 // Parses a value, or explains in `why` what is wrong with it.
@@ -201,7 +202,7 @@ inline std::optional<config::Value> parse(const config::Key& key, std::string_vi
     return std::nullopt;
   }
   if (key.type != config::KeyType::kInteger) {
-    const auto problem = config::why_not(key, std::string(text));
+    const auto problem = config::why_invalid(key, std::string(text));
     if (!problem) return std::string(text);
     why = key.type == config::KeyType::kKeyEvents
               ? "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
@@ -220,20 +221,20 @@ inline std::optional<config::Value> parse(const config::Key& key, std::string_vi
 }
 
 // Checks changed size limits for keys, values and requests. Returns an error text, or "".
-inline std::string why_not_sizes(const Config& before, const Config& now) {
+inline std::string check_size_limits(const Config& before, const Config& updated) {
   const auto sizes_of = [](const Config::Limits& limits) {
     return std::array{limits.max_key_size_bytes, limits.max_value_size_bytes,
                       limits.max_request_size_bytes};
   };
-  if (sizes_of(before.limits) == sizes_of(now.limits)) return {};
-  const auto [key_bytes, value_bytes, request_bytes] = sizes_of(now.limits);
+  if (sizes_of(before.limits) == sizes_of(updated.limits)) return {};
+  const auto [key_bytes, value_bytes, request_bytes] = sizes_of(updated.limits);
   if (std::max(key_bytes, value_bytes) > request_bytes)
     return "keys and values must fit in limits.max_request_size_bytes, " +
            std::to_string(request_bytes);
-  const std::uint64_t most_bytes = (now.storage.memory_mb << 20) / kCopiesOfRequest;
-  if (request_bytes <= most_bytes) return {};
-  return "a request can take at most an eighth of storage.memory_mb, " +
-         std::to_string(most_bytes) + " bytes";
+  const std::uint64_t max_bytes = (updated.storage.memory_mb << 20) / kCopiesOfRequest;
+  if (request_bytes <= max_bytes) return {};
+  return "a request can take at most an eighth of storage.memory_mb, " + std::to_string(max_bytes) +
+         " bytes";
 }
 
 // Returns whether a setting has this name, including secrets, which CONFIG GET does not show.
@@ -246,15 +247,15 @@ inline bool exists(std::string_view name, const Config& config) {
 
 }  // namespace live_settings_detail
 
-// Applies a reloaded configuration, `now`, to `live`, and lists the changes. `before` is the
+// Applies a reloaded configuration, `updated`, to `live`, and lists the changes. `before` is the
 // configuration as it was last read. `live` also contains changes by CONFIG SET.
-[[nodiscard]] inline ReadAgain read_again(const Config& at_start, const Config& before,
-                                          const Config& now, Config live) {
-  ReadAgain result{std::move(live), {}, {}};
-  const bool same_kind = at_start.has_peer_tls() == now.has_peer_tls();
+[[nodiscard]] inline ReloadResult merge_reloaded(const Config& at_start, const Config& before,
+                                                 const Config& updated, Config live) {
+  ReloadResult result{std::move(live), {}, {}};
+  const bool has_same_tls_mode = at_start.has_peer_tls() == updated.has_peer_tls();
   for (const config::Key& key : config::keys()) {
-    const config::Value value = key.get(now);
-    if (!live_settings_detail::takes_effect_at_once(key.path, same_kind)) {
+    const config::Value value = key.get(updated);
+    if (!live_settings_detail::takes_effect_at_once(key.path, has_same_tls_mode)) {
       if (value != key.get(at_start)) result.need_restart.push_back(&key);
     } else if (value != key.get(before)) {
       key.set(result.live, value);
@@ -266,7 +267,7 @@ inline bool exists(std::string_view name, const Config& config) {
 
 // Changes all given settings, or none. Returns an error text if a name or a value is invalid.
 // Checks all names before the values, as Redis does.
-[[nodiscard]] inline std::optional<std::string> change_live(
+[[nodiscard]] inline std::optional<std::string> change_live_settings(
     Config& config, std::span<const std::string_view> names_and_values) {
   std::vector<const LiveSetting*> settings;
   for (std::size_t i = 0; i < names_and_values.size(); i += 2) {
@@ -292,13 +293,14 @@ inline bool exists(std::string_view name, const Config& config) {
     if (!value) return config_set_error(names_and_values[2 * i], why);
     if (key.type == config::KeyType::kOutputLimit) {  // classes that are not named stay as they are
       const auto before = parse_output_limits(std::get<std::string>(key.get(config)));
-      const auto now =
+      const auto updated =
           parse_output_limits(std::get<std::string>(*value), before.value_or(OutputLimits{}));
-      value = show_output_limits(now.value_or(OutputLimits{}));
+      value = show_output_limits(updated.value_or(OutputLimits{}));
     }
     key.set(changed, *value);
   }
-  if (const std::string why = live_settings_detail::why_not_sizes(config, changed); !why.empty())
+  if (const std::string why = live_settings_detail::check_size_limits(config, changed);
+      !why.empty())
     return config_set_error(names_and_values[0], why);
   config = std::move(changed);
   return std::nullopt;

@@ -43,17 +43,17 @@ namespace seshat::config::detail {
 }
 
 // The longest name for which a correction is suggested, since edit_distance() takes quadratic time.
-inline constexpr std::size_t kLongestGuess = 64;
+inline constexpr std::size_t kMaxSuggestionLength = 64;
 
 // Returns the candidate that begins with `name`, or the most similar one if it is similar enough.
-[[nodiscard]] inline std::optional<std::string> nearest(std::string_view name,
-                                                        std::span<const std::string> candidates) {
-  if (name.size() > kLongestGuess) return std::nullopt;
+[[nodiscard]] inline std::optional<std::string> closest_match(
+    std::string_view name, std::span<const std::string> candidates) {
+  if (name.size() > kMaxSuggestionLength) return std::nullopt;
   std::optional<std::string> best;
   std::size_t best_distance = std::max<std::size_t>(2, name.size() / 3) + 1;
   for (const std::string& candidate : candidates) {
-    const bool cut_short = name.size() > 2 && candidate.starts_with(name);
-    const std::size_t distance = cut_short ? 0 : edit_distance(name, candidate);
+    const bool is_prefix = name.size() > 2 && candidate.starts_with(name);
+    const std::size_t distance = is_prefix ? 0 : edit_distance(name, candidate);
     if (distance >= best_distance) continue;
     best = candidate;
     best_distance = distance;
@@ -64,7 +64,7 @@ inline constexpr std::size_t kLongestGuess = 64;
 // Returns "did you mean X?" if a candidate resembles `name`, or else a list of all candidates.
 [[nodiscard]] inline std::string suggestion(std::string_view name,
                                             std::span<const std::string> candidates) {
-  if (const auto best = nearest(name, candidates)) return "did you mean " + *best + "?";
+  if (const auto best = closest_match(name, candidates)) return "did you mean " + *best + "?";
   return "known are " + joined(candidates, ", ");
 }
 
@@ -86,8 +86,8 @@ inline constexpr std::string_view kBareKeyCharacters =
 
 // Returns what to use instead of a flag that people know from Redis or other servers.
 [[nodiscard]] inline std::optional<std::string> advice_for_flag(std::string_view flag) {
-  constexpr std::array<std::string_view, 4> kAddress = {"--port", "-p", "--bind", "--host"};
-  if (std::ranges::find(kAddress, flag) != kAddress.end()) {
+  constexpr std::array<std::string_view, 4> kAddressFlags = {"--port", "-p", "--bind", "--host"};
+  if (std::ranges::find(kAddressFlags, flag) != kAddressFlags.end()) {
     return "use --client-addr HOST:PORT, for example --client-addr 127.0.0.1:6380";
   }
   if (flag == "--dir") return "use --data-dir DIR";
@@ -116,7 +116,7 @@ inline constexpr std::string_view kBareKeyCharacters =
     if (key.name() != name && key.path != name) continue;
     if (!std::holds_alternative<std::string>(key.get(Config{}))) continue;
     const bool is_secret = key.is_secret || key.name() == "requirepass";
-    const bool is_shown = !is_secret && value.size() <= kLongestGuess;
+    const bool is_shown = !is_secret && value.size() <= kMaxSuggestionLength;
     return "a string needs quotes: " + std::string(name) + " = \"" +
            std::string(is_shown ? value : "...") + "\"";
   }
@@ -131,18 +131,18 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 // stops early at a non-ASCII character after a backslash, which toml++ can't read.
 [[nodiscard]] inline std::size_t end_of_string(std::string_view text, std::size_t start) {
   const char quote = text[start];
-  const std::string three(3, quote);
-  const bool long_form = text.substr(start).starts_with(three);
-  const std::string_view closing = std::string_view(three).substr(0, long_form ? 3 : 1);
+  const std::string triple_quote(3, quote);
+  const bool is_multiline = text.substr(start).starts_with(triple_quote);
+  const std::string_view closing = std::string_view(triple_quote).substr(0, is_multiline ? 3 : 1);
   for (std::size_t i = start + closing.size(); i < text.size(); ++i) {
     if (quote == '"' && text[i] == '\\') {
       const std::size_t next = text.find_first_not_of(kWhitespace, ++i);
-      if (long_form && next < text.size() && !is_ascii(text[next])) return next;
+      if (is_multiline && next < text.size() && !is_ascii(text[next])) return next;
     } else if (text.substr(i).starts_with(closing)) {
       // The content of a triple-quoted string may end with up to two more quotes.
-      const std::string_view last = text.substr(i, long_form ? 5 : 1);
+      const std::string_view last = text.substr(i, is_multiline ? 5 : 1);
       return i + std::min(last.find_first_not_of(quote), last.size());
-    } else if (!long_form && text[i] == '\n') {
+    } else if (!is_multiline && text[i] == '\n') {
       return i;
     }
   }

@@ -52,16 +52,16 @@ class CurrentSecurity {
   void set(PeerSecurity next) {
     auto replacement = std::make_shared<const PeerSecurity>(std::move(next));
     const std::lock_guard lock(mutex_);
-    now_.swap(replacement);
+    current_.swap(replacement);
   }
   [[nodiscard]] std::shared_ptr<const PeerSecurity> get() const {
     const std::lock_guard lock(mutex_);
-    return now_;
+    return current_;
   }
 
  private:
   mutable std::mutex mutex_;
-  std::shared_ptr<const PeerSecurity> now_;
+  std::shared_ptr<const PeerSecurity> current_;
 };
 
 }  // namespace seshat

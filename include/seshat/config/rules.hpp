@@ -36,12 +36,12 @@ namespace seshat::config {
 struct BrokenRule {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
-  std::string key;      // the setting to change, possibly in a list: "...members[2].addr"
+  std::string key;  // the setting to change, possibly in a list: "...members[2].addr"
   // The other setting that the rule involves, if any. The rule is not reported if either setting
   // could not be parsed.
-  std::string partner;
-  std::string value;    // the value of `key`; empty: not shown
-  std::string what;     // what is wrong, and what is valid
+  std::string related_key;
+  std::string value;  // the value of `key`; empty: not shown
+  std::string what;   // what is wrong, and what is valid
 };
 
 // The paths of settings that were set explicitly.
@@ -85,7 +85,7 @@ inline bool overlap(const HostPort& a, const HostPort& b) {
 
 // Returns why `secret` is not acceptable as the secret of a cluster. The answer does not contain
 // the secret.
-[[nodiscard]] inline std::optional<std::string> why_not_secret(std::string_view secret) {
+[[nodiscard]] inline std::optional<std::string> secret_error(std::string_view secret) {
   constexpr std::size_t kMinSizeBytes = 16;
   constexpr std::size_t kMaxSizeBytes = 512;
   if (secret.find(' ') != std::string_view::npos) {
@@ -105,7 +105,7 @@ namespace detail {
 }
 
 // Returns the sum of all parts of storage.memory_mb except the row cache.
-[[nodiscard]] inline std::uint64_t memory_beside_rows_mb(const Config& config) {
+[[nodiscard]] inline std::uint64_t memory_without_row_cache_mb(const Config& config) {
   const MemoryShares shares = memory_shares(config.storage.memory_mb);
   return shares.program_mb + shares.write_buffers_mb + shares.write_behind_mb + shares.clients_mb +
          config.storage.block_cache_mb + config.limits.max_memory_per_raft_log_mb;
@@ -130,8 +130,8 @@ class RuleCheck {
     check_member_count();
     check_replication_factor();
     if (config_.node.zone.size() > 64) error("node.zone", "", "must have at most 64 bytes");
-    check_members_differ();
-    check_own_place_among_members();
+    check_members_are_unique();
+    check_node_is_member();
     check_dial();
     check_memory();
     check_request_size();
@@ -139,20 +139,22 @@ class RuleCheck {
   }
 
  private:
-  void add(Severity severity, std::string key, std::string partner, std::string value,
+  void add(Severity severity, std::string key, std::string related_key, std::string value,
            std::string what) {
     broken_.push_back(
-        {severity, std::move(key), std::move(partner), std::move(value), std::move(what)});
+        {severity, std::move(key), std::move(related_key), std::move(value), std::move(what)});
   }
-  void error(std::string_view key, std::string_view partner, std::string what) {
-    add(Severity::kError, std::string(key), std::string(partner), shown(key), std::move(what));
+  void error(std::string_view key, std::string_view related_key, std::string what) {
+    add(Severity::kError, std::string(key), std::string(related_key), display_value(key),
+        std::move(what));
   }
-  void warn(std::string_view key, std::string_view partner, std::string what) {
-    add(Severity::kWarning, std::string(key), std::string(partner), shown(key), std::move(what));
+  void warn(std::string_view key, std::string_view related_key, std::string what) {
+    add(Severity::kWarning, std::string(key), std::string(related_key), display_value(key),
+        std::move(what));
   }
   // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
   // which are too long.
-  [[nodiscard]] std::string shown(std::string_view path) const {
+  [[nodiscard]] std::string display_value(std::string_view path) const {
     const Key& key = *find_key(path);
     return key.is_secret || key.type == KeyType::kMembers ? "" : show(key.get(config_));
   }
@@ -201,14 +203,14 @@ class RuleCheck {
 
   void check_memory() {
     const Config::Storage& storage = config_.storage;
-    const std::string whole_key = "storage.memory_mb";
+    const std::string total_key = "storage.memory_mb";
     const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
-    if (given_.contains(whole_key) && storage.memory_mb > machine_mb) {
-      warn(whole_key, "",
+    if (given_.contains(total_key) && storage.memory_mb > machine_mb) {
+      warn(total_key, "",
            "is more than the memory of this machine or control group, " +
                std::to_string(machine_mb) + " MB");
     }
-    const std::uint64_t needed_mb = memory_beside_rows_mb(config_) + storage.row_cache_mb;
+    const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
     if (needed_mb <= storage.memory_mb) return;
     std::string parts;
     std::string given;
@@ -217,7 +219,7 @@ class RuleCheck {
       parts += std::string(key) + " = " + show(find_key(key)->get(config_)) + ", ";
       if (given_.contains(key)) given = key;
     }
-    error(whole_key, given,
+    error(total_key, given,
           "must be at least " + std::to_string(needed_mb) + " for everything in it: " + parts +
               "and fixed parts of the node. Lower one of these, or raise this one");
   }
@@ -424,7 +426,7 @@ class RuleCheck {
       error("cluster.secret", "cluster.secret_file",
             "must not be set together with cluster.secret_file");
     }
-    if (const auto why = why_not_secret(secret)) error("cluster.secret", "", *why);
+    if (const auto why = secret_error(secret)) error("cluster.secret", "", *why);
   }
 
   void check_member_count() {
@@ -462,7 +464,7 @@ class RuleCheck {
     }
   }
 
-  void check_members_differ() {
+  void check_members_are_unique() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     for (std::size_t i = 1; i < members.size(); ++i) {
       const auto earlier = std::span(members).first(i);
@@ -477,7 +479,7 @@ class RuleCheck {
     }
   }
 
-  void check_own_place_among_members() {
+  void check_node_is_member() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     if (members.empty() || config_.joins() || config_.cluster.auto_join) return;
     if (std::ranges::count(members, config_.node.id, &Config::Member::id) != 0) return;
@@ -557,11 +559,11 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
     block_cache.value_mb -= std::min(excess_mb, spare_mb);
   }
   if (!given.contains(row_cache.key)) {
-    const std::uint64_t others_mb = detail::memory_beside_rows_mb(config);
+    const std::uint64_t others_mb = detail::memory_without_row_cache_mb(config);
     row_cache.value_mb = std::min(shares.row_cache_mb, memory_mb - std::min(memory_mb, others_mb));
   }
   std::vector<BrokenRule> lowered;
-  const bool fits = detail::memory_beside_rows_mb(config) + row_cache.value_mb <= memory_mb;
+  const bool fits = detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
   if (fits || given.contains("storage.memory_mb")) return lowered;
   for (const Share& share : {row_cache, block_cache, raft_log}) {
     const std::uint64_t set_mb = share.value_mb;
@@ -577,7 +579,7 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
   return lowered;
 }
 
-// Returns all violated rules. Call this before fill_derived(), with values that passed why_not().
+// Returns all violated rules. Call this before fill_derived(), with values that passed why_invalid().
 [[nodiscard]] inline std::vector<BrokenRule> broken_rules(const Config& config,
                                                           const GivenKeys& given) {
   return detail::RuleCheck(config, given).run();
@@ -586,7 +588,8 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
 namespace detail {
 
 // Returns `address` with a wildcard host replaced by `host_name`, so that others can connect to it.
-[[nodiscard]] inline std::string diallable(const std::string& address, std::string_view host_name) {
+[[nodiscard]] inline std::string with_connectable_host(const std::string& address,
+                                                       std::string_view host_name) {
   const std::optional<HostPort> parts = split_address(address);
   if (!parts || !is_wildcard_host(parts->host)) return address;
   return join_address(host_name, parts->port);
@@ -608,7 +611,7 @@ inline void fill_derived(Config& config, std::string_view host_name) {
   if (node.advertise_addr.empty()) {
     node.advertise_addr = self != members.end() && !node.internal_addr.empty()
                               ? self->addr
-                              : detail::diallable(node.internal_addr, host_name);
+                              : detail::with_connectable_host(node.internal_addr, host_name);
     node.has_guessed_addr = self == members.end() && node.advertise_addr != node.internal_addr;
   }
   if (config.client.tls_port == 0) {
@@ -617,7 +620,7 @@ inline void fill_derived(Config& config, std::string_view host_name) {
     config.client.tls_advertise_port = config.client.tls_port;
   }
   if (node.advertise_client_addr.empty()) {
-    node.advertise_client_addr = detail::diallable(node.client_addr, host_name);
+    node.advertise_client_addr = detail::with_connectable_host(node.client_addr, host_name);
     if (const auto parts = split_address(node.advertise_client_addr);
         parts && config.client.tls_only) {
       node.advertise_client_addr =
@@ -628,7 +631,7 @@ inline void fill_derived(Config& config, std::string_view host_name) {
   if (admin.advertise_http_addr.empty()) {
     const std::optional<HostPort> clients = split_address(node.advertise_client_addr);
     admin.advertise_http_addr =
-        detail::diallable(admin.http_addr, clients ? clients->host : host_name);
+        detail::with_connectable_host(admin.http_addr, clients ? clients->host : host_name);
   }
   if (config.joins()) config.cluster.bootstrap = false;
 }

@@ -24,7 +24,7 @@ using SqlSettings = std::vector<std::pair<std::string, std::string>>;
 
 // The PostgreSQL settings that users must not change, because replication, durability and access
 // control depend on them. sql/postgres/settings.hpp has their values.
-inline constexpr auto kOwnSqlSettings =
+inline constexpr auto kReservedSqlSettings =
     std::to_array<std::string_view>({"config_file",
                                      "data_directory",
                                      "fsync",
@@ -84,14 +84,14 @@ inline constexpr auto kReplacedSqlSettings =
   const auto number = parse_number<std::uint32_t>(value.substr(0, digits));
   const std::string_view unit =
       value.substr(std::min(value.find_first_not_of(' ', digits), value.size()));
-  const std::uint64_t own_ms = name == "tcp_user_timeout" ? 1 : 1000;
-  const std::uint64_t most =
-      name == "tcp_keepalives_count" ? 127 : 32'767'000 / own_ms;  // the limits of Linux
+  const std::uint64_t default_unit_ms = name == "tcp_user_timeout" ? 1 : 1000;
+  const std::uint64_t max_value =
+      name == "tcp_keepalives_count" ? 127 : 32'767'000 / default_unit_ms;  // the limits of Linux
   const std::array<std::pair<std::string_view, std::uint64_t>, 5> units = {
-      {{"", own_ms}, {"ms", 1}, {"s", 1000}, {"min", 60'000}, {"h", 3'600'000}}};
+      {{"", default_unit_ms}, {"ms", 1}, {"s", 1000}, {"min", 60'000}, {"h", 3'600'000}}};
   for (const auto& [text, ms] : units) {
-    if (number && unit == text && *number * ms / own_ms <= most)
-      return static_cast<int>(*number * ms / own_ms);
+    if (number && unit == text && *number * ms / default_unit_ms <= max_value)
+      return static_cast<int>(*number * ms / default_unit_ms);
   }
   return std::nullopt;
 }
@@ -114,11 +114,11 @@ inline constexpr auto kReplacedSqlSettings =
       return Error{
           "must be settings of PostgreSQL, such as \"shared_buffers = 1GB; work_mem = 8MB\""};
     }
-    for (const auto& [beginning, advice] : kReplacedSqlSettings) {
-      if (name.starts_with(beginning)) return Error{"must not set " + name + ": " += advice};
+    for (const auto& [prefix, advice] : kReplacedSqlSettings) {
+      if (name.starts_with(prefix)) return Error{"must not set " + name + ": " += advice};
     }
-    if (std::ranges::count(kOwnSqlSettings, name) != 0 || name.starts_with("recovery_target") ||
-        name == "recovery_min_apply_delay") {
+    if (std::ranges::count(kReservedSqlSettings, name) != 0 ||
+        name.starts_with("recovery_target") || name == "recovery_min_apply_delay") {
       return Error{"must not set " + name + ", because Seshat depends on its value"};
     }
     settings.emplace_back(name, trimmed(line.substr(equals + 1), " \t'"));

@@ -119,7 +119,7 @@ class EmbeddedNode final : public Database::Node {
         operation->answer(replies);
       });
     }
-    std::string text = "the node has stopped: " + stopped_because_ + "; nothing was done";
+    std::string text = "the node has stopped: " + stop_reason_ + "; nothing was done";
     lock.unlock();
     operation->fail({DatabaseError::Reason::kStopped, std::move(text)});
   }
@@ -134,7 +134,7 @@ class EmbeddedNode final : public Database::Node {
       const std::lock_guard lock(mutex_);
       is_closing_ = true;
       if (server_) {
-        stopped_because_ = "the database was closed";
+        stop_reason_ = "the database was closed";
         server_->stop();
       }
     }
@@ -180,15 +180,15 @@ class EmbeddedNode final : public Database::Node {
       server = std::move(server_);
       was_closed = is_closing_;
       if (!ended) {
-        stopped_because_ = ended.error().text;
+        stop_reason_ = ended.error().text;
       } else if (!was_closed) {
-        stopped_because_ = "it was removed from its cluster, or told to shut down";
+        stop_reason_ = "it was removed from its cluster, or told to shut down";
       }
     }
     server.reset();
     if (was_closed || !on_failure_) return;
     callback_thread_ = std::this_thread::get_id();
-    on_failure_(stopped_because_);
+    on_failure_(stop_reason_);
     callback_thread_ = std::thread::id();
   }
 
@@ -199,7 +199,7 @@ class EmbeddedNode final : public Database::Node {
   std::mutex mutex_;                              // guards the next three members
   std::unique_ptr<Server> server_;                // null: the node has stopped
   bool is_closing_ = false;
-  std::string stopped_because_;
+  std::string stop_reason_;
   std::thread thread_;
 };
 

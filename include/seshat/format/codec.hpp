@@ -92,8 +92,8 @@ inline Error undecodable(const char* record, const char* why) {
 // Returns the error for a record that is too new or damaged, or nullopt if it is valid. `ok` says
 // whether it was parsed. The version is the first field, so a newer version is recognized even if
 // the other fields cannot be read.
-inline std::optional<Error> fault_of(const char* name, std::uint32_t version, bool ok,
-                                     std::uint32_t newest = kRecordVersion) {
+inline std::optional<Error> record_error(const char* name, std::uint32_t version, bool ok,
+                                         std::uint32_t newest = kRecordVersion) {
   if (version > newest) {
     return Error{std::string(name) + " has version " + std::to_string(version) +
                  ", but this version of seshat supports only up to " + std::to_string(newest) +
@@ -115,7 +115,7 @@ template <class Message, class Record>
 Result<Record> decoded(std::string_view bytes) {
   Record record;
   const bool ok = protobuf::decode<Message>(bytes, record) && is_valid(record);
-  if (auto fault = fault_of(Message::kName, record.version, ok)) return *fault;
+  if (auto fault = record_error(Message::kName, record.version, ok)) return *fault;
   return record;
 }
 
@@ -148,7 +148,7 @@ void describe(auto& field, const EntryRow& row) {
 }
 
 template <class Out>
-EntryRow written(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
+EntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
   return {entry};
 }
 
@@ -169,7 +169,7 @@ void describe(auto& field, EntryFields& entry) {
 namespace detail {
 
 inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t version, bool ok) {
-  if (auto fault = fault_of("VersionedLogEntry", version, ok)) return *fault;
+  if (auto fault = record_error("VersionedLogEntry", version, ok)) return *fault;
   if (fields.type > raft::EntryType::kNoOp) {
     return undecodable("VersionedLogEntry", "its entry type is unknown");
   }
@@ -189,9 +189,9 @@ inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t ver
 }  // namespace detail
 
 // Appends `entry` to `out` as a VersionedLogEntry. Releases that know only record versions below
-// `least_version` will refuse it.
-inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t least_version = 1) {
-  append(out, EntryRow{entry, std::max(version_of(entry), least_version)}, entry.size_bytes());
+// `min_version` will refuse it.
+inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t min_version = 1) {
+  append(out, EntryRow{entry, std::max(version_of(entry), min_version)}, entry.size_bytes());
 }
 
 inline Result<raft::Entry> decode_entry(std::string_view bytes) {
@@ -241,7 +241,7 @@ inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
   std::uint32_t version = 0;
   raft::HardState state;
   const bool ok = read(bytes, state, version);
-  if (auto fault = detail::fault_of("RaftHardState", version, ok)) return *fault;
+  if (auto fault = detail::record_error("RaftHardState", version, ok)) return *fault;
   return state;
 }
 
@@ -256,19 +256,19 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   std::uint32_t version = 0;
   StoredValue value;
   const bool ok = read(bytes, value, version);
-  if (auto fault = detail::fault_of("StoredValue", version, ok)) return *fault;
+  if (auto fault = detail::record_error("StoredValue", version, ok)) return *fault;
   if (value.type <= ValueType::kPagedString) return value;
   return detail::undecodable("StoredValue", "its type is unknown");
 }
 
 // The state of one database with its index, as an encoded MachineState stores it. Databases that
 // are empty and still have their initial number are not stored.
-struct PlacedDatabase {
+struct IndexedDatabase {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;
 };
 
-void describe(auto& field, Is<PlacedDatabase> auto& placed) {
+void describe(auto& field, Is<IndexedDatabase> auto& placed) {
   proto::DatabaseState::describe(field, placed);
 }
 
@@ -283,9 +283,9 @@ void describe(auto& field, const MachineState& state) {
   if (is_configured) field(7, state.configuration);
   field(8, state.expiring_count);
   field(10, state.removals_since);
-  if (has_databases(state)) {
+  if (has_database_state(state)) {
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      if (database != DatabaseState{i}) field(11, PlacedDatabase{i, database});
+      if (database != DatabaseState{i}) field(11, IndexedDatabase{i, database});
     });
     field(12, state.next_database_number);
   }
@@ -298,7 +298,7 @@ void describe(auto& field, const MachineState& state) {
 }
 
 struct MachineStateFields : MachineState {
-  std::vector<PlacedDatabase> databases;
+  std::vector<IndexedDatabase> databases;
 };
 
 void describe(auto& field, MachineStateFields& fields) {
@@ -313,11 +313,11 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   MachineStateFields fields;
   bool ok = read(bytes, fields, version);
   MachineState& state = fields;
-  for (const PlacedDatabase& placed : fields.databases) {
+  for (const IndexedDatabase& placed : fields.databases) {
     ok = ok && placed.database < kMaxDatabases;
     if (ok) state.databases[placed.database] = placed.state;
   }
-  if (auto fault = detail::fault_of("MachineState", version, ok)) return *fault;
+  if (auto fault = detail::record_error("MachineState", version, ok)) return *fault;
   if (state.next_database_number == 0) state.next_database_number = kDatabases;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
@@ -376,8 +376,8 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   operation.arguments.clear();
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
   const bool ok = read(bytes, operation, version);
-  if (auto fault = detail::fault_of("Operation", version, ok,
-                                    operation_version_in(ClusterVersion::kNewest))) {
+  if (auto fault = detail::record_error("Operation", version, ok,
+                                        operation_version_in(ClusterVersion::kNewest))) {
     return *fault;
   }
   if (operation_version_of(operation.type) == 0)

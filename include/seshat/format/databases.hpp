@@ -37,21 +37,21 @@ struct DatabaseState {
 class DatabaseStates {
  public:
   DatabaseStates() {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) usual_[i].number = i;
+    for (std::uint32_t i = 0; i < kDatabases; ++i) standard_[i].number = i;
   }
-  [[nodiscard]] static constexpr std::uint32_t first_number(std::uint32_t database) {
-    return database < kDatabases ? database : kFurtherNumbers + database;
+  [[nodiscard]] static constexpr std::uint32_t initial_number(std::uint32_t database) {
+    return database < kDatabases ? database : kExtraNumberBase + database;
   }
 
   // Returns the state of `database`, which must be below kMaxDatabases.
   [[nodiscard]] DatabaseState operator[](std::uint32_t database) const {
-    if (database < kDatabases) return usual_[database];
-    const auto found = std::ranges::lower_bound(further_, database, {}, &Further::database);
-    const bool is_used = found != further_.end() && found->database == database;
-    return is_used ? found->state : DatabaseState{first_number(database)};
+    if (database < kDatabases) return standard_[database];
+    const auto found = std::ranges::lower_bound(extra_, database, {}, &ExtraDatabase::database);
+    const bool is_used = found != extra_.end() && found->database == database;
+    return is_used ? found->state : DatabaseState{initial_number(database)};
   }
   [[nodiscard]] DatabaseState& operator[](std::uint32_t database) {
-    return database < kDatabases ? usual_[database] : further(database);
+    return database < kDatabases ? standard_[database] : find_or_add_extra(database);
   }
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const {
     return (*this)[database].number;
@@ -68,9 +68,9 @@ class DatabaseStates {
   // Calls visit(database, state), in order. Leaves out unused databases from 16 on.
   template <class Visit>
   void for_each(Visit visit) const {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, usual_[i]);
-    for (const Further& each : further_) {
-      if (each.state != DatabaseState{first_number(each.database)})
+    for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, standard_[i]);
+    for (const ExtraDatabase& each : extra_) {
+      if (each.state != DatabaseState{initial_number(each.database)})
         visit(each.database, each.state);
     }
   }
@@ -83,20 +83,20 @@ class DatabaseStates {
   }
 
  private:
-  static constexpr std::uint32_t kFurtherNumbers = 1U << 31;
+  static constexpr std::uint32_t kExtraNumberBase = 1U << 31;
 
-  struct Further {
+  struct ExtraDatabase {
     std::uint32_t database;
     DatabaseState state;
   };
-  [[nodiscard]] DatabaseState& further(std::uint32_t database) {
-    const auto found = std::ranges::lower_bound(further_, database, {}, &Further::database);
-    if (found != further_.end() && found->database == database) return found->state;
-    return further_.insert(found, {database, {first_number(database)}})->state;
+  [[nodiscard]] DatabaseState& find_or_add_extra(std::uint32_t database) {
+    const auto found = std::ranges::lower_bound(extra_, database, {}, &ExtraDatabase::database);
+    if (found != extra_.end() && found->database == database) return found->state;
+    return extra_.insert(found, {database, {initial_number(database)}})->state;
   }
 
-  std::array<DatabaseState, kDatabases> usual_;
-  std::vector<Further> further_;  // the used databases from 16 on, sorted by index
+  std::array<DatabaseState, kDatabases> standard_;
+  std::vector<ExtraDatabase> extra_;  // the used databases from 16 on, sorted by index
 };
 
 }  // namespace seshat

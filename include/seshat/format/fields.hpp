@@ -104,7 +104,7 @@ class FieldWriter {
       } else if constexpr (Text<T>) {
         out_.element(field, value);
       } else {
-        record(field, written(value, *this));
+        record(field, record_to_encode(value, *this));
       }
     }
   }
@@ -157,7 +157,7 @@ class FieldReader {
     }
   }
   // Reads the record's version from the input. The argument matters only to FieldWriter.
-  void version(std::uint32_t /*written*/) { (*this)(1, version_); }
+  void version(std::uint32_t /*record_to_encode*/) { (*this)(1, version_); }
   [[nodiscard]] std::uint32_t version() const { return version_; }
 
   // Reads all fields. Returns whether the bytes are complete and valid.
@@ -235,11 +235,12 @@ class FieldReader {
   std::uint32_t version_ = 0;
 };
 
-// Customization points for list elements that describe() does not handle directly. written()
+// Customization points for list elements that describe() does not handle directly. record_to_encode()
 // returns the record to encode for an element. read_into() decodes an element and appends it to a
 // list.
 template <class Record, class Out>
-[[nodiscard]] const Record& written(const Record& element, const FieldWriter<Out>& /*by*/) {
+[[nodiscard]] const Record& record_to_encode(const Record& element,
+                                             const FieldWriter<Out>& /*by*/) {
   return element;  // NOLINT(bugprone-return-const-ref-from-parameter)
 }
 template <class Record>

@@ -90,7 +90,7 @@ struct KeySet {
   }
   // Returns a text such as "slots 0-99,200" or "databases 1,13,25,...". The set must contain either
   // slots or databases, not both.
-  [[nodiscard]] std::string text(std::size_t most_named = 3) const {
+  [[nodiscard]] std::string text(std::size_t max_listed = 3) const {
     std::vector<std::string> names;
     names.reserve(slots.size() + databases.size());
     for (const auto [first, last] : slots)
@@ -98,9 +98,9 @@ struct KeySet {
     for (const std::uint32_t database : databases) names.push_back(std::to_string(database));
     std::string text = slots.empty() ? "database" : "slot";
     if (units().count() != 1) text += 's';
-    for (std::size_t i = 0; i < std::min(names.size(), most_named); ++i)
+    for (std::size_t i = 0; i < std::min(names.size(), max_listed); ++i)
       text.append(i == 0 ? " " : ",") += names[i];
-    return names.size() > most_named ? text + ",..." : text;
+    return names.size() > max_listed ? text + ",..." : text;
   }
 
   friend KeySet operator+(const KeySet& left, const KeySet& right) {

@@ -42,7 +42,7 @@ struct MapEntry {
   Value value;
 };
 
-// Fills nanopb's struct from a C++ record, and encodes it. Here and in `Taker` and `Reader`, the
+// Fills nanopb's struct from a C++ record, and encodes it. Here and in `FieldCopier` and `Reader`, the
 // parameter `Message` is void unless the field is a message.
 struct Writer {
   template <class Message>
@@ -101,7 +101,7 @@ struct Writer {
 };
 
 // Copies the fields from nanopb's struct to the C++ record, after pb_decode().
-struct Taker {
+struct FieldCopier {
   template <class Message, class C, class T>
   void field(C& c, T& value) {
     if constexpr (std::is_array_v<C>) {
@@ -144,9 +144,9 @@ struct Reader {
     typename Message::Struct c{};
     const Reader reader;
     Message::bind(reader, c, record);
-    Taker taker{pb_decode_noinit(in, Message::kFields, &c)};
-    Message::bind(taker, c, record);
-    return taker.ok;
+    FieldCopier copier{pb_decode_noinit(in, Message::kFields, &c)};
+    Message::bind(copier, c, record);
+    return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
   // expected; nanopb then passes a stream whose callback is not read_input().
@@ -159,9 +159,9 @@ struct Reader {
       return true;
     } else if constexpr (std::is_void_v<Message>) {
       std::uint64_t number = 0;
-      Taker taker{pb_decode_varint(in, &number)};
-      taker.field<void>(number, value);
-      return taker.ok;
+      FieldCopier copier{pb_decode_varint(in, &number)};
+      copier.field<void>(number, value);
+      return copier.ok;
     } else {
       return in->callback == read_input && read<Message>(in, value);
     }

@@ -114,8 +114,7 @@ struct MachineState {
   bool is_importing = false;            // an import is running (kv/commands/import.hpp)
   std::uint64_t purged_rows = 0;        // total number of rows deleted after moves
   ClusterVersion cluster_version = {};  // the highest version of all applied entries
-  std::uint32_t imported_database =
-      0;  // since 1.1: 1 + the database being imported; 0: all
+  std::uint32_t imported_database = 0;  // since 1.1: 1 + the database being imported; 0: all
 
   [[nodiscard]] bool imports_all() const { return is_importing && imported_database == 0; }
   [[nodiscard]] bool imports(std::uint32_t database) const {
@@ -130,7 +129,7 @@ inline constexpr std::string_view kDataStateKey{"\x00", 1};
 
 // Returns whether `state.databases` must be stored: a database other than 0 has keys, or any
 // database was flushed or swapped. It avoids branches, because every write calls it.
-[[nodiscard]] inline bool has_databases(const MachineState& state) {
+[[nodiscard]] inline bool has_database_state(const MachineState& state) {
   std::uint64_t changes = state.next_database_number ^ kDatabases;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     changes |= database.key_count | (database.number ^ i);
@@ -204,7 +203,7 @@ enum class OperationType : std::uint8_t {
 }
 
 // Returns whether the operation is a plain SET or DEL. These carry no command name and no limits.
-[[nodiscard]] constexpr bool is_plain(OperationType type) {
+[[nodiscard]] constexpr bool is_set_or_delete(OperationType type) {
   return type == OperationType::kSet || type == OperationType::kDelete;
 }
 
@@ -215,13 +214,13 @@ enum class OperationType : std::uint8_t {
 
 // Identifies a published message (cluster/message_order.hpp).
 struct MessageId {
-  NodeId source = {};        // the publishing node, or from_log() for a script's message
+  NodeId source = {};        // the publishing node, or log_source_id() for a script's message
   std::uint64_t number = 0;  // the node's sequence number, or the log index; 0: no message
 
   friend bool operator==(const MessageId&, const MessageId&) = default;
 };
 // Returns the MessageId::source of messages that scripts publish in `group`. No node has this id.
-[[nodiscard]] constexpr NodeId from_log(GroupId group) {
+[[nodiscard]] constexpr NodeId log_source_id(GroupId group) {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
 
@@ -319,8 +318,8 @@ struct ClusterMembership {
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
   std::uint64_t sql_founder = 0;
   // The next three fields exist since 1.1.
-  bool has_restored_sql = false;  // an SQL database was restored, so no node may create one
-  std::uint64_t sql_history = 0;  // 0, or a random id set by `seshat recover` (may lose commits)
+  bool has_restored_sql = false;     // an SQL database was restored, so no node may create one
+  std::uint64_t sql_history = 0;     // 0, or a random id set by `seshat recover` (may lose commits)
   std::uint64_t last_backup_ms = 0;  // Unix time of the last complete backup; 0: none
 
   std::uint32_t version = 1;
@@ -398,7 +397,7 @@ struct ShardMap {
   std::vector<GroupInfo> other_groups = {};
   std::vector<std::uint64_t> fenced = {};  // incarnations of lost nodes, which all others refuse
   // The epochs of the last change to key ownership or key scope (`layout`), and to the key scope
-  // alone (`rules_since`). The key scope says which keys a script may combine; see rules_of().
+  // alone (`rules_since`). The key scope says which keys a script may combine; see key_scope_of().
   std::uint64_t layout = 0;
   std::uint64_t rules_since = 0;
   std::optional<MovePlan> plan = {};
@@ -694,7 +693,7 @@ struct Frame {
   std::vector<Published> published = {};
   std::vector<EncodedMessage> encoded = {};
   // The remaining fields exist since 1.1. They are 0 if unused.
-  std::uint64_t stream_token = 0;  // ties a heartbeat connection to its stream (heartbeats.hpp)
+  std::uint64_t stream_token = 0;   // ties a heartbeat connection to its stream (heartbeats.hpp)
   std::uint64_t status_number = 0;  // orders statuses across stream and heartbeat connection
   std::uint64_t sent_bytes = 0;     // for flow control; see peer/send_window.hpp
   std::uint64_t delivered_bytes = 0;
@@ -756,7 +755,7 @@ enum class CallStatus : std::uint8_t {
   kWrongCluster = 3,  // the caller belongs to another cluster
   kNotReady = 4,      // not now; try again
   kRefused = 5,       // nothing was done; see `reason`
-  kUnderWay = 6,      // not done yet, but it may still happen
+  kInProgress = 6,    // not done yet, but it may still happen
 };
 
 struct CallRequest {

@@ -57,7 +57,7 @@ inline constexpr char kRemovalPrefix = '\x30';
 inline constexpr std::string_view kImportKey = "\x79";
 inline constexpr std::size_t kValueKeyHeadBytes = 9;  // prefix, slot, hash
 inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
-inline constexpr std::size_t kNumberedBytes = 8;  // size of the copy and database fields
+inline constexpr std::size_t kCopyAndDatabaseBytes = 8;  // size of the copy and database fields
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
 // contain 48 bits of the hash.
@@ -82,20 +82,20 @@ inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std
 }
 
 // The parts of a value's row key.
-struct ValuePlace {
+struct ValueKeyParts {
   std::uint32_t copy = 0;
   std::uint32_t number = 0;
   std::uint64_t position = 0;  // slot and hash, by which the rows of a database are sorted
   std::string_view key;
 };
 // Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
-[[nodiscard]] inline std::optional<ValuePlace> place_of_row(std::string_view row) {
+[[nodiscard]] inline std::optional<ValueKeyParts> parse_value_key(std::string_view row) {
   const bool is_numbered = row.starts_with(kNumberedValuePrefix);
-  const std::size_t head_bytes = kValueKeyHeadBytes + (is_numbered ? kNumberedBytes : 0);
+  const std::size_t head_bytes = kValueKeyHeadBytes + (is_numbered ? kCopyAndDatabaseBytes : 0);
   if (row.size() < head_bytes || !(is_numbered || row.starts_with(kValuePrefix))) {
     return std::nullopt;
   }
-  ValuePlace place;
+  ValueKeyParts place;
   if (is_numbered) {
     place.copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
     place.number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
@@ -142,10 +142,10 @@ inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, 
 // with the same 16 bits of hash share that row. The database's `number` is mixed in, so that equal
 // keys of two databases rarely do.
 [[nodiscard]] inline std::string removal_key(std::uint32_t number, std::string_view value_key) {
-  constexpr std::uint32_t kOddFraction = 0x9e37;  // 2^16 divided by the golden ratio
-  const std::size_t at = (number == 0 ? 0 : kNumberedBytes) + kValueKeyHeadBytes - 2;
+  constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
+  const std::size_t at = (number == 0 ? 0 : kCopyAndDatabaseBytes) + kValueKeyHeadBytes - 2;
   const std::uint64_t hash =
-      read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kOddFraction;
+      read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kHashMultiplier;
   return {kRemovalPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 

@@ -53,7 +53,7 @@ namespace seshat {
 
 // Returns `map` with the groups and databases that a map from before 1.0 lacks. Such a map has only
 // the slots and replicas of its one shard, and 1.0 did not rewrite it during the upgrade.
-[[nodiscard]] inline ShardMap completed(ShardMap map) {
+[[nodiscard]] inline ShardMap with_missing_groups(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = founding_map(1);
   complete.replication_factor = map.replication_factor;
@@ -107,7 +107,7 @@ namespace seshat {
 // Returns which keys a script may use together with a key of database 0. The scope narrows before
 // the first key moves, and widens only after the last one has moved. If all of database 0 moves in
 // one step, it does not count as sharded.
-[[nodiscard]] inline KeyScope::Kind rules_of(const ShardMap& map) {
+[[nodiscard]] inline KeyScope::Kind key_scope_of(const ShardMap& map) {
   if (owners_of(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
     return !keys.slots.empty() && keys.slots[0] != SlotRange{0, kSlotCount - 1};
@@ -133,9 +133,9 @@ class RoutingTable {
       const auto id = static_cast<std::uint8_t>(shard.id.value);
       if (shard.has_keys()) shards_.push_back(shard.id);
       for (const auto [first, last] : shard.slots)
-        std::fill_n(&of_slot_[first], last - first + 1, id);
+        std::fill_n(&shard_by_slot_[first], last - first + 1, id);
       for (const std::uint32_t database : shard.databases) {
-        of_database_[database] = id;
+        shard_by_database_[database] = id;
         databases_ = std::max(databases_, database + 1);
       }
     }
@@ -166,8 +166,8 @@ class RoutingTable {
   // Returns the shard that owns the keys of `slot` in `database`. The slot matters only in database
   // 0.
   [[nodiscard]] GroupId shard_of(std::uint32_t database, Slot slot) const {
-    return GroupId{database == 0 || database >= databases_ ? of_slot_[slot]
-                                                           : of_database_[database]};
+    return GroupId{database == 0 || database >= databases_ ? shard_by_slot_[slot]
+                                                           : shard_by_database_[database]};
   }
   [[nodiscard]] GroupId shard_of(KeyUnit unit) const {
     return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
@@ -184,12 +184,12 @@ class RoutingTable {
  private:
   ShardMap map_;
   bool is_known_;
-  KeyScope::Kind rules_ = rules_of(map_);
+  KeyScope::Kind rules_ = key_scope_of(map_);
   std::uint32_t databases_ = 1;
   std::vector<GroupId> shards_;
   std::vector<GroupId> data_groups_;
-  std::vector<std::uint8_t> of_slot_ = std::vector<std::uint8_t>(kSlotCount);
-  std::vector<std::uint8_t> of_database_ = std::vector<std::uint8_t>(kMaxDatabases);
+  std::vector<std::uint8_t> shard_by_slot_ = std::vector<std::uint8_t>(kSlotCount);
+  std::vector<std::uint8_t> shard_by_database_ = std::vector<std::uint8_t>(kMaxDatabases);
 };
 
 }  // namespace seshat

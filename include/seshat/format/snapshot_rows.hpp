@@ -114,7 +114,7 @@ using SnapshotFrame = std::variant<SnapshotOffer, SnapshotChunk>;
 // The receiver answers the offer and each chunk, and reports when the snapshot is installed.
 struct SnapshotReply {
   enum class Status : std::uint8_t {
-    kGoOn = 0,       // send the rows after `after_key`
+    kContinue = 0,   // send the rows after `after_key`
     kInstalled = 1,  // done, or not needed: the receiver has everything up to `index`
     kRefused = 2,    // see `reason`
   };

@@ -119,23 +119,23 @@ class Writer {
 
  private:
   void varints(std::uint32_t tag, std::uint64_t number) {
-    if (gathered_size_bytes_ + 2 * kMaxVarintSizeBytes > kGatheredSizeBytes) flush();
+    if (buffered_bytes_ + 2 * kMaxVarintSizeBytes > kBufferSizeBytes) flush();
     varint(tag);
     varint(number);
   }
   void varint(std::uint64_t number) {
-    char* at = gathered_.data() + gathered_size_bytes_;
+    char* at = buffer_.data() + buffered_bytes_;
     for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
     *at++ = static_cast<char>(number);
-    gathered_size_bytes_ = static_cast<std::size_t>(at - gathered_.data());
+    buffered_bytes_ = static_cast<std::size_t>(at - buffer_.data());
   }
 
   // The size of the buffer that collects varints until the next bytes field. Appending each varint
   // to the string would be slow.
-  static constexpr std::size_t kGatheredSizeBytes = 128;
+  static constexpr std::size_t kBufferSizeBytes = 128;
   std::string& out_;
-  std::array<char, kGatheredSizeBytes> gathered_;
-  std::size_t gathered_size_bytes_ = 0;
+  std::array<char, kBufferSizeBytes> buffer_;
+  std::size_t buffered_bytes_ = 0;
 };
 
 // Reads one field after another. The views that it returns refer to the input.
@@ -203,14 +203,15 @@ class Reader {
     }
     return false;
   }
-  [[nodiscard]] bool content() {
+  [[nodiscard]] bool read_payload() {
     if (type_ == Type::kVarint) return varint(number_);
     std::uint64_t size_bytes = 0;
-    if (type_ == Type::kBytes) return varint(size_bytes) && split(size_bytes);
-    if (type_ == Type::kFixed64) return split(8);
-    return type_ == Type::kFixed32 && split(4);  // protobuf groups and unknown types are invalid
+    if (type_ == Type::kBytes) return varint(size_bytes) && read_bytes(size_bytes);
+    if (type_ == Type::kFixed64) return read_bytes(8);
+    return type_ == Type::kFixed32 &&
+           read_bytes(4);  // protobuf groups and unknown types are invalid
   }
-  [[nodiscard]] bool split(std::uint64_t size_bytes) {
+  [[nodiscard]] bool read_bytes(std::uint64_t size_bytes) {
     if (size_bytes > left_bytes()) return false;
     bytes_ = {at_, static_cast<std::size_t>(size_bytes)};
     at_ += size_bytes;
@@ -235,8 +236,8 @@ class Reader {
 // Appends the buffered varints to the string. If this were inlined into varints(), each number
 // would take a third more instructions.
 [[gnu::noinline]] inline void Writer::flush() {
-  out_.append(gathered_.data(), gathered_size_bytes_);
-  gathered_size_bytes_ = 0;
+  out_.append(buffer_.data(), buffered_bytes_);
+  buffered_bytes_ = 0;
 }
 
 // ---- Reader -------------------------------------------------------------------------------------
@@ -251,7 +252,7 @@ inline bool Reader::next() {
   }
   field_ = static_cast<std::uint32_t>(tag >> 3);
   type_ = static_cast<Type>(tag & 7);
-  if (field_ != 0 && content()) return true;
+  if (field_ != 0 && read_payload()) return true;
   refuse();
   return false;
 }

@@ -163,10 +163,10 @@ class ChangedKeys {
 using ChangeReports = AppliedReports<ChangedKeys>;
 
 struct KeyGain {
-  static constexpr std::uint64_t kEverybody = ~std::uint64_t{0};
-  std::uint64_t elements = 0;  // how many blocked clients can get an element
-  bool is_more = false;        // whether `elements` adds to earlier reports or replaces them
-  std::uint64_t turn = 0;      // set by GainedKeys: lower for keys that were filled earlier
+  static constexpr std::uint64_t kAllWaiters = ~std::uint64_t{0};
+  std::uint64_t elements = 0;    // how many blocked clients can get an element
+  bool is_more = false;          // whether `elements` adds to earlier reports or replaces them
+  std::uint64_t fill_order = 0;  // set by GainedKeys: lower for keys that were filled earlier
 };
 
 struct GainedKeys {
@@ -175,31 +175,31 @@ struct GainedKeys {
   std::map<Key, KeyGain> keys;
   // Whether any key may have changed, because of SWAPDB or an installed snapshot.
   bool has_all = false;
-  std::uint64_t turns = 0;
+  std::uint64_t last_fill_order = 0;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
   // Returns the entries of `keys` in the order in which the keys gained elements.
-  [[nodiscard]] std::vector<const std::pair<const Key, KeyGain>*> in_turn() const {
+  [[nodiscard]] std::vector<const std::pair<const Key, KeyGain>*> in_fill_order() const {
     std::vector<const std::pair<const Key, KeyGain>*> sorted;
     sorted.reserve(keys.size());
     for (const auto& entry : keys) sorted.push_back(&entry);
-    std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.turn; });
+    std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. kEverybody is never overwritten, so that all clients
+  // Merges `gain` into the report for `key`. kAllWaiters is never overwritten, so that all clients
   // blocked on a deleted stream wake up, whatever the key holds afterwards.
   void add(Key key, const KeyGain& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyGain& known = at->second;
-    if (known.elements == 0) known.turn = ++turns;
-    if (known.elements == KeyGain::kEverybody) return;
+    if (known.elements == 0) known.fill_order = ++last_fill_order;
+    if (known.elements == KeyGain::kAllWaiters) return;
     const std::uint64_t kept = gain.is_more ? known.elements : 0;
-    known.elements = kept + std::min(gain.elements, KeyGain::kEverybody - kept);
+    known.elements = kept + std::min(gain.elements, KeyGain::kAllWaiters - kept);
     known.is_more = gain.is_more && (is_new || known.is_more);
   }
   void add(GainedKeys&& later) {
     has_all = has_all || later.has_all;
-    for (const auto* entry : later.in_turn()) add(entry->first, entry->second);
+    for (const auto* entry : later.in_fill_order()) add(entry->first, entry->second);
   }
 };
 
@@ -214,7 +214,8 @@ class GainReports : public AppliedReports<GainedKeys> {
 class DatabaseNumbers {
  public:
   DatabaseNumbers() {
-    for (std::uint32_t i = 0; i < kMaxDatabases; ++i) numbers_[i] = DatabaseStates::first_number(i);
+    for (std::uint32_t i = 0; i < kMaxDatabases; ++i)
+      numbers_[i] = DatabaseStates::initial_number(i);
   }
 
   // ---- Reading

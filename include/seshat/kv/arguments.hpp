@@ -33,7 +33,7 @@ inline constexpr std::string_view kNotAFloat = "ERR value is not a valid float";
 inline constexpr std::string_view kWrongType =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 inline constexpr std::string_view kNotPositive = "ERR value is out of range, must be positive";
-inline constexpr std::int64_t kMost = std::numeric_limits<std::int64_t>::max();
+inline constexpr std::int64_t kMaxInteger = std::numeric_limits<std::int64_t>::max();
 
 inline constexpr std::string_view kValueTooLarge = "ERR value too large";
 // Redis' default proto-max-bulk-len. Larger values are refused with Redis' own error text.
@@ -81,25 +81,26 @@ inline std::string database_error(std::string_view text) {
   return number;
 }
 
-// Parses an integer of at least `least`. On failure, writes the error `problem` and returns
+// Parses an integer of at least `minimum`. On failure, writes the error `problem` and returns
 // nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> at_least(resp::Writer& reply,
-                                                          std::string_view text, std::int64_t least,
+                                                          std::string_view text,
+                                                          std::int64_t minimum,
                                                           std::string_view problem) {
   const auto number = resp::parse_integer(text);
-  if (number && *number >= least) return number;
+  if (number && *number >= minimum) return number;
   reply.error(problem);
   return std::nullopt;
 }
 
 // Parses a count that may be negative. INT64_MIN is refused, because it can't be negated. On
 // failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> any_count(resp::Writer& reply,
-                                                           std::string_view text) {
+[[nodiscard]] inline std::optional<std::int64_t> signed_count(resp::Writer& reply,
+                                                              std::string_view text) {
   const auto number = integer(reply, text);
-  if (!number || *number >= -kMost) return number;
-  reply.error("ERR value is out of range, value must between " + std::to_string(-kMost) + " and " +
-              std::to_string(kMost));
+  if (!number || *number >= -kMaxInteger) return number;
+  reply.error("ERR value is out of range, value must between " + std::to_string(-kMaxInteger) +
+              " and " + std::to_string(kMaxInteger));
   return std::nullopt;
 }
 
@@ -153,7 +154,7 @@ struct ElementScan {
   return cursor;
 }
 
-[[nodiscard]] inline std::string_view wrong_scan_option(std::string_view option) {
+[[nodiscard]] inline std::string_view scan_option_error(std::string_view option) {
   return equals_ignoring_case(option, "novalues") ? "ERR NOVALUES option can only be used in HSCAN"
                                                   : kSyntaxError;
 }
@@ -176,7 +177,7 @@ struct ElementScan {
       scan.with_values = false;
       --i;  // NOVALUES takes no argument
     } else {
-      reply.error(wrong_scan_option(options[i]));
+      reply.error(scan_option_error(options[i]));
       return false;
     }
   }
@@ -184,7 +185,7 @@ struct ElementScan {
 }
 
 // Returns the keys without duplicates, in order of first appearance: SUNION k k k reads k once.
-[[nodiscard]] inline std::vector<std::string_view> different(Args keys) {
+[[nodiscard]] inline std::vector<std::string_view> distinct(Args keys) {
   std::vector<std::string_view> found;
   HashSet<std::string_view> seen;  // never iterated, so the result is deterministic
   for (const std::string_view key : keys) {
@@ -242,10 +243,11 @@ struct PopArguments {
   const Args options = rest.subspan(keys + 1);
   if (options.empty()) return parsed;
   if (options.size() < 2 || !equals_ignoring_case(options[0], "count")) return refuse();
-  const auto most = arguments::at_least(reply, options[1], 1, "ERR count should be greater than 0");
-  if (!most) return std::nullopt;
+  const auto max_count =
+      arguments::at_least(reply, options[1], 1, "ERR count should be greater than 0");
+  if (!max_count) return std::nullopt;
   if (options.size() > 2) return refuse();
-  parsed.count = static_cast<std::uint64_t>(*most);
+  parsed.count = static_cast<std::uint64_t>(*max_count);
   return parsed;
 }
 
@@ -263,7 +265,7 @@ struct PopArguments {
     if (!given) return std::nullopt;
     limit = *given;
   }
-  return static_cast<std::size_t>(limit == 0 ? arguments::kMost : limit);
+  return static_cast<std::size_t>(limit == 0 ? arguments::kMaxInteger : limit);
 }
 
 }  // namespace seshat

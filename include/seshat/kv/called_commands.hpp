@@ -60,7 +60,7 @@ class CalledCommands {
   [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
   void add_read(std::string_view key) {
     tracks_keys_ = tracks_keys_ && keys_.size() < kMaxKeysBytes;
-    if (!tracks_keys_ || !read_.emplace(key).second) return;
+    if (!tracks_keys_ || !read_keys_.emplace(key).second) return;
     keys_ += '@';
     for (const char byte : key) append_hex(keys_, static_cast<unsigned char>(byte), 2);
     keys_ += '\n';
@@ -127,8 +127,8 @@ class CalledCommands {
 
   bool is_monitored_;
   bool tracks_keys_;
-  std::set<std::string> read_;
-  std::string keys_;  // the report's lines for the keys in `read_`
+  std::set<std::string> read_keys_;
+  std::string keys_;  // the report's lines for the keys in `read_keys_`
   std::vector<Count> counts_;
   std::string lines_;
 };

@@ -45,7 +45,7 @@ using Args = std::span<const std::string_view>;  // the command's name first
 inline constexpr int kNoKey = 1 << 30;  // a ReadCall::first_key that matches no argument
 // The lowest step limit for a script that runs as a read. It can be high, because reads do not
 // delay writes.
-inline constexpr std::uint64_t kMinStepsOfRead = 250'000'000;
+inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
 // The arguments for a deferred call of ReplicatedStore::times(), which a read makes only if it
 // finds a key with an expiry time. Only the event loop may use it.
@@ -92,7 +92,7 @@ struct ReadCall {
   // The version whose behavior the command must have. Only log entries use an older one.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
   // The step limit for a script, unless `budget.is_urgent` is set.
-  std::uint64_t max_steps = kMinStepsOfRead;
+  std::uint64_t max_steps = kMinReadStepLimit;
   bool is_nested = false;  // the read runs in a transaction or script
 
   [[nodiscard]] ReadTimes times() const;
@@ -133,7 +133,7 @@ struct WriteCall {
   }
   // Returns whether a blocked client must skip `key`, because it now holds another type than
   // `type`. As in Redis, the client keeps waiting instead of getting WRONGTYPE.
-  [[nodiscard]] bool waits_past(std::string_view key, ValueType type) const {
+  [[nodiscard]] bool skips_wrong_type(std::string_view key, ValueType type) const {
     const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
     return value != nullptr && value->type != type;
   }
@@ -160,8 +160,8 @@ inline void refuse_expire_time(const WriteCall& call) {
 
 // Converts `time` to milliseconds since 1970, which may be in the past or negative. On failure,
 // writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> any_expire_time(const WriteCall& call,
-                                                                 const ExpireTime& time) {
+[[nodiscard]] inline std::optional<std::int64_t> signed_expire_time(const WriteCall& call,
+                                                                    const ExpireTime& time) {
   const auto given = resp::parse_integer(time.text);
   if (!given) {
     call.reply.error("ERR value is not an integer or out of range");
@@ -190,7 +190,7 @@ inline void refuse_expire_time(const WriteCall& call) {
     refuse_expire_time(call);
     return std::nullopt;
   }
-  const auto at_ms = any_expire_time(call, time);
+  const auto at_ms = signed_expire_time(call, time);
   if (!at_ms) return std::nullopt;
   return static_cast<std::uint64_t>(*at_ms);
 }
@@ -217,7 +217,7 @@ inline constexpr std::string_view kNeedsMoreSteps =
 inline constexpr std::string_view kNeedsMoreMemory =
     "it needs more memory than limits.max_memory_per_write_mb allows; Lua gets at most 256 MB of "
     "it";
-inline constexpr std::string_view kRepliesTooMuch =
+inline constexpr std::string_view kScriptRepliesTooLarge =
     "its replies need a higher limits.max_request_size_bytes and limits.max_memory_per_write_mb, "
     "or are above 256 MB";
 
@@ -248,7 +248,7 @@ using WaitFunction = std::optional<std::uint64_t> (*)(Args args);
 using OnlyReadsFunction = bool (*)(Args args);
 // Returns the consumer group of a request. Requests of different groups do not compete for
 // elements.
-using ShareFunction = std::string_view (*)(Args args);
+using ConsumerGroupFunction = std::string_view (*)(Args args);
 // Builds an AdminRequest from the arguments. If it returns an error text, the request is not sent.
 using AdminFunction = std::optional<std::string> (*)(Args args, AdminRequest& request);
 
@@ -269,7 +269,7 @@ enum class CommandKind : std::uint8_t {
   kCountSubscribers,
 };
 
-// The command flags of Redis, by the names that COMMAND shows. kAboutConnection and kDangerous are
+// The command flags of Redis, by the names that COMMAND shows. kConnectionCategory and kDangerous are
 // ACL categories (kv/permissions.hpp).
 enum CommandFlag : std::uint32_t {
   kWrite = 1U << 0,
@@ -283,27 +283,27 @@ enum CommandFlag : std::uint32_t {
   kNoAuth = 1U << 8,
   kAllowBusy = 1U << 9,
   kSkipSlowlog = 1U << 10,
-  kAboutConnection = 1U << 11,
+  kConnectionCategory = 1U << 11,
   kDangerous = 1U << 12,
   kPubSub = 1U << 13,
   // Properties that COMMAND does not show
-  kOnFollowers = 1U << 15,          // as in Redis, a follower answers it without READONLY
+  kAllowedOnFollowers = 1U << 15,   // as in Redis, a follower answers it without READONLY
   kReturnsValues = 1U << 16,        // its reply may contain a stored value for each key
   kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
-  kAsksAboutKeys = 1U << 18,        // does not update its keys' idle time (kv/key_uses.hpp)
+  kNoTouch = 1U << 18,              // does not update its keys' idle time (kv/key_uses.hpp)
   kChecksSizes = 1U << 19,          // its function checks the argument sizes itself
-  kScripting = 1U << 20,        // runs, stores or removes scripts: needs OperationType::kScripts
-  kNoMulti = 1U << 21,          // not allowed inside a transaction
-  kRunsInMulti = 1U << 22,      // runs at once after MULTI, instead of being queued
-  kForgetsWatches = 1U << 23,   // clears WATCHes, so it waits for those still in flight
-  kSelects = 1U << 24,          // SELECT: changes the database of later commands
-  kWaitsForReplies = 1U << 25,  // runs after all earlier requests of its client are answered
-  kSubscribes = 1U << 26,       // SUBSCRIBE and the like
-  kHearsChanges = 1U << 27,     // CLIENT TRACKING: needs the reports of changed keys
-  kForListeners = 1U << 28,     // allowed while a RESP2 client has subscriptions
+  kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
+  kNoMulti = 1U << 21,             // not allowed inside a transaction
+  kRunsInMulti = 1U << 22,         // runs at once after MULTI, instead of being queued
+  kForgetsWatches = 1U << 23,      // clears WATCHes, so it waits for those still in flight
+  kSelects = 1U << 24,             // SELECT: changes the database of later commands
+  kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
+  kSubscribes = 1U << 26,          // SUBSCRIBE and the like
+  kNeedsChangeReports = 1U << 27,  // CLIENT TRACKING: needs the reports of changed keys
+  kAllowedWhileSubscribed = 1U << 28,  // allowed while a RESP2 client has subscriptions
   // Its replies are pushes in RESP3: they stay in order with messages, and CLIENT REPLY OFF does
   // not suppress them.
-  kNotice = 1U << 29,
+  kRepliesWithPush = 1U << 29,
   kPublishes = 1U << 30,  // PUBLISH and SPUBLISH
 };
 
@@ -368,8 +368,8 @@ constexpr std::string_view name_after_bar(std::string_view name) {
   return name.substr(name.find('|') + 1);  // without a bar: the whole name, because npos + 1 is 0
 }
 
-constexpr CommandKind usual_kind(std::uint32_t flags, bool reads, bool writes, bool is_local,
-                                 bool is_admin) {
+constexpr CommandKind default_kind(std::uint32_t flags, bool reads, bool writes, bool is_local,
+                                   bool is_admin) {
   if (writes && (flags & kReadOnly) == 0) return CommandKind::kWrite;
   if (reads || writes) return CommandKind::kRead;
   if (is_local) return CommandKind::kLocal;
@@ -379,11 +379,11 @@ constexpr CommandKind usual_kind(std::uint32_t flags, bool reads, bool writes, b
 // An optional function pointer whose presence can be tested at compile time. A plain pointer would
 // not do: with -fsanitize=null, g++ can't compare it in a constant expression.
 template <class Function>
-class FunctionOf {
+class OptionalFunction {
  public:
-  constexpr FunctionOf() = default;
+  constexpr OptionalFunction() = default;
   // NOLINTNEXTLINE(google-explicit-constructor): tables name the functions
-  constexpr FunctionOf(Function function) : function_(function), is_set_(true) {}
+  constexpr OptionalFunction(Function function) : function_(function), is_set_(true) {}
   // NOLINTNEXTLINE(google-explicit-constructor): to call it
   constexpr operator Function() const { return function_; }
   [[nodiscard]] constexpr bool is_set() const { return is_set_; }
@@ -397,10 +397,10 @@ struct Command {
   std::string_view name;  // lower case; for subcommands "client|list"
   // The command's implementation. Usually one of these is set, and it determines `kind`. Script
   // commands set two: `read` is tried first if allowed, and `write` runs in log entries.
-  FunctionOf<ReadFunction> read = {};
-  FunctionOf<WriteFunction> write = {};
-  FunctionOf<LocalFunction> local = {};
-  FunctionOf<AdminFunction> admin = {};
+  OptionalFunction<ReadFunction> read = {};
+  OptionalFunction<WriteFunction> write = {};
+  OptionalFunction<LocalFunction> local = {};
+  OptionalFunction<AdminFunction> admin = {};
   int arity = 0;  // number of arguments, including the name; -N: at least N
   std::uint32_t flags = 0;
   KeyPositions keys = {};
@@ -410,12 +410,12 @@ struct Command {
   std::string_view summary = {};
   std::string_view arguments = {};  // "key value [NX | XX]"; see server/commands/syntax.hpp
   CommandKind kind =
-      usual_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
+      default_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // The operation type of the command's log entry if it has no options and runs in database 0.
   OperationType plain = OperationType::kCommand;
   std::span<const Command> subcommands = {};
   WaitFunction waits = nullptr;
-  ShareFunction shares_with = nullptr;
+  ConsumerGroupFunction shares_with = nullptr;
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
   OnlyReadsFunction only_reads = nullptr;
   Resp2Form resp2 = Resp2Form::kUsual;
@@ -437,11 +437,11 @@ struct Command {
   }
   // Returns whether the command reads or writes keys. Such commands can run in log entries, the
   // reads as part of a transaction or script.
-  [[nodiscard]] constexpr bool is_about_keys() const { return is_read() || is_write(); }
+  [[nodiscard]] constexpr bool accesses_keys() const { return is_read() || is_write(); }
 };
 
 // Returns the error for a command that is newer than the cluster's version.
-[[nodiscard]] inline std::string too_new_text(const Command& command) {
+[[nodiscard]] inline std::string command_too_new_error(const Command& command) {
   return "ERR '" + std::string(command.name) + "' needs the cluster version " +
          version_text(command.first_version) +
          ": upgrade all nodes, and check that none has cluster.auto_upgrade = false";
@@ -478,7 +478,7 @@ using CommandTable = std::span<const Command>;
 
 // Returns the subcommand that a request names, or `command` if it names none. Returns nullptr if
 // the subcommand is unknown.
-[[nodiscard]] inline const Command* named_by(const Command* command, Args args) {
+[[nodiscard]] inline const Command* resolve_subcommand(const Command* command, Args args) {
   if (command == nullptr || command->subcommands.empty() || args.size() < 2) return command;
   return find_command(command->subcommands, args[1]);
 }
@@ -495,27 +495,27 @@ class CommandIndex {
   [[nodiscard]] CommandTable all() const { return commands_; }
   // Returns the command or subcommand that a request names, or nullptr if there is none.
   [[nodiscard]] const Command* find(Args args) const {
-    return args.empty() ? nullptr : named_by(find(args[0]), args);
+    return args.empty() ? nullptr : resolve_subcommand(find(args[0]), args);
   }
   [[nodiscard]] const Command* find(std::string_view name) const {
     if (name.empty()) return nullptr;
-    std::size_t place = place_of(name);
-    for (; places_[place] != 0; place = (place + 1) % kPlaces) {
-      const Command& command = commands_[places_[place] - 1U];
+    std::size_t bucket = bucket_of(name);
+    for (; buckets_[bucket] != 0; bucket = (bucket + 1) % kBuckets) {
+      const Command& command = commands_[buckets_[bucket] - 1U];
       if (equals_ignoring_case(command.name, name)) return &command;
     }
     return nullptr;
   }
 
  private:
-  static constexpr std::size_t kPlaces = 1024;  // more than twice the number of commands
+  static constexpr std::size_t kBuckets = 1024;  // more than twice the number of commands
 
   // Returns the hash bucket of `name`, ignoring case. `name` must not be empty.
-  [[nodiscard]] static std::size_t place_of(std::string_view name) {
+  [[nodiscard]] static std::size_t bucket_of(std::string_view name) {
     const auto folded = [](char c) -> std::size_t {
       return static_cast<unsigned char>(to_lower(c));
     };
-    return (name.size() + 5 * folded(name.front()) + 11 * folded(name.back())) % kPlaces;
+    return (name.size() + 5 * folded(name.front()) + 11 * folded(name.back())) % kBuckets;
   }
 
   std::vector<Command> commands_;
@@ -523,7 +523,7 @@ class CommandIndex {
   std::vector<std::vector<Command>> subcommands_;
   // A hash table with linear probing. Each bucket holds 1 + an index into `commands_`, or 0 if
   // empty.
-  std::array<std::uint16_t, kPlaces> places_{};
+  std::array<std::uint16_t, kBuckets> buckets_{};
 };
 
 namespace kv {
@@ -553,8 +553,9 @@ void for_each_key(const Command& command, Args args, Visit visit) {
 
 // Records in `uses`, unless it is null, that a command has accessed its keys. `number` is the
 // number of their database in row keys.
-inline void note_uses(KeyUses* uses, const Command& command, Args args, std::uint32_t number) {
-  if (uses == nullptr || !uses->is_recording() || command.has(kAsksAboutKeys)) return;
+inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
+                            std::uint32_t number) {
+  if (uses == nullptr || !uses->is_recording() || command.has(kNoTouch)) return;
   for_each_key(command, args, [&](std::string_view key) { uses->note(number, key); });
 }
 
@@ -601,11 +602,11 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
     command.subcommands = subcommands_.back();
   }
   std::ranges::sort(commands_, {}, &Command::name);
-  raft::require(commands_.size() * 2 < kPlaces, "there are too many commands for CommandIndex");
+  raft::require(commands_.size() * 2 < kBuckets, "there are too many commands for CommandIndex");
   for (std::size_t i = 0; i < commands_.size(); ++i) {
-    std::size_t place = place_of(commands_[i].name);
-    while (places_[place] != 0) place = (place + 1) % kPlaces;
-    places_[place] = static_cast<std::uint16_t>(i + 1);
+    std::size_t bucket = bucket_of(commands_[i].name);
+    while (buckets_[bucket] != 0) bucket = (bucket + 1) % kBuckets;
+    buckets_[bucket] = static_cast<std::uint16_t>(i + 1);
   }
 }
 
@@ -639,7 +640,7 @@ inline std::pair<std::size_t, std::size_t> counted_keys(const KeyPositions& keys
 
 // Returns the position of the key in which SORT or GEORADIUS stores its result, or 0 if there is
 // none.
-inline std::size_t stored_key(const KeyPositions& keys, Args args) {
+inline std::size_t store_key_position(const KeyPositions& keys, Args args) {
   if (keys.store_at == 0) return 0;
   const auto is = [&](std::size_t at, std::string_view name) {
     return equals_ignoring_case(args[at], name);
@@ -659,7 +660,7 @@ inline std::size_t stored_key(const KeyPositions& keys, Args args) {
 
 inline bool is_key(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
-  if (keys.store_at != 0 && index != 0 && index == stored_key(keys, args)) return true;
+  if (keys.store_at != 0 && index != 0 && index == store_key_position(keys, args)) return true;
   const auto [first, end] = counted_keys(keys, args);
   if (index >= first && index < end) return (index - first) % keys.counted_step() == 0;
   const auto at = static_cast<std::int64_t>(index);
@@ -683,7 +684,7 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
     visit(static_cast<std::size_t>(i));
   }
   if (keys.store_at == 0) return;  // fast path: most commands have no STORE option
-  if (const std::size_t stored = stored_key(keys, args); stored != 0) visit(stored);
+  if (const std::size_t stored = store_key_position(keys, args); stored != 0) visit(stored);
 }
 
 inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
@@ -692,8 +693,8 @@ inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
       first < args.size() && key.data() == args[first].data() && key.size() == args[first].size();
   const Lookup lookup =
       read_value(map, number, knows_slot ? slot : slot_of(key), key, scratch, value);
-  const bool may_be_over = lookup == Lookup::kFound && may_expire(value);
-  const Lookup found = may_be_over ? at_times(value, times()) : lookup;
+  const bool may_be_expired = lookup == Lookup::kFound && may_expire(value);
+  const Lookup found = may_be_expired ? check_expiry(value, times()) : lookup;
   scratch.hits += found == Lookup::kFound ? 1 : 0;
   scratch.misses += found == Lookup::kAbsent ? 1 : 0;
   if (found == Lookup::kFound) scratch.read_bytes += value.data.size();
@@ -718,10 +719,10 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
   Lookup problem = Lookup::kFound;
   const Lookup lookup = map.get_all(rows, [&](Lookup found, std::string_view record) {
     if (found == Lookup::kFound) {
-      found = decoded_value(record, value);
+      found = decode_value_row(record, value);
       if (found == Lookup::kFound && may_expire(value)) {
         if (!now) now = times();
-        found = at_times(value, *now);
+        found = check_expiry(value, *now);
       }
     }
     scratch.hits += found == Lookup::kFound ? 1 : 0;

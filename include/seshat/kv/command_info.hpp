@@ -80,8 +80,8 @@ void simple_strings(const Names& names, resp::Writer& reply) {
 // Writes the start of a Redis 7 key specification; the caller adds the three fields of "find_keys".
 // The search for keys begins at `index`. With a `keyword`, it begins after that word, and `index`
 // is the word's earliest position.
-inline void begin_keys(std::string_view access, int index, std::string_view type,
-                       resp::Writer& reply, std::string_view keyword = {}) {
+inline void begin_key_spec(std::string_view access, int index, std::string_view type,
+                           resp::Writer& reply, std::string_view keyword = {}) {
   reply.map(3);
   reply.bulk("flags");
   simple_strings(split(access, " "), reply);
@@ -112,7 +112,7 @@ inline void end_range(int last, int step, int limit, resp::Writer& reply) {
 
 // Writes the specification of the keys that follow a numkeys argument.
 inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply) {
-  begin_keys(keys.first == 0 ? keys.access : "RO access", keys.count_at, "keynum", reply);
+  begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.count_at, "keynum", reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
   reply.field("keystep", keys.counted_step());
@@ -120,14 +120,14 @@ inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply)
 
 // Writes the specification of stream keys: the first half of the arguments after STREAMS.
 inline void describe_stream_keys(const KeyPositions& keys, resp::Writer& reply) {
-  begin_keys(keys.access, keys.streams_at, "range", reply, "STREAMS");
+  begin_key_spec(keys.access, keys.streams_at, "range", reply, "STREAMS");
   end_range(-1, 1, 2, reply);
 }
 
 // Writes the specification of the key that follows STORE or STOREDIST.
 inline void describe_stored_key(const KeyPositions& keys, std::string_view keyword,
                                 resp::Writer& reply) {
-  begin_keys("OW update", keys.store_at, "range", reply, keyword);
+  begin_key_spec("OW update", keys.store_at, "range", reply, keyword);
   end_range(0, 1, 0, reply);
 }
 
@@ -145,7 +145,7 @@ inline void describe_keys(const Command& command, resp::Writer& reply) {
     if (keys.count_at != 0) describe_counted_keys(keys, reply);
     return;
   }
-  begin_keys(keys.access, keys.first, "range", reply);
+  begin_key_spec(keys.access, keys.first, "range", reply);
   end_range(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
   if (keys.count_at != 0) describe_counted_keys(keys, reply);
   if (stores) describe_stored_key(keys, "STORE", reply);
@@ -200,8 +200,8 @@ namespace detail {
 
 // Returns whether `command` matches a FILTERBY option of COMMAND LIST. `kind` is MODULE (which no
 // command matches), ACLCAT (a category without the @) or PATTERN (a glob).
-inline bool passes(const Command& command, std::string_view kind, std::string_view value,
-                   GlobMatcher& glob) {
+inline bool matches_filter(const Command& command, std::string_view kind, std::string_view value,
+                           GlobMatcher& glob) {
   if (equals_ignoring_case(kind, "module")) return false;
   if (equals_ignoring_case(kind, "pattern")) {
     return glob.matches(value, command.name, Case::kInsensitive);
@@ -227,9 +227,10 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
         (equals_ignoring_case(filters[1], "module") || equals_ignoring_case(filters[1], "aclcat") ||
          equals_ignoring_case(filters[1], "pattern"));
     if (!known) return reply.error("ERR syntax error");
-    GlobMatcher glob(GlobMatcher::kFewSteps);
+    GlobMatcher glob(GlobMatcher::kEventLoopSteps);
     const auto add_if_passes = [&](const Command& command) {
-      if (detail::passes(command, filters[1], filters[2], glob)) names.push_back(command.name);
+      if (detail::matches_filter(command, filters[1], filters[2], glob))
+        names.push_back(command.name);
     };
     for (const Command& command : commands) {
       add_if_passes(command);
@@ -248,7 +249,7 @@ namespace detail {
 inline std::vector<std::string_view> keys_of(CommandTable commands, Args args,
                                              resp::Writer& reply) {
   std::vector<std::string_view> keys;
-  const Command* command = named_by(find_command(commands, args[0]), args);
+  const Command* command = resolve_subcommand(find_command(commands, args[0]), args);
   if (command == nullptr) {
     reply.error("ERR Invalid command specified");
   } else if (!arity_fits(*command, args.size())) {
@@ -274,7 +275,8 @@ inline void get_keys_and_flags(CommandTable commands, Args request, resp::Writer
   const Args args = request.subspan(2);
   const std::vector<std::string_view> keys = detail::keys_of(commands, args, reply);
   if (keys.empty()) return;
-  const std::string_view access = named_by(find_command(commands, args[0]), args)->keys.access;
+  const std::string_view access =
+      resolve_subcommand(find_command(commands, args[0]), args)->keys.access;
   reply.array(keys.size());
   for (const std::string_view key : keys) {
     reply.array(2);

@@ -78,9 +78,10 @@ inline std::string group_part(Stream& stream, std::string_view name) {
 
 // Encodes a consumer or a pending entry of `group` as a backup part. Returns an empty string if
 // `element` is neither.
-inline std::string member_part(ConsumerGroup& group, const collections::Element& element) {
+inline std::string consumer_or_pending_part(ConsumerGroup& group,
+                                            const collections::Element& element) {
   std::optional<std::string> part;
-  ConsumerGroup::describe(
+  ConsumerGroup::decode_element(
       element,
       [&](std::string_view name, const collections::Consumer& consumer) {
         part =
@@ -122,14 +123,14 @@ template <class Visit>
     return true;
   });
   const std::uint64_t first = position - length - 1;
-  stream.visit_others(first, [&](const collections::Element& element) {
+  stream.visit_group_elements(first, [&](const collections::Element& element) {
     ++position;
     std::string part;
     if (element.key.starts_with(Stream::kGroupKey)) {
       part = group_part(stream, element.key.substr(1));
-    } else if (const auto group = groups.find(ConsumerGroup::number_in(element.key));
+    } else if (const auto group = groups.find(ConsumerGroup::group_number_in(element.key));
                group != groups.end()) {
-      part = member_part(group->second, element);
+      part = consumer_or_pending_part(group->second, element);
     }
     return wants_more = part.empty() || visit(part);
   });
@@ -289,11 +290,12 @@ class Input {
 // Three bytes of a compressed string may expand to 264. So the total size of the elements is
 // limited, too, to about the memory limit of a log entry (KeyValueMachine). Otherwise an 8 MB
 // payload could take a second here and 700 MB of memory on every node.
-inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
-                    std::uint64_t max_value_size_bytes) {
+inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version,
+                     std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kAlwaysAllowedBytes = 64ULL << 20;
   constexpr std::size_t kElementHeadBytes = 4;
-  const std::uint64_t most_bytes = kAlwaysAllowedBytes + 4 * (size_bytes + max_value_size_bytes);
+  const std::uint64_t max_total_bytes =
+      kAlwaysAllowedBytes + 4 * (size_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
   const std::uint8_t type = input->read_byte();
   std::uint64_t count = 1;
@@ -304,7 +306,7 @@ inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
     for (backup::Element element; elements.next(element); ++count) {
       longest_bytes = std::max(longest_bytes, element.longest_bytes());
       total_bytes += element.name.size() + element.value.size() + kElementHeadBytes;
-      if (total_bytes > most_bytes) return false;
+      if (total_bytes > max_total_bytes) return false;
     }
   } else {
     std::string text;
@@ -312,7 +314,7 @@ inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
     longest_bytes = text.size();
     if (type != 0) return false;
   }
-  return input->is_fine() && input->find_end() && count > 0 &&
+  return input->is_valid() && input->find_end() && count > 0 &&
          longest_bytes <= max_value_size_bytes;
 }
 
@@ -320,8 +322,8 @@ inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
 // reaches this limit, it must accept the payload: the payload is read again, and the work is
 // counted, when the command is applied.
 [[nodiscard]] inline std::uint64_t max_work_bytes(const WriteCall& call) {
-  constexpr std::uint64_t kOnEventLoopBytes = 50'000;
-  if (call.entry == nullptr) return call.is_urgent ? kOnEventLoopBytes : Budget::kUnlimited;
+  constexpr std::uint64_t kMaxWorkOnEventLoopBytes = 50'000;
+  if (call.entry == nullptr) return call.is_urgent ? kMaxWorkOnEventLoopBytes : Budget::kUnlimited;
   if (call.entry->keys.cluster_version() < ClusterVersion::k1_1) return Budget::kUnlimited;
   return call.checking() ? 0 : call.keys->rows().work_left_bytes();
 }
@@ -365,12 +367,12 @@ inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string&
   payload.assign(1, static_cast<char>(backup::kStreamOfRedis7));
   backup::RdbStreamWriter writer(backup::kStreamOfRedis7, stream->length(),
                                  call.times().latest_ms(), payload);
-  bool is_fine = true;
+  bool is_valid = true;
   (void)stream_parts::visit_parts(*stream, 0, [&](std::string_view part) {
-    is_fine = writer.add(part, payload);
-    return is_fine && payload.size() <= call.budget.memory_bytes;
+    is_valid = writer.add(part, payload);
+    return is_valid && payload.size() <= call.budget.memory_bytes;
   });
-  return payload.size() > call.budget.memory_bytes || (is_fine && writer.finish(payload));
+  return payload.size() > call.budget.memory_bytes || (is_valid && writer.finish(payload));
 }
 
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
@@ -452,15 +454,15 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
 }
 
 // Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
-inline bool restore_some(Collection& value, ValueType type, backup::RdbElements& elements) {
-  constexpr std::size_t kAtOnce = 4096;
-  constexpr std::size_t kBytesAtOnce = 1 << 20;
+inline bool restore_batch(Collection& value, ValueType type, backup::RdbElements& elements) {
+  constexpr std::size_t kBatchElements = 4096;
+  constexpr std::size_t kBatchBytes = 1 << 20;
   std::size_t size_bytes = 0;
   std::deque<std::string> texts;
   std::vector<std::string_view> names;
   std::vector<Element> fields;
   bool has_more = true;
-  for (backup::Element element; texts.size() < 2 * kAtOnce && size_bytes < kBytesAtOnce;) {
+  for (backup::Element element; texts.size() < 2 * kBatchElements && size_bytes < kBatchBytes;) {
     has_more = elements.next(element);
     if (!has_more) break;
     size_bytes += element.name.size() + element.value.size();
@@ -481,7 +483,7 @@ void restore_elements(WriteCall& call, backup::RdbElements& elements,
     }
   } else {
     while (!value->failed() &&
-           restore_some(collection_calls_detail::collection_of(*value), kType, elements)) {
+           restore_batch(collection_calls_detail::collection_of(*value), kType, elements)) {
     }
   }
   value.expire_at(expires_at_ms);
@@ -494,7 +496,7 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
                                       ChangedValue<ValueType::kHash>::Replace{});
   std::map<std::string, std::pair<std::string, std::uint64_t>> by_name;
   for (backup::Element field; fields.next(field);) {
-    if (!call.keys->rows().count_work(collections::kSortBytes)) return;
+    if (!call.keys->rows().count_work(collections::kSortCostBytes)) return;
     if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expired_by_ms()) continue;
     by_name[std::string(field.name)] = {
         std::string(field.value), std::min(field.expires_at_ms, collections::kMaxFieldTimeMs)};
@@ -605,15 +607,15 @@ inline void restore(WriteCall& call) {
   dump_payloads::Input input(*value, call.max_value_size_bytes);
   input->limit_work(max_work_bytes);
   input->count_work(kWorkPerPayload + value->size());
-  const bool is_fine = dump_payloads::is_fine(
+  const bool is_valid = dump_payloads::is_valid(
       input, value->size(), backup::version_of_payload(call.args[3]), call.max_value_size_bytes);
-  if (!is_fine && input->work_bytes() <= max_work_bytes) call.reply.error("ERR Bad data format");
+  if (!is_valid && input->work_bytes() <= max_work_bytes) call.reply.error("ERR Bad data format");
   if (call.checking()) return;
   const LimitedBatch& rows = call.keys->rows();
-  const std::uint64_t least_bytes = rows.work_bytes() + input->work_bytes();
-  if (is_fine) restore_key(call, *options, *value);
+  const std::uint64_t min_work_bytes = rows.work_bytes() + input->work_bytes();
+  if (is_valid) restore_key(call, *options, *value);
   (void)call.keys->count_work_since(ClusterVersion::k1_1,
-                                    least_bytes - std::min(least_bytes, rows.work_bytes()));
+                                    min_work_bytes - std::min(min_work_bytes, rows.work_bytes()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------

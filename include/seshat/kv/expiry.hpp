@@ -61,14 +61,14 @@ struct ExpiredKeys {
   ExpiryCursor begin = {};                  // index position of the first key found
   ExpiryCursor end = {};                    // index position after the last key found
 
-  // Returns how many log entries are needed to remove `keys`; see removal_of().
+  // Returns how many log entries are needed to remove `keys`; see removal_operation().
   [[nodiscard]] std::size_t entries() const {
     return (keys.size() + ExpiryScan::kKeysPerEntry - 1) / ExpiryScan::kKeysPerEntry;
   }
 };
 
 // Returns the position in the expiry index just before all rows with this expiry time.
-[[nodiscard]] inline std::string expiry_place(std::uint64_t time_ms) {
+[[nodiscard]] inline std::string expiry_position(std::uint64_t time_ms) {
   std::string place;
   append_big_endian(place, time_ms, 8);
   return place;
@@ -84,11 +84,11 @@ class Expiry final : public Waiter {
   // Records that log entries have added `rows` rows to the expiry index, the earliest of which
   // expires at `earliest_ms`.
   void add(std::uint64_t earliest_ms, std::uint64_t rows) {
-    added_ms_ = std::min(added_ms_, earliest_ms);
+    earliest_added_ms_ = std::min(earliest_added_ms_, earliest_ms);
     added_rows_ += rows;
   }
   // Makes the next round read the index from its beginning.
-  void reset() { added_ms_ = 0; }
+  void reset() { earliest_added_ms_ = 0; }
 
   // Returns the scan to run now, or nullopt if none is due. `time_ms` is the leader's clock.
   [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms) {
@@ -98,8 +98,10 @@ class Expiry final : public Waiter {
       scan_.how = DiskRead::kLive;
       scan_.max_keys = ExpiryScan::kKeysPerEntry + 2 * added_rows;
     } else {
-      if (now_ms < pause_until_ms_ || std::min(next_ms_, added_ms_) > time_ms) return std::nullopt;
-      const std::string added = expiry_place(std::exchange(added_ms_, Keyspace::kNever));
+      if (now_ms < pause_until_ms_ || std::min(next_expiry_ms_, earliest_added_ms_) > time_ms)
+        return std::nullopt;
+      const std::string added =
+          expiry_position(std::exchange(earliest_added_ms_, Keyspace::kNever));
       scan_ = {{std::min(scan_.from[0], added), std::min(scan_.from[1], added)}, time_ms};
       pause_until_ms_ = now_ms + kPauseMs;
     }
@@ -110,11 +112,11 @@ class Expiry final : public Waiter {
   // as its Waiter.
   void found(const ExpiredKeys& found) {
     state_ = State::kRemoving;
-    next_ms_ = found.next_ms;
-    if (next_ms_ != 0) scan_.from = found.begin;
+    next_expiry_ms_ = found.next_ms;
+    if (next_expiry_ms_ != 0) scan_.from = found.begin;
     end_ = found.end;
     waiting_entries_ = found.entries();
-    left_keys_ = found.keys.size();
+    remaining_keys_ = found.keys.size();
     was_slow_ = false;
     if (waiting_entries_ == 0) end_scan();
   }
@@ -125,13 +127,13 @@ class Expiry final : public Waiter {
 
   void done(const Outcome& outcome) override {
     removed_ += static_cast<std::uint64_t>(outcome.integer);
-    left_keys_ -= static_cast<std::size_t>(outcome.integer);
+    remaining_keys_ -= static_cast<std::size_t>(outcome.integer);
     was_slow_ = was_slow_ || outcome.was_slow;
     if (--waiting_entries_ == 0) end_scan();
   }
   void readable() override {}
   void failed(Refusal refusal) override {
-    next_ms_ = 0;
+    next_expiry_ms_ = 0;
     // Retry without a pause, or clients would take all log space that becomes free.
     if (refusal == Refusal::kLogFull) pause_until_ms_ = 0;
     if (--waiting_entries_ == 0) end_scan();
@@ -144,24 +146,25 @@ class Expiry final : public Waiter {
   // Ends the scan and decides whether the round continues. After a failure, or if a slow entry has
   // left some expired keys or fields, a new round reads the same rows again.
   void end_scan() {
-    if (was_slow_ && left_keys_ != 0) next_ms_ = pause_until_ms_ = 0;
-    if (next_ms_ != 0) scan_.from = end_;
-    const bool continues = next_ms_ != 0 && next_ms_ <= scan_.until_ms;
+    if (was_slow_ && remaining_keys_ != 0) next_expiry_ms_ = pause_until_ms_ = 0;
+    if (next_expiry_ms_ != 0) scan_.from = end_;
+    const bool continues = next_expiry_ms_ != 0 && next_expiry_ms_ <= scan_.until_ms;
     state_ = continues ? State::kHasMore : State::kIdle;
   }
 
   State state_ = State::kIdle;
   ExpiryScan scan_;
   std::uint64_t pause_until_ms_ = 0;
-  std::uint64_t added_ms_ = Keyspace::kNever;  // earliest expiry time added since the round began
-  std::uint64_t added_rows_ = 0;               // index rows added since the scan began
+  std::uint64_t earliest_added_ms_ =
+      Keyspace::kNever;           // earliest expiry time added since the round began
+  std::uint64_t added_rows_ = 0;  // index rows added since the scan began
   std::uint64_t removed_ = 0;
 
   // The result of the last scan, and the progress of its removal entries
-  std::uint64_t next_ms_ = 0;
+  std::uint64_t next_expiry_ms_ = 0;
   ExpiryCursor end_;
   std::size_t waiting_entries_ = 0;
-  std::size_t left_keys_ = 0;
+  std::size_t remaining_keys_ = 0;
   bool was_slow_ = false;
 };
 
@@ -173,13 +176,14 @@ namespace expiry_detail {
 inline constexpr std::size_t kMaxDeadRows = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`.
-inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
-                      const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
+inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
+                                   const MachineState& state, const KeySet& absent,
+                                   ExpiredKeys& found) {
   const char prefix = part == 0 ? kExpiryPrefix : kNumberedExpiryPrefix;
   const std::size_t keys_before = found.keys.size();
   std::size_t dead_rows = 0;
   std::size_t size_bytes = 0;
-  found.end[part] = expiry_place(scan.until_ms + 1);
+  found.end[part] = expiry_position(scan.until_ms + 1);
   const auto end_at = [&](std::string_view row) {
     found.next_ms = std::min(found.next_ms, std::max<std::uint64_t>(expiry_of(row), 1));
     if (expiry_of(row) <= scan.until_ms) found.end[part] = row.substr(1);
@@ -188,7 +192,7 @@ inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan&
   const auto visit = [&](std::string_view row, std::string_view, std::string&) {
     if (row.size() < kExpiryKeyHeadBytes) return true;
     const std::string value_row = value_key_of(row);
-    const std::optional<ValuePlace> place = place_of_row(value_row);
+    const std::optional<ValueKeyParts> place = parse_value_key(value_row);
     if (!place) return true;
     const auto database = state.databases.database_of(place->number);
     if (!database || state.imports(*database) ||
@@ -223,7 +227,7 @@ inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan&
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
   for (std::size_t part = 0; part < scan.from.size(); ++part) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::find_in(part, map, scan, state, ownership.absent, found);
+      lookup = expiry_detail::find_expired_in_part(part, map, scan, state, ownership.absent, found);
     }
   }
   if (lookup != Lookup::kFound) found.next_ms = 0;
@@ -232,9 +236,9 @@ inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan&
 
 // Returns the operation that removes batch number `entry` of the expired keys. Its arguments point
 // into `found` and `numbers`.
-[[nodiscard]] inline Operation removal_of(const ExpiredKeys& found,
-                                          std::vector<std::string>& numbers,
-                                          std::size_t entry = 0) {
+[[nodiscard]] inline Operation removal_operation(const ExpiredKeys& found,
+                                                 std::vector<std::string>& numbers,
+                                                 std::size_t entry = 0) {
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
   numbers.clear();

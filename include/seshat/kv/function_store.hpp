@@ -55,20 +55,20 @@ namespace function_store_detail {
 // A parser for the row that lists the libraries. After an error, all reads return 0 or "".
 class ListReader {
  public:
-  explicit ListReader(std::string_view row) : rest_(row) {}
-  [[nodiscard]] bool is_at_end() const { return rest_.empty(); }
+  explicit ListReader(std::string_view row) : unread_(row) {}
+  [[nodiscard]] bool is_at_end() const { return unread_.empty(); }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
 
   [[nodiscard]] std::uint64_t number() {
-    const auto taken = backup::take_varint(rest_);
+    const auto taken = backup::take_varint(unread_);
     if (!taken) fail();
     return taken.value_or(0);
   }
   [[nodiscard]] std::string_view text() {
     const std::uint64_t size = number();
-    if (size > rest_.size()) fail();
-    const std::string_view taken = rest_.substr(0, size);
-    rest_.remove_prefix(taken.size());
+    if (size > unread_.size()) fail();
+    const std::string_view taken = unread_.substr(0, size);
+    unread_.remove_prefix(taken.size());
     return taken;
   }
   [[nodiscard]] std::optional<std::string_view> description() {
@@ -78,9 +78,9 @@ class ListReader {
  private:
   void fail() {
     is_damaged_ = true;
-    rest_ = {};
+    unread_ = {};
   }
-  std::string_view rest_;
+  std::string_view unread_;
   bool is_damaged_ = false;
 };
 
@@ -179,8 +179,8 @@ class FunctionStore {
   }
   // Adds a library. Its name and the names of its functions must not be in use.
   void add(FunctionLibrary library, std::string_view code) {
-    std::erase(unused_, library.sha1);
-    added_.emplace_back(library.sha1, code);
+    std::erase(unused_sha1s_, library.sha1);
+    added_code_.emplace_back(library.sha1, code);
     const auto next =
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
     libraries_.insert(next, std::move(library));
@@ -189,7 +189,7 @@ class FunctionStore {
   bool erase(std::string_view library) {
     const auto found = std::ranges::find(libraries_, library, &FunctionLibrary::name);
     if (found == libraries_.end()) return false;
-    unused_.push_back(found->sha1);
+    unused_sha1s_.push_back(found->sha1);
     libraries_.erase(found);
     return true;
   }
@@ -206,8 +206,9 @@ class FunctionStore {
   Batch& batch_;
   bool failed_ = false;
   std::vector<FunctionLibrary> libraries_;
-  std::vector<std::string> unused_;  // SHA-1s of code that is not needed any more
-  std::vector<std::pair<std::string, std::string>> added_;  // SHA-1 and code of each new library
+  std::vector<std::string> unused_sha1s_;  // SHA-1s of code that is not needed any more
+  std::vector<std::pair<std::string, std::string>>
+      added_code_;  // SHA-1 and code of each new library
 };
 
 inline bool FunctionStore::save() {
@@ -216,8 +217,9 @@ inline bool FunctionStore::save() {
     function_store_detail::append_library(library, list);
   }
   if (list.size() > kMaxListBytes) return false;
-  for (const std::string& sha1 : unused_) batch_.erase(function_store_detail::code_key(sha1));
-  for (const auto& [sha1, code] : added_) batch_.put(function_store_detail::code_key(sha1), code);
+  for (const std::string& sha1 : unused_sha1s_) batch_.erase(function_store_detail::code_key(sha1));
+  for (const auto& [sha1, code] : added_code_)
+    batch_.put(function_store_detail::code_key(sha1), code);
   if (list.empty()) {
     batch_.erase(function_store_detail::kListKey);
   } else {

@@ -51,37 +51,38 @@ struct KeyEvent {
 namespace key_event_detail {
 
 // The names of the events that a command causes. An empty name: there is no such event.
-struct Names {
+struct EventNames {
   std::string_view command;
   KeyEventClass event_class;
   std::string_view written;
   std::string_view expires = {};  // follows `written` if the key gets a new expiry time
   std::string_view removed = "del";
-  std::string_view persists = {};  // follows `written` if the key has no expiry time
-  std::string_view also = {};      // an event that always follows `written`
+  std::string_view persists = {};      // follows `written` if the key has no expiry time
+  std::string_view second_event = {};  // an event that always follows `written`
   // Whether the command removes elements. If it empties the key, `written` precedes `removed`.
-  bool takes = false;
+  bool removes_elements = false;
 };
 
 // Returns the event names of a command that removes elements from a collection.
-constexpr Names takes(std::string_view name, KeyEventClass event_class, std::string_view written) {
+constexpr EventNames removes_elements(std::string_view name, KeyEventClass event_class,
+                                      std::string_view written) {
   return {name, event_class, written, {}, "del", {}, {}, true};
 }
 
 // The event names of each command. Names that depend on the arguments are empty here. The last row
 // is the fallback for all other commands.
-inline constexpr auto kNames = std::to_array<Names>({
+inline constexpr auto kNames = std::to_array<EventNames>({
     {"append", kStringEvents, "append"},
     {"bitfield", kStringEvents, "setbit"},
     {"bitop", kStringEvents, "set"},
-    takes("blmove", kListEvents, {}),
-    takes("blmpop", kListEvents, {}),
-    takes("blpop", kListEvents, "lpop"),
-    takes("brpop", kListEvents, "rpop"),
-    takes("brpoplpush", kListEvents, {}),
-    takes("bzmpop", kSortedSetEvents, {}),
-    takes("bzpopmax", kSortedSetEvents, "zpopmax"),
-    takes("bzpopmin", kSortedSetEvents, "zpopmin"),
+    removes_elements("blmove", kListEvents, {}),
+    removes_elements("blmpop", kListEvents, {}),
+    removes_elements("blpop", kListEvents, "lpop"),
+    removes_elements("brpop", kListEvents, "rpop"),
+    removes_elements("brpoplpush", kListEvents, {}),
+    removes_elements("bzmpop", kSortedSetEvents, {}),
+    removes_elements("bzpopmax", kSortedSetEvents, "zpopmax"),
+    removes_elements("bzpopmin", kSortedSetEvents, "zpopmin"),
     {"copy", kGenericEvents, "copy_to"},
     {"decr", kStringEvents, "incrby"},
     {"decrby", kStringEvents, "incrby"},
@@ -93,32 +94,32 @@ inline constexpr auto kNames = std::to_array<Names>({
     {"geosearchstore", kSortedSetEvents, "geosearchstore"},
     {"getex", kGenericEvents, {}, "expire", "del", "persist"},
     {"getset", kStringEvents, "set"},
-    takes("hdel", kHashEvents, "hdel"),
-    takes("hexpire", kHashEvents, {}),
-    takes("hexpireat", kHashEvents, {}),
-    takes("hgetdel", kHashEvents, {}),
-    takes("hgetex", kHashEvents, {}),
+    removes_elements("hdel", kHashEvents, "hdel"),
+    removes_elements("hexpire", kHashEvents, {}),
+    removes_elements("hexpireat", kHashEvents, {}),
+    removes_elements("hgetdel", kHashEvents, {}),
+    removes_elements("hgetex", kHashEvents, {}),
     {"hincrby", kHashEvents, "hincrby"},
     {"hincrbyfloat", kHashEvents, "hincrbyfloat"},
     {"hmset", kHashEvents, "hset"},
-    takes("hpersist", kHashEvents, {}),
-    takes("hpexpire", kHashEvents, {}),
-    takes("hpexpireat", kHashEvents, {}),
+    removes_elements("hpersist", kHashEvents, {}),
+    removes_elements("hpexpire", kHashEvents, {}),
+    removes_elements("hpexpireat", kHashEvents, {}),
     {"hset", kHashEvents, "hset"},
-    takes("hsetex", kHashEvents, {}),
+    removes_elements("hsetex", kHashEvents, {}),
     {"hsetnx", kHashEvents, "hset"},
     {"incr", kStringEvents, "incrby"},
     {"incrby", kStringEvents, "incrby"},
     {"incrbyfloat", kStringEvents, "incrbyfloat"},
     {"linsert", kListEvents, "linsert"},
-    takes("lmove", kListEvents, {}),
-    takes("lmpop", kListEvents, {}),
-    takes("lpop", kListEvents, "lpop"),
+    removes_elements("lmove", kListEvents, {}),
+    removes_elements("lmpop", kListEvents, {}),
+    removes_elements("lpop", kListEvents, "lpop"),
     {"lpush", kListEvents, "lpush"},
     {"lpushx", kListEvents, "lpush"},
-    takes("lrem", kListEvents, "lrem"),
+    removes_elements("lrem", kListEvents, "lrem"),
     {"lset", kListEvents, "lset"},
-    takes("ltrim", kListEvents, "ltrim"),
+    removes_elements("ltrim", kListEvents, "ltrim"),
     {"move", kGenericEvents, "move_to", {}, "move_from"},
     {"mset", kStringEvents, "set"},
     {"msetex", kStringEvents, "set", "expire"},
@@ -133,8 +134,8 @@ inline constexpr auto kNames = std::to_array<Names>({
     {"rename", kGenericEvents, "rename_to", {}, "rename_from"},
     {"renamenx", kGenericEvents, "rename_to", {}, "rename_from"},
     {"restore", kGenericEvents, "restore"},
-    takes("rpop", kListEvents, "rpop"),
-    takes("rpoplpush", kListEvents, {}),
+    removes_elements("rpop", kListEvents, "rpop"),
+    removes_elements("rpoplpush", kListEvents, {}),
     {"rpush", kListEvents, "rpush"},
     {"rpushx", kListEvents, "rpush"},
     {"sadd", kSetEvents, "sadd"},
@@ -146,10 +147,10 @@ inline constexpr auto kNames = std::to_array<Names>({
     {"setnx", kStringEvents, "set"},
     {"setrange", kStringEvents, "setrange"},
     {"sinterstore", kSetEvents, "sinterstore"},
-    takes("smove", kSetEvents, {}),
+    removes_elements("smove", kSetEvents, {}),
     {"sort", kListEvents, "sortstore"},
-    takes("spop", kSetEvents, "spop"),
-    takes("srem", kSetEvents, "srem"),
+    removes_elements("spop", kSetEvents, "spop"),
+    removes_elements("srem", kSetEvents, "srem"),
     {"sunionstore", kSetEvents, "sunionstore"},
     {"xack", kStreamEvents, {}},
     {"xackdel", kStreamEvents, {}},
@@ -166,14 +167,14 @@ inline constexpr auto kNames = std::to_array<Names>({
     {"zdiffstore", kSortedSetEvents, "zdiffstore"},
     {"zincrby", kSortedSetEvents, "zincr"},
     {"zinterstore", kSortedSetEvents, "zinterstore"},
-    takes("zmpop", kSortedSetEvents, {}),
-    takes("zpopmax", kSortedSetEvents, "zpopmax"),
-    takes("zpopmin", kSortedSetEvents, "zpopmin"),
+    removes_elements("zmpop", kSortedSetEvents, {}),
+    removes_elements("zpopmax", kSortedSetEvents, "zpopmax"),
+    removes_elements("zpopmin", kSortedSetEvents, "zpopmin"),
     {"zrangestore", kSortedSetEvents, "zrangestore"},
-    takes("zrem", kSortedSetEvents, "zrem"),
-    takes("zremrangebylex", kSortedSetEvents, "zremrangebylex"),
-    takes("zremrangebyrank", kSortedSetEvents, "zremrangebyrank"),
-    takes("zremrangebyscore", kSortedSetEvents, "zremrangebyscore"),
+    removes_elements("zrem", kSortedSetEvents, "zrem"),
+    removes_elements("zremrangebylex", kSortedSetEvents, "zremrangebylex"),
+    removes_elements("zremrangebyrank", kSortedSetEvents, "zremrangebyrank"),
+    removes_elements("zremrangebyscore", kSortedSetEvents, "zremrangebyscore"),
     {"zunionstore", kSortedSetEvents, "zunionstore"},
     {{}, kGenericEvents, {}},
 });
@@ -186,7 +187,7 @@ class KeyEvents {
   [[nodiscard]] KeyEventClasses classes() const { return classes_; }
 
   // Returns whether kNames lists the events of this command.
-  [[nodiscard]] static bool knows(std::string_view command) {
+  [[nodiscard]] static bool has_event_names(std::string_view command) {
     return !names_of(command).command.empty();
   }
 
@@ -196,10 +197,10 @@ class KeyEvents {
   void begin_entry(raft::Index index, MessageId after = {}) {
     drop_from(index);
     index_ = index;
-    after_ = after;
+    after_message_ = after;
     has_published_ = false;
     wants_changes_ = (classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
-    if (wants_changes_) names_ = source_ = {};
+    if (wants_changes_) names_ = source_names_ = {};
   }
   // Returns whether keyspace notifications are on for this entry, so that changes must be reported.
   [[nodiscard]] bool wants_changes() const { return wants_changes_; }
@@ -211,9 +212,9 @@ class KeyEvents {
   // name and must stay valid until the next command begins.
   void begin_command(std::span<const std::string_view> args);
 
-  void name_events(std::string_view first, std::string_view second) {
+  void set_event_names(std::string_view first, std::string_view second) {
     names_.written = first;
-    names_.also = second;
+    names_.second_event = second;
   }
   // The expiry time that a key has after a write.
   enum class Expiry : std::uint8_t { kNever, kSameTime, kNewTime };
@@ -227,13 +228,13 @@ class KeyEvents {
   void add(KeyEventClass event_class, std::string_view name, std::uint32_t database,
            std::string_view key) {
     if ((classes_ & event_class) == 0 || name.empty()) return;
-    events_.push_back(
-        {index_, std::string(name), std::string(key), database, KeyEvent::Kind::kChange, after_});
+    events_.push_back({index_, std::string(name), std::string(key), database,
+                       KeyEvent::Kind::kChange, after_message_});
   }
   // Records a message that a script has published.
   void published(bool is_sharded, std::string_view channel, std::string_view text) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
-    events_.push_back({index_, std::string(channel), std::string(text), 0, kind, after_});
+    events_.push_back({index_, std::string(channel), std::string(text), 0, kind, after_message_});
     has_published_ = true;
   }
   // Returns whether the current log entry has published a message.
@@ -244,26 +245,27 @@ class KeyEvents {
   [[nodiscard]] std::vector<KeyEvent> take() { return std::exchange(events_, {}); }
 
  private:
-  using Names = key_event_detail::Names;
-  static const Names& names_of(std::string_view command) {
-    const auto found = std::ranges::find_if(key_event_detail::kNames, [&](const Names& names) {
+  using EventNames = key_event_detail::EventNames;
+  static const EventNames& names_of(std::string_view command) {
+    const auto found = std::ranges::find_if(key_event_detail::kNames, [&](const EventNames& names) {
       return names.command.empty() || equals_ignoring_case(names.command, command);
     });
     return *found;
   }
   using Args = std::span<const std::string_view>;
-  void name_by_arguments(Args args);
-  void name_move(Args args, std::string_view taken, std::string_view added);
+  void set_names_from_arguments(Args args);
+  void set_move_names(Args args, std::string_view taken, std::string_view added);
 
   std::atomic<KeyEventClasses> classes_{0};
   bool wants_changes_ = false;
   raft::Index index_;
-  MessageId after_;
+  MessageId after_message_;
   bool has_published_ = false;
   // The event names of the running command
-  Names names_{};
-  std::string own_name_;  // the command's name in lower case, if kNames does not list it
-  Names source_{};        // event names for the source key of LMOVE, SMOVE and the like
+  EventNames names_{};
+  std::string
+      unlisted_command_name_;  // the command's name in lower case, if kNames does not list it
+  EventNames source_names_{};  // event names for the source key of LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
 };
@@ -285,13 +287,13 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
   if (!wants_changes_) return;
   names_ = names_of(args[0]);
-  source_ = {};
+  source_names_ = {};
   if (names_.command.empty()) {
-    own_name_ = args[0];
-    for (char& c : own_name_) c = to_lower(c);
-    names_.written = own_name_;
+    unlisted_command_name_ = args[0];
+    for (char& c : unlisted_command_name_) c = to_lower(c);
+    names_.written = unlisted_command_name_;
   } else if (names_.written.empty()) {
-    name_by_arguments(args);
+    set_names_from_arguments(args);
   }
 }
 
@@ -299,7 +301,8 @@ namespace key_event_detail {
 
 // Returns the argument after the keys of a command like LMPOP, or "" if there is none. args[at] is
 // the number of keys.
-inline std::string_view after_keys(std::span<const std::string_view> args, std::size_t at) {
+inline std::string_view argument_after_keys(std::span<const std::string_view> args,
+                                            std::size_t at) {
   std::size_t keys = 0;
   const std::string_view count = args[at];
   std::from_chars(count.data(), count.data() + count.size(), keys);
@@ -338,33 +341,33 @@ inline std::string_view name_of_subcommand(std::string_view subcommand) {
 }  // namespace key_event_detail
 
 // Sets the event names for a command that moves an element from the key args[1] to args[2].
-inline void KeyEvents::name_move(Args args, std::string_view taken, std::string_view added) {
+inline void KeyEvents::set_move_names(Args args, std::string_view taken, std::string_view added) {
   names_.written = added;
   if (args[1] == args[2]) {
-    names_.also = taken;
+    names_.second_event = taken;
   } else {
-    source_ = names_;
-    source_.written = taken;
+    source_names_ = names_;
+    source_names_.written = taken;
     source_key_ = args[1];
   }
 }
 
 // Sets the event names that depend on the command's arguments. Only the arity has been checked, but
 // a command with invalid arguments changes nothing, so its names are never used.
-inline void KeyEvents::name_by_arguments(Args args) {
+inline void KeyEvents::set_names_from_arguments(Args args) {
   const auto is = [&](std::string_view name) { return names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };
   if (is("lmove") || is("blmove")) {
-    name_move(args, is_left(args[3]) ? "lpop" : "rpop", is_left(args[4]) ? "lpush" : "rpush");
+    set_move_names(args, is_left(args[3]) ? "lpop" : "rpop", is_left(args[4]) ? "lpush" : "rpush");
   } else if (is("rpoplpush") || is("brpoplpush")) {
-    name_move(args, "rpop", "lpush");
+    set_move_names(args, "rpop", "lpush");
   } else if (is("smove")) {
-    name_move(args, "srem", "sadd");
+    set_move_names(args, "srem", "sadd");
   } else if (is("lmpop") || is("blmpop")) {
-    const std::string_view end = key_event_detail::after_keys(args, is("lmpop") ? 1 : 2);
+    const std::string_view end = key_event_detail::argument_after_keys(args, is("lmpop") ? 1 : 2);
     names_.written = is_left(end) ? "lpop" : "rpop";
   } else if (is("zmpop") || is("bzmpop")) {
-    const std::string_view end = key_event_detail::after_keys(args, is("zmpop") ? 1 : 2);
+    const std::string_view end = key_event_detail::argument_after_keys(args, is("zmpop") ? 1 : 2);
     names_.written = equals_ignoring_case(end, "min") ? "zpopmin" : "zpopmax";
   } else if (is("zadd")) {
     names_.written = key_event_detail::adds_to_score(args) ? "zincr" : "zadd";
@@ -377,13 +380,13 @@ inline void KeyEvents::name_by_arguments(Args args) {
 
 inline void KeyEvents::written(std::uint32_t database, std::string_view key, bool is_new,
                                Expiry expiry) {
-  const bool is_source = !source_.command.empty() && key == source_key_;
-  const Names& names = is_source ? source_ : names_;
+  const bool is_source = !source_names_.command.empty() && key == source_key_;
+  const EventNames& names = is_source ? source_names_ : names_;
   if (is_new || key_event_detail::replaces_key(names.written)) {
     add(kNewKeyEvents, "new", database, key);
   }
   add(names.event_class, names.written, database, key);
-  add(names.event_class, names.also, database, key);
+  add(names.event_class, names.second_event, database, key);
   if (expiry == Expiry::kNewTime) add(kGenericEvents, names.expires, database, key);
   if (expiry == Expiry::kNever) add(kGenericEvents, names.persists, database, key);
 }
@@ -391,17 +394,18 @@ inline void KeyEvents::written(std::uint32_t database, std::string_view key, boo
 // Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
 // "move_from" before "move_to", so these two events are swapped.
 inline void KeyEvents::removed(std::uint32_t database, std::string_view key) {
-  const bool is_source = !source_.command.empty() && key == source_key_;
-  const Names& names = is_source ? source_ : names_;
-  if (names.takes) {
+  const bool is_source = !source_names_.command.empty() && key == source_key_;
+  const EventNames& names = is_source ? source_names_ : names_;
+  if (names.removes_elements) {
     add(names.event_class, names.written, database, key);
-    add(names.event_class, names.also, database, key);
+    add(names.event_class, names.second_event, database, key);
   }
   add(kGenericEvents, names.removed, database, key);
   const std::size_t count = events_.size();
-  const bool is_late = count > 1 && events_[count - 1].name == "move_from" &&
-                       events_[count - 2].name == "move_to" && events_[count - 2].index == index_;
-  if (is_late) std::swap(events_[count - 1], events_[count - 2]);
+  const bool is_out_of_order = count > 1 && events_[count - 1].name == "move_from" &&
+                               events_[count - 2].name == "move_to" &&
+                               events_[count - 2].index == index_;
+  if (is_out_of_order) std::swap(events_[count - 1], events_[count - 2]);
 }
 
 }  // namespace seshat

@@ -42,9 +42,10 @@ inline constexpr std::string_view kSortPatterns =
 
 // Returns whether all keys of the request hash to `slot`.
 [[nodiscard]] inline bool is_in_slot(const Command& command, Args args, Slot slot) {
-  bool is_in = true;
-  for_each_key(command, args, [&](std::string_view key) { is_in = is_in && slot_of(key) == slot; });
-  return is_in;
+  bool all_in_slot = true;
+  for_each_key(command, args,
+               [&](std::string_view key) { all_in_slot = all_in_slot && slot_of(key) == slot; });
+  return all_in_slot;
 }
 
 // Returns whether the command can be split, so that each shard executes it for its own keys.
@@ -52,7 +53,7 @@ inline constexpr std::string_view kSortPatterns =
   return command.reach == Reach::kEachKey || command.kind == CommandKind::kWatch;
 }
 
-[[nodiscard]] inline bool names_database(Args args) {
+[[nodiscard]] inline bool has_db_option(Args args) {
   const auto is_option = [](std::string_view word) { return equals_ignoring_case(word, "db"); };
   return std::ranges::any_of(args.subspan(3), is_option);
 }
@@ -69,8 +70,8 @@ inline constexpr std::string_view kSortPatterns =
 
 // Returns the error text if the command needs data outside one shard, or "" if it does not. The
 // keys that the command names are not checked here.
-[[nodiscard]] inline std::string_view why_not_in_shard(const Command& command, Args args,
-                                                       bool is_single_shard) {
+[[nodiscard]] inline std::string_view shard_scope_error(const Command& command, Args args,
+                                                        bool is_single_shard) {
   switch (command.reach) {
     case Reach::kKeys:
     case Reach::kEachKey:
@@ -84,7 +85,7 @@ inline constexpr std::string_view kSortPatterns =
     case Reach::kTwoDatabases:
       return kTwoDatabases;
     case Reach::kDatabaseOption:
-      return names_database(args) ? kTwoDatabases : "";
+      return has_db_option(args) ? kTwoDatabases : "";
     case Reach::kEverything:
       return kManyShards;
   }
@@ -92,11 +93,11 @@ inline constexpr std::string_view kSortPatterns =
 }
 
 // Returns the error text if a script that is limited to `scope` may not call the command, else "".
-[[nodiscard]] inline std::string_view why_not_in_script(KeyScope scope, const Command& command,
-                                                        Args args) {
+[[nodiscard]] inline std::string_view script_scope_error(KeyScope scope, const Command& command,
+                                                         Args args) {
   using Kind = KeyScope::Kind;
-  if (scope.kind == Kind::kAll || !command.is_about_keys()) return {};
-  const std::string_view why = why_not_in_shard(command, args, scope.kind == Kind::kDatabase);
+  if (scope.kind == Kind::kAll || !command.accesses_keys()) return {};
+  const std::string_view why = shard_scope_error(command, args, scope.kind == Kind::kDatabase);
   if (!why.empty() || scope.kind == Kind::kDatabase) return why;
   return scope.kind == Kind::kSlot && is_in_slot(command, args, scope.slot) ? "" : kUndeclaredSlot;
 }

@@ -48,20 +48,20 @@ class KeyUses {
   // recording. The result is reduced by 2 s, because times are rounded down and the clock may lag
   // by a second.
   [[nodiscard]] std::uint32_t idle_s(std::uint32_t number, std::string_view key) {
-    std::call_once(begun_, [this] { begin(); });
+    std::call_once(begin_once_, [this] { begin(); });
     const std::uint32_t last_s =
         std::max(began_s_, last_use(number, key).load(std::memory_order_relaxed));
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    constexpr std::uint32_t kInexact = 2;
-    return now_s > last_s + kInexact ? now_s - last_s - kInexact : 0;
+    constexpr std::uint32_t kMaxErrorSeconds = 2;
+    return now_s > last_s + kMaxErrorSeconds ? now_s - last_s - kMaxErrorSeconds : 0;
   }
 
  private:
-  static constexpr std::size_t kPlaces = std::size_t{1} << 20;
-  using Times = std::array<std::atomic<std::uint32_t>, kPlaces>;  // 0: not used since `began_s_`
+  static constexpr std::size_t kBuckets = std::size_t{1} << 20;
+  using Times = std::array<std::atomic<std::uint32_t>, kBuckets>;  // 0: not used since `began_s_`
 
   [[nodiscard]] std::atomic<std::uint32_t>& last_use(std::uint32_t number, std::string_view key) {
-    return (*last_uses_)[(fnv1a(key) + number * kSplitmix64Step) % kPlaces];
+    return (*last_uses_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];
   }
   void begin() {
     last_uses_ = std::make_unique<Times>();
@@ -71,7 +71,7 @@ class KeyUses {
 
   std::atomic<std::uint32_t> now_s_{0};
   std::atomic<bool> is_recording_{false};
-  std::once_flag begun_;
+  std::once_flag begin_once_;
   // `last_uses_` and `began_s_` do not change once `is_recording_` is set.
   std::unique_ptr<Times> last_uses_;
   std::uint32_t began_s_ = 0;

@@ -52,15 +52,15 @@ class CompiledScripts {
  public:
   // Records that the entry runs the script `id`. Returns whether its compilation is charged.
   [[nodiscard]] bool add(std::uint64_t id) {
-    if (std::ranges::find(last_, id) != last_.end()) return false;
-    last_[count_ % last_.size()] = id;
+    if (std::ranges::find(recent_ids_, id) != recent_ids_.end()) return false;
+    recent_ids_[count_ % recent_ids_.size()] = id;
     return count_++ > 0;
   }
 
   std::uint64_t uncounted_work_bytes = 0;  // this replica's work for uncharged compilations
 
  private:
-  std::array<std::uint64_t, 4> last_{};
+  std::array<std::uint64_t, 4> recent_ids_{};
   std::size_t count_ = 0;
 };
 
@@ -111,7 +111,7 @@ class Keyspace {
         record_(scratch.record),
         expiry_key_(scratch.expiry_key),
         encoded_(scratch.encoded),
-        number_(state.databases[0].number) {}
+        database_number_(state.databases[0].number) {}
   Keyspace(const Keyspace&) = delete;
   Keyspace& operator=(const Keyspace&) = delete;
 
@@ -133,7 +133,7 @@ class Keyspace {
     is_import_batch_ = true;
     state_.is_importing = !is_last;
     state_.imported_database = database && !is_last ? *database + 1 : 0;
-    if (is_last) expect_expiry(0);  // expiry scans have skipped the imported keys
+    if (is_last) schedule_expiry_scan(0);  // expiry scans have skipped the imported keys
   }
   // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> imported_database() const {
@@ -166,7 +166,7 @@ class Keyspace {
   // Selects the database that has this number in row keys. Returns false if none has it any more.
   [[nodiscard]] bool select_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t database() const { return database_; }
-  [[nodiscard]] std::uint32_t database_number() const { return number_; }
+  [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const { return counts_of(state_, database_).key_count; }
   // Removes all keys of the selected database, or of all databases, in constant time.
@@ -206,7 +206,9 @@ class Keyspace {
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
   [[nodiscard]] std::uint64_t new_expiries() const { return new_expiries_; }
   // Returns the size of the values and pages that the entry has written.
-  [[nodiscard]] std::uint64_t written_bytes() const { return kept_bytes_ + rows_.changed_bytes(); }
+  [[nodiscard]] std::uint64_t written_bytes() const {
+    return written_value_bytes_ + rows_.changed_bytes();
+  }
   // Returns the memory that the entry costs every replica, apart from its own size: the bytes that
   // it has written and, in cluster version 1.0, a fraction of those that it has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
@@ -220,7 +222,7 @@ class Keyspace {
     return std::max(reply_bytes, memory_bytes);
   }
   void count_copied(std::uint64_t bytes) { copied_bytes_ += bytes; }
-  void count_written(std::uint64_t bytes) { kept_bytes_ += bytes; }
+  void count_written(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   // Returns a hash of everything that the entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return batch_.changes_hash(); }
 
@@ -232,7 +234,7 @@ class Keyspace {
     if (reports.is_listening()) gains_ = &reports;
   }
   // Declares that the next put() of a stream adds no stream entry, so it wakes no blocked client.
-  void add_nothing() { adds_nothing_ = true; }
+  void skip_stream_wakeup() { skips_stream_wakeup_ = true; }
   // Returns the next pseudo-random number. Every replica gets the same sequence.
   [[nodiscard]] std::uint64_t next_random();
 
@@ -242,15 +244,15 @@ class Keyspace {
   // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
   // shard that has received keys uses its group id as the tag, to keep the ids unique.
   void tag_collections(std::uint64_t tag) { id_tag_ = tag; }
-  void use_randoms_of(Index entry) { random_seed_ = entry.value; }
+  void seed_random_from(Index entry) { random_seed_ = entry.value; }
   // Makes the next expiry scan go back to `at_ms`, where the index has a row that it must not miss.
-  void expect_expiry(std::uint64_t at_ms) {
+  void schedule_expiry_scan(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
     ++new_expiries_;
   }
   void postpone_expiry(std::string_view key) {
     load(key);
-    if (found_ && may_expire(value_)) expect_expiry(due_ms(value_));
+    if (found_ && may_expire(value_)) schedule_expiry_scan(due_ms(value_));
   }
   void report_all_changed() {
     if (gains_ != nullptr) gains_->changed_all();
@@ -305,8 +307,8 @@ class Keyspace {
   }
   // Sets the event names of a command whose events depend on the data. Call it before put() or
   // erase().
-  void name_events(std::string_view first, std::string_view second = {}) {
-    if (reports_changes()) events_->name_events(first, second);
+  void set_event_names(std::string_view first, std::string_view second = {}) {
+    if (reports_changes()) events_->set_event_names(first, second);
   }
   // Reports an event in addition to those of put() and erase(). Call it after them.
   void add_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
@@ -327,7 +329,7 @@ class Keyspace {
   void load(std::string_view key);
   [[nodiscard]] bool is_expired() const { return found_ && has_expired(value_, expired_by_ms()); }
   // Updates the expiry index and counts for the loaded key's new value. Null means removal.
-  void index_expiry(const StoredValue* next);
+  void update_expiry_index(const StoredValue* next);
   void report_expiry();
   void report_write(std::optional<std::uint64_t> expires_at_ms);
   enum class Pages : std::uint8_t { kDrop, kKeep };
@@ -335,10 +337,10 @@ class Keyspace {
   // Drops the pages of the loaded value, unless `next` has the same ones.
   void drop_pages(const StoredValue& next);
   // Reports the loaded key's new value to blocked clients. For a removal, pass kString.
-  void report(ValueType type, std::string_view data);
+  void report_to_blocked_clients(ValueType type, std::string_view data);
   // Subtracts the size of the loaded value from written_bytes() if this entry has written it.
-  void forget_kept() {
-    if (found_ && value_.mod_index == index_) kept_bytes_ -= value_.data.size();
+  void subtract_overwritten_bytes() {
+    if (found_ && value_.mod_index == index_) written_value_bytes_ -= value_.data.size();
   }
   [[nodiscard]] Index last_removal();
   void note_removal(Index index);
@@ -351,7 +353,7 @@ class Keyspace {
   MachineState& state_;
   const Index index_;
   KeyEvents* events_ = nullptr;  // null: there are no subscribers
-  std::uint64_t kept_bytes_ = 0;
+  std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
   bool failed_ = false;
   std::uint64_t earliest_new_expiry_ms_ = kNever;
@@ -365,29 +367,29 @@ class Keyspace {
   std::string& encoded_;
   bool found_ = false;
   StoredValue value_;
-  std::optional<StoredValue> joined_;  // the paged string that get_string() has assembled
+  std::optional<StoredValue> assembled_string_;  // the paged string that get_string() has assembled
   std::uint64_t new_collections_ = 0;
-  std::uint64_t randoms_ = 0;
+  std::uint64_t random_count_ = 0;
   std::uint64_t random_seed_ = index_.value;
   std::uint64_t id_tag_ = 0;
   KeyObserver* observer_ = nullptr;
   // The selected database, and its number in row keys
   std::uint32_t database_ = 0;
-  std::uint32_t number_;
+  std::uint32_t database_number_;
   GainReports* gains_ = nullptr;  // null: no client has blocked on a key yet
   ChangedKeys* changes_ = nullptr;
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
   CalledCommands* called_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
-  bool adds_nothing_ = false;
+  bool skips_stream_wakeup_ = false;
   CompiledScripts scripts_;
 };
 
 // What WATCH remembers about a key. EXEC compares it with the state when its entry is applied.
 struct WatchToken {
-  Index mod_index;     // the entry that wrote the row; 0: there was no row
-  bool there = false;  // the key existed and had not expired
+  Index mod_index;          // the entry that wrote the row; 0: there was no row
+  bool is_present = false;  // the key existed and had not expired
   // For an absent key, the last applied entry at the time of WATCH. EXEC uses it to detect that the
   // key was created and removed again. It is 0 if the shard did not record removals yet.
   Index seen_at;
@@ -422,11 +424,11 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
   if (lookup == Lookup::kFound) {
     token.mod_index = value.mod_index;
-    lookup = at_times(value, times);
+    lookup = check_expiry(value, times);
     if (lookup == Lookup::kDue) return lookup;
-    token.there = lookup == Lookup::kFound;
+    token.is_present = lookup == Lookup::kFound;
   }
-  if (token.there) return Lookup::kFound;
+  if (token.is_present) return Lookup::kFound;
   if (state.removals_since != Index{}) token.seen_at = state.applied_index;
   return Lookup::kFound;
 }
@@ -436,16 +438,16 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
 inline void Keyspace::load(std::string_view key) {
   if (observer_ != nullptr) observer_->on_key(database_, key);
   if (loaded_ && key_ == key) return;
-  if (uses_ != nullptr) uses_->note(number_, key);
+  if (uses_ != nullptr) uses_->note(database_number_, key);
   key_.assign(key);
-  value_key(number_, slot_of(key), key, map_key_);
+  value_key(database_number_, slot_of(key), key, map_key_);
   const Lookup lookup = is_too_large()
                             ? Lookup::kNotInMemory
                             : keyspace_detail::read_at(batch_, map_key_, record_, value_);
   found_ = lookup == Lookup::kFound;
   if (!found_ && lookup != Lookup::kAbsent) failed_ = true;
   const bool is_changed = found_ && value_.mod_index == index_;
-  (void)rows_.count_work((is_changed ? kLookupBytes : cost_of_first_read(lookup)) +
+  (void)rows_.count_work((is_changed ? kLookupCostBytes : cost_of_first_read(lookup)) +
                          kWorkPerKeyByte * key.size());
   if (found_) {
     count_copied(value_.data.size());
@@ -463,14 +465,14 @@ inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64
   const StoredValue* value = get(key);
   if (value == nullptr || value->type != ValueType::kPagedString) return value;
   collections::String text(rows_, value->data, true);
-  joined_ = *value;
-  joined_->type = ValueType::kString;
-  joined_->data = encoded_ = text.read_first(needed_bytes);
+  assembled_string_ = *value;
+  assembled_string_->type = ValueType::kString;
+  assembled_string_->data = encoded_ = text.read_first(needed_bytes);
   failed_ = failed_ || text.problem() != Lookup::kFound;
-  return &*joined_;
+  return &*assembled_string_;
 }
 
-inline void Keyspace::index_expiry(const StoredValue* next) {
+inline void Keyspace::update_expiry_index(const StoredValue* next) {
   if (found_ && value_.expires_at_ms) count_expiring(-1);
   if (next != nullptr && next->expires_at_ms) count_expiring(1);
   const std::uint64_t before_ms = found_ ? due_ms(value_) : 0;
@@ -484,8 +486,8 @@ inline void Keyspace::index_expiry(const StoredValue* next) {
   expiry_key(next_ms, map_key_, expiry_key_);
   batch_.put(expiry_key_, {});
   rows_.count_change(expiry_key_);
-  (void)rows_.count_work(kFirstChangeBytes);
-  expect_expiry(next_ms);
+  (void)rows_.count_work(kFirstChangeCostBytes);
+  schedule_expiry_scan(next_ms);
 }
 
 inline void Keyspace::report_expiry() {
@@ -507,7 +509,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   if (!found_ || is_expired()) note_creation();
   if (reports_changes()) report_write(expires_at_ms);
   if (changes_ != nullptr) changes_->add(key, index_);
-  if (gains_ != nullptr) report(type, data);
+  if (gains_ != nullptr) report_to_blocked_clients(type, data);
   StoredValue next;
   next.type = type;
   next.data = data;
@@ -517,31 +519,31 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   drop_pages(next);
   codec::encode(next, encoded_);
   if (!found_) count_key(1);
-  if (may_expire(next) || (found_ && may_expire(value_))) index_expiry(&next);
+  if (may_expire(next) || (found_ && may_expire(value_))) update_expiry_index(&next);
   batch_.put(map_key_, encoded_);
   rows_.count_change(key);
-  (void)rows_.count_work(kFirstChangeBytes);
+  (void)rows_.count_work(kFirstChangeCostBytes);
   count_copied(data.size());
   (void)rows_.count_work(2 * data.size());
-  kept_bytes_ += data.size();
-  forget_kept();
+  written_value_bytes_ += data.size();
+  subtract_overwritten_bytes();
   loaded_ = false;
 }
 
 // Records the keyspace events for a write to the loaded key. Call it before the value changes.
 inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
   using Expiry = KeyEvents::Expiry;
-  const bool was_there = found_ && !is_expired();
-  if (found_ && !was_there) report_expiry();
-  const bool has_same = was_there && value_.expires_at_ms == expires_at_ms;
-  const Expiry expiry = has_same ? Expiry::kSameTime : Expiry::kNewTime;
-  events_->written(database_, key_, !was_there, expires_at_ms ? expiry : Expiry::kNever);
+  const bool existed = found_ && !is_expired();
+  if (found_ && !existed) report_expiry();
+  const bool has_same_expiry = existed && value_.expires_at_ms == expires_at_ms;
+  const Expiry expiry = has_same_expiry ? Expiry::kSameTime : Expiry::kNewTime;
+  events_->written(database_, key_, !existed, expires_at_ms ? expiry : Expiry::kNever);
 }
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
   count_written(channel.size() + text.size());
   rows_.count_change({});
-  (void)rows_.count_work(kFirstChangeBytes);
+  (void)rows_.count_work(kFirstChangeCostBytes);
   if (events_ != nullptr) events_->published(is_sharded, channel, text);
 }
 
@@ -549,23 +551,23 @@ inline bool Keyspace::erase(std::string_view key, Pages pages) {
   load(key);
   if (!found_) return false;
   if (changes_ != nullptr) changes_->add(key, index_);
-  if (gains_ != nullptr) report(ValueType::kString, {});
+  if (gains_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
   if (pages == Pages::kDrop) drop_pages({});
-  const bool was_there = !is_expired();
+  const bool existed = !is_expired();
   if (reports_changes()) {
-    was_there ? events_->removed(database_, key) : report_expiry();
+    existed ? events_->removed(database_, key) : report_expiry();
   }
-  index_expiry(nullptr);
+  update_expiry_index(nullptr);
   batch_.erase(map_key_);
   rows_.count_change(key);
-  (void)rows_.count_work(kFirstChangeBytes);
-  forget_kept();
+  (void)rows_.count_work(kFirstChangeCostBytes);
+  subtract_overwritten_bytes();
   count_key(-1);
   // An expired key has been absent since it expired, so WATCH must notice only the entry that wrote
   // it.
-  note_removal(was_there ? index_ : value_.mod_index);
+  note_removal(existed ? index_ : value_.mod_index);
   loaded_ = false;
-  return was_there;
+  return existed;
 }
 
 inline bool Keyspace::remove_if_expired(std::string_view key) {
@@ -608,14 +610,14 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
 
 // Reports how many blocked clients the loaded key can serve. The removal of a stream wakes all of
 // them, because clients that wait in its consumer groups must get an error.
-inline void Keyspace::report(ValueType type, std::string_view data) {
-  const bool adds_nothing = std::exchange(adds_nothing_, false);
+inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
+  const bool skips_wakeup = std::exchange(skips_stream_wakeup_, false);
   if (type == ValueType::kStream) {
-    if (!adds_nothing) gains_->changed(database_, key_, {1, true});
+    if (!skips_wakeup) gains_->changed(database_, key_, {1, true});
   } else if (found_ && value_.type == ValueType::kStream) {
-    gains_->changed(database_, key_, {KeyGain::kEverybody});
+    gains_->changed(database_, key_, {KeyGain::kAllWaiters});
   } else if (type == ValueType::kList || type == ValueType::kSortedSet) {
-    gains_->changed(database_, key_, {collections::count_in(data)});
+    gains_->changed(database_, key_, {collections::element_count_in(data)});
   } else if (found_ && !is_string(value_.type)) {
     gains_->changed(database_, key_, {0});
   }
@@ -627,18 +629,18 @@ inline void Keyspace::report(ValueType type, std::string_view data) {
 inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
   constexpr int kOrdinalBits = 16;
   constexpr int kTagShift = 58;
-  constexpr std::uint64_t kLeastBytes = 16 << 10;
-  if (cluster_version() == ClusterVersion::k1_0) count_written(kLeastBytes);
-  if (new_collections_ >> kOrdinalBits != 0) rows_.exceed();
+  constexpr std::uint64_t kBytesPerCollection = 16 << 10;
+  if (cluster_version() == ClusterVersion::k1_0) count_written(kBytesPerCollection);
+  if (new_collections_ >> kOrdinalBits != 0) rows_.mark_exceeded();
   if (observer_ != nullptr) observer_->on_key(database_, key);
-  return {slot_of(key), number_,
+  return {slot_of(key), database_number_,
           id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collections_++};
 }
 
 // Returns splitmix64 of the entry's index, its time, and the number of its earlier calls.
 inline std::uint64_t Keyspace::next_random() {
   std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
-  state += randoms_++ * kSplitmix64Step;
+  state += random_count_++ * kSplitmix64Step;
   return splitmix64(state);
 }
 
@@ -661,7 +663,7 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
 inline void Keyspace::select(std::uint32_t database) {
   database_ = database;
   const std::uint32_t number = state_.databases.number(database);
-  if (std::exchange(number_, number) != number) loaded_ = false;
+  if (std::exchange(database_number_, number) != number) loaded_ = false;
 }
 
 inline bool Keyspace::select_number(std::uint32_t number) {
@@ -707,7 +709,7 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
 // ---- Watched keys
 
 inline Index Keyspace::last_removal() {
-  const Lookup lookup = batch_.get(removal_key(number_, map_key_), encoded_);
+  const Lookup lookup = batch_.get(removal_key(database_number_, map_key_), encoded_);
   if (lookup == Lookup::kAbsent) return {};
   failed_ = failed_ || lookup != Lookup::kFound || encoded_.size() != sizeof(std::uint64_t);
   return failed_ ? Index{} : Index{read_big_endian(encoded_)};
@@ -719,20 +721,21 @@ inline void Keyspace::note_removal(Index index) {
   if (index != index_ && last_removal() >= index) return;
   encoded_.clear();
   append_big_endian(encoded_, index.value, 8);
-  batch_.put(removal_key(number_, map_key_), encoded_);
+  batch_.put(removal_key(database_number_, map_key_), encoded_);
 }
 
 // Compares the key with `token`. The old rows of a flushed database can't be read, so an absent key
 // then counts as unchanged only if no key at all was created between WATCH and the flush.
 inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
-  const bool was_emptied = number_ != token.number;
-  if (was_emptied && (token.there || state_.creation_before_flush > token.seen_at)) return false;
-  const bool there = get(key) != nullptr;
+  const bool was_emptied = database_number_ != token.number;
+  if (was_emptied && (token.is_present || state_.creation_before_flush > token.seen_at))
+    return false;
+  const bool is_present = get(key) != nullptr;
   const Index mod_index = found_ ? value_.mod_index : Index{};
-  if (there != token.there) return false;
+  if (is_present != token.is_present) return false;
   // A field may have expired after WATCH. Once it is removed, the next attempt can succeed.
-  if (there) return mod_index == token.mod_index && !remove_expired_fields(key);
+  if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
   const bool is_recorded = token.seen_at != Index{} && state_.removals_since <= token.seen_at;
   return is_recorded && mod_index <= token.seen_at && last_removal() <= token.seen_at;
 }

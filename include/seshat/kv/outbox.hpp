@@ -114,7 +114,7 @@ class Mark {
     return true;
   }
   // Records the RESP reply to the row that advance() has just accepted, if the reply is an error.
-  void note(std::string_view reply) {
+  void record_reply(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
     const std::size_t size = std::min(reply.find('\r') - 1, kMaxErrorBytes);

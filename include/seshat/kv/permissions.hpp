@@ -57,11 +57,11 @@ bool is_one_of(const Command& command, const std::array<std::string_view, kCount
 }
 
 inline constexpr auto kSort = std::to_array<std::string_view>({"sort", "sort_ro"});
-inline constexpr auto kAboutKeys =
+inline constexpr auto kKeyspaceCommands =
     std::to_array<std::string_view>({"dbsize", "flushall", "flushdb", "swapdb"});
-inline constexpr auto kChangeFunctions = std::to_array<std::string_view>(
+inline constexpr auto kFunctionWriteCommands = std::to_array<std::string_view>(
     {"function|delete", "function|flush", "function|load", "function|restore"});
-inline constexpr auto kForAdmins = std::to_array<std::string_view>({"lastsave", "role"});
+inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsave", "role"});
 
 }  // namespace categories_detail
 
@@ -73,16 +73,16 @@ inline constexpr auto kForAdmins = std::to_array<std::string_view>({"lastsave", 
   const auto has = [&](CommandFlag flag) { return command.has(flag); };
   const std::string_view group = command.group;
   const bool sorts = detail::is_one_of(command, detail::kSort);
-  const bool is_generic = group == "generic" && !has(kAboutConnection) && !sorts;
+  const bool is_generic = group == "generic" && !has(kConnectionCategory) && !sorts;
   const bool reads_or_writes =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
-      detail::is_one_of(command, detail::kChangeFunctions);
-  const bool is_for_admins = has(kAdmin) || detail::is_one_of(command, detail::kForAdmins);
+      detail::is_one_of(command, detail::kFunctionWriteCommands);
+  const bool is_for_admins = has(kAdmin) || detail::is_one_of(command, detail::kAdminCommands);
   std::vector<std::string_view> names;
   const auto add_if = [&](bool holds, std::string_view name) {
     if (holds) names.push_back(name);
   };
-  add_if(is_generic || detail::is_one_of(command, detail::kAboutKeys), "@keyspace");
+  add_if(is_generic || detail::is_one_of(command, detail::kKeyspaceCommands), "@keyspace");
   add_if(has(kReadOnly) && reads_or_writes, "@read");
   add_if(has(kWrite) && reads_or_writes, "@write");
   add_if(group == "set" || sorts, "@set");
@@ -99,7 +99,7 @@ inline constexpr auto kForAdmins = std::to_array<std::string_view>({"lastsave", 
   names.push_back(has(kFast) ? "@fast" : "@slow");
   add_if(command.waits != nullptr, "@blocking");
   add_if(is_for_admins || has(kDangerous), "@dangerous");
-  add_if(has(kAboutConnection), "@connection");
+  add_if(has(kConnectionCategory), "@connection");
   add_if(group == "transactions", "@transaction");
   add_if(group == "scripting", "@scripting");
   return names;
@@ -159,7 +159,7 @@ class Permissions {
     return verdict;
   }
   [[nodiscard]] bool allow_everything() const {
-    return std::ranges::any_of(selectors_, &Allowed::allows_everything);
+    return std::ranges::any_of(selectors_, &CompiledSelector::allows_everything);
   }
   // Returns the selectors as ACL rules, one selector per line.
   [[nodiscard]] const std::string& text() const { return text_; }
@@ -177,11 +177,11 @@ class Permissions {
   }
 
  private:
-  static constexpr std::uint64_t kMaxSteps = 32 * GlobMatcher::kFewSteps;
+  static constexpr std::uint64_t kMaxSteps = 32 * GlobMatcher::kEventLoopSteps;
 
   [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const {
     Verdict closest{Denial::kCommand, 0};
-    for (const Allowed& selector : selectors_) {
+    for (const CompiledSelector& selector : selectors_) {
       const Verdict verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
       const bool is_closer =
@@ -192,19 +192,19 @@ class Permissions {
     return closest;
   }
 
-  class Allowed {
+  class CompiledSelector {
    public:
-    Allowed(acl::Selector selector, CommandTable commands);
+    CompiledSelector(acl::Selector selector, CommandTable commands);
     [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const;
     [[nodiscard]] bool may_use_channel(std::string_view channel, bool is_pattern,
                                        GlobMatcher& glob) const;
     [[nodiscard]] bool allows_everything() const {
-      return selector_.has_all_keys && selector_.has_all_channels && runs_all();
+      return selector_.has_all_keys && selector_.has_all_channels && allows_all_commands();
     }
 
    private:
-    [[nodiscard]] bool runs_all() const {
-      return selector_.begins_with_all && selector_.commands.empty();
+    [[nodiscard]] bool allows_all_commands() const {
+      return selector_.allows_commands_by_default && selector_.commands.empty();
     }
     [[nodiscard]] bool may_run(const Command& command, Args args) const;
     [[nodiscard]] bool may_use_key(std::string_view key, const KeyAccess& access,
@@ -218,7 +218,7 @@ class Permissions {
     std::map<std::string_view, std::vector<std::string>> first_arguments_;
   };
 
-  std::vector<Allowed> selectors_;
+  std::vector<CompiledSelector> selectors_;
   std::string text_;
 };
 
@@ -237,14 +237,14 @@ inline KeyAccess access_of(std::string_view words) {
 // per command, so access that depends on the key or on options is decided here.
 inline KeyAccess access_of(const Command& command, Args args, std::size_t position) {
   const KeyPositions& keys = command.keys;
-  if (position == stored_key(keys, args)) return {false, true};
-  const bool is_later =
+  if (position == store_key_position(keys, args)) return {false, true};
+  const bool is_after_first_key =
       keys.first != 0 && keys.step == 1 && position != static_cast<std::size_t>(keys.first);
   // ZUNIONSTORE, SDIFFSTORE, PFMERGE: sources come after a destination.
   const bool has_sources = keys.count_at != 0 || keys.access.starts_with("OW");
-  if (is_later && (has_sources || command.name == "pfmerge")) return {true, false};
+  if (is_after_first_key && (has_sources || command.name == "pfmerge")) return {true, false};
   // COPY, LMOVE, RENAME: a destination comes after a source.
-  if (is_later && keys.last == 2 && command.is_write()) return {false, true};
+  if (is_after_first_key && keys.last == 2 && command.is_write()) return {false, true};
   if (command.name == "rename" || command.name == "renamenx") return {true, true};
   const auto has = [&](std::size_t begin, std::string_view option) {
     const Args options = args.subspan(std::min(begin, args.size()));
@@ -304,12 +304,12 @@ template <class Visit>
 void for_each_key_access(const Command& command, Args args, Visit visit) {
   namespace detail = permissions_detail;
   if (command.keys.access == "not_key") return;  // shard channels have slots, but are not keys
-  bool goes_on = true;
+  bool wants_more = true;
   for_each_key_position(command, args, [&](std::size_t position) {
-    goes_on = goes_on && visit(position, detail::access_of(command, args, position));
+    wants_more = wants_more && visit(position, detail::access_of(command, args, position));
   });
   const bool is_sort = command.name == "sort" || command.name == "sort_ro";
-  if (goes_on && is_sort) detail::visit_patterns_of_sort(args, visit);
+  if (wants_more && is_sort) detail::visit_patterns_of_sort(args, visit);
 }
 
 // ---- Names --------------------------------------------------------------------------------------
@@ -355,7 +355,7 @@ inline std::string_view name_error(std::string_view name, bool allows, CommandTa
 
 // Returns a check for ACL rules that accepts the names of `commands` and of all categories. For a
 // command without subcommands, it also accepts a first argument, as in "+select|0".
-[[nodiscard]] inline acl::NameCheck known_names(CommandTable commands) {
+[[nodiscard]] inline acl::NameCheck acl_name_check(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
     return permissions_detail::name_error(name, allows, commands);
   };
@@ -363,15 +363,17 @@ inline std::string_view name_error(std::string_view name, bool allows, CommandTa
 
 // ---- One selector -------------------------------------------------------------------------------
 
-inline Permissions::Allowed::Allowed(acl::Selector selector, CommandTable commands)
+inline Permissions::CompiledSelector::CompiledSelector(acl::Selector selector,
+                                                       CommandTable commands)
     : selector_(std::move(selector)) {
-  if (runs_all()) return;
-  permissions_detail::for_each_command(
-      commands, [&](const Command& command) { set(command, selector_.begins_with_all); });
+  if (allows_all_commands()) return;
+  permissions_detail::for_each_command(commands, [&](const Command& command) {
+    set(command, selector_.allows_commands_by_default);
+  });
   for (const std::string& rule : selector_.commands) apply(rule, commands);
 }
 
-inline void Permissions::Allowed::set(const Command& command, bool is_allowed) {
+inline void Permissions::CompiledSelector::set(const Command& command, bool is_allowed) {
   if (is_allowed) {
     commands_.insert(command.name);
   } else {
@@ -381,7 +383,7 @@ inline void Permissions::Allowed::set(const Command& command, bool is_allowed) {
 }
 
 // Applies one rule, such as "+get" or "-@write". Rules about unknown commands are ignored.
-inline void Permissions::Allowed::apply(std::string_view rule, CommandTable commands) {
+inline void Permissions::CompiledSelector::apply(std::string_view rule, CommandTable commands) {
   const bool allows = rule.starts_with('+');
   const std::string_view name = rule.substr(1);
   if (name.starts_with('@')) {
@@ -400,8 +402,9 @@ inline void Permissions::Allowed::apply(std::string_view rule, CommandTable comm
   if (allows && has_argument) first_arguments_[command->name].emplace_back(name.substr(bar + 1));
 }
 
-inline bool Permissions::Allowed::may_run(const Command& command, Args args) const {
-  if (runs_all() || (command.flags & kNoAuth) != 0 || commands_.contains(command.name)) return true;
+inline bool Permissions::CompiledSelector::may_run(const Command& command, Args args) const {
+  if (allows_all_commands() || (command.flags & kNoAuth) != 0 || commands_.contains(command.name))
+    return true;
   const auto found = first_arguments_.find(command.name);
   return found != first_arguments_.end() && args.size() > 1 &&
          std::ranges::any_of(found->second, [&](const std::string& argument) {
@@ -409,8 +412,9 @@ inline bool Permissions::Allowed::may_run(const Command& command, Args args) con
          });
 }
 
-inline bool Permissions::Allowed::may_use_key(std::string_view key, const KeyAccess& access,
-                                              GlobMatcher& glob) const {
+inline bool Permissions::CompiledSelector::may_use_key(std::string_view key,
+                                                       const KeyAccess& access,
+                                                       GlobMatcher& glob) const {
   return std::ranges::any_of(selector_.keys, [&](const acl::KeyPattern& allowed) {
     const bool has_access = (allowed.reads || !access.reads) && (allowed.writes || !access.writes);
     if (!has_access) return false;
@@ -420,16 +424,17 @@ inline bool Permissions::Allowed::may_use_key(std::string_view key, const KeyAcc
 
 // Returns whether the selector allows `channel`. A PSUBSCRIBE pattern must be literally equal to an
 // allowed pattern.
-inline bool Permissions::Allowed::may_use_channel(std::string_view channel, bool is_pattern,
-                                                  GlobMatcher& glob) const {
+inline bool Permissions::CompiledSelector::may_use_channel(std::string_view channel,
+                                                           bool is_pattern,
+                                                           GlobMatcher& glob) const {
   if (selector_.has_all_channels) return true;
   return std::ranges::any_of(selector_.channels, [&](const std::string& allowed) {
     return is_pattern ? allowed == channel : glob.matches(allowed, channel);
   });
 }
 
-inline Verdict Permissions::Allowed::check(const Command& command, Args args,
-                                           GlobMatcher& glob) const {
+inline Verdict Permissions::CompiledSelector::check(const Command& command, Args args,
+                                                    GlobMatcher& glob) const {
   if (!may_run(command, args)) return {Denial::kCommand, 0};
   Verdict verdict;
   if (!selector_.has_all_keys) {
@@ -497,7 +502,7 @@ class ScriptUser {
 };
 
 // Returns the ACL denial that a script's error text reports, or kNothing for any other error.
-[[nodiscard]] inline Denial denial_in(std::string_view error) {
+[[nodiscard]] inline Denial denial_from_error(std::string_view error) {
   for (const Denial denial : {Denial::kCommand, Denial::kKey, Denial::kChannel}) {
     if (error.starts_with(ScriptUser::text_of(denial))) return denial;
   }

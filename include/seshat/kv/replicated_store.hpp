@@ -51,7 +51,7 @@ struct SaveStatus {
   std::uint64_t last_saved_at_secs = 0;  // Unix time; initially the node's start time
   std::string problem = {};              // why the last save failed; empty if it succeeded
   std::uint64_t began_ms = 0;            // start of the latest save, by ServerControl::now_ms()
-  std::optional<std::uint64_t> last_took_ms = {};  // nullopt: no save has ended yet
+  std::optional<std::uint64_t> last_duration_ms = {};  // nullopt: no save has ended yet
 };
 
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
@@ -123,8 +123,8 @@ class ReplicatedStore {
   virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   // last_commit_step() then returns the write that later reads must wait for.
-  virtual void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
-                                Waiter& waiter) = 0;
+  virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
+                                   Waiter& waiter) = 0;
   [[nodiscard]] virtual WriteMark last_commit_step(GroupId group) const = 0;
   [[nodiscard]] virtual const SharedGuard& guard(GroupId group) const = 0;
   // Runs `work` when the shard map, the group's guard or its leader changes, or at the next tick.
@@ -145,7 +145,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time.
-  [[nodiscard]] virtual bool check_users() = 0;
+  [[nodiscard]] virtual bool has_cluster_users() = 0;
   // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // Returns the number that each database has in the group's row keys. Any thread may use the

@@ -26,34 +26,34 @@
 
 namespace seshat::script_commands {
 
-inline constexpr std::uint32_t kAboutServer = kLoading | kStale | kAboutConnection;
-inline constexpr std::uint32_t kSendsMessage = kPubSub | kLoading | kStale | kFast;
+inline constexpr std::uint32_t kServerInfoFlags = kLoading | kStale | kConnectionCategory;
+inline constexpr std::uint32_t kPublishFlags = kPubSub | kLoading | kStale | kFast;
 
 // clang-format off
 inline constexpr auto kClusterCommands = in_group("cluster", std::to_array<Command>({
     {.name = "cluster|keyslot", .arity = 3, .flags = kStale},
 }));
-inline constexpr auto kCommandCommands = in_group("server", std::to_array<Command>({
-    {.name = "command|count", .arity = 2, .flags = kAboutServer},
-    {.name = "command|getkeys", .arity = -3, .flags = kAboutServer},
-    {.name = "command|getkeysandflags", .arity = -3, .flags = kAboutServer},
-    {.name = "command|info", .arity = -2, .flags = kAboutServer},
-    {.name = "command|list", .arity = -2, .flags = kAboutServer},
+inline constexpr auto kCommandSubcommands = in_group("server", std::to_array<Command>({
+    {.name = "command|count", .arity = 2, .flags = kServerInfoFlags},
+    {.name = "command|getkeys", .arity = -3, .flags = kServerInfoFlags},
+    {.name = "command|getkeysandflags", .arity = -3, .flags = kServerInfoFlags},
+    {.name = "command|info", .arity = -2, .flags = kServerInfoFlags},
+    {.name = "command|list", .arity = -2, .flags = kServerInfoFlags},
 }));
 inline constexpr auto kOtherCommands = std::to_array<Command>({
     {.name = "cluster", .arity = -2, .group = "cluster", .subcommands = kClusterCommands},
-    {.name = "command", .arity = -1, .flags = kAboutServer, .group = "server",
-     .kind = CommandKind::kLocal, .subcommands = kCommandCommands},
-    {.name = "echo", .arity = 2, .flags = kAboutServer | kFast, .group = "connection"},
-    {.name = "ping", .arity = -1, .flags = kAboutConnection | kFast, .group = "connection"},
-    {.name = "publish", .arity = 3, .flags = kSendsMessage, .group = "pubsub"},
-    {.name = "select", .arity = 2, .flags = kAboutServer | kFast, .group = "connection"},
-    {.name = "spublish", .arity = 3, .flags = kSendsMessage, .keys = {1, 1, 1, "not_key"},
+    {.name = "command", .arity = -1, .flags = kServerInfoFlags, .group = "server",
+     .kind = CommandKind::kLocal, .subcommands = kCommandSubcommands},
+    {.name = "echo", .arity = 2, .flags = kServerInfoFlags | kFast, .group = "connection"},
+    {.name = "ping", .arity = -1, .flags = kConnectionCategory | kFast, .group = "connection"},
+    {.name = "publish", .arity = 3, .flags = kPublishFlags, .group = "pubsub"},
+    {.name = "select", .arity = 2, .flags = kServerInfoFlags | kFast, .group = "connection"},
+    {.name = "spublish", .arity = 3, .flags = kPublishFlags, .keys = {1, 1, 1, "not_key"},
      .group = "pubsub"},
     {.name = "time", .arity = 1, .flags = kLoading | kStale | kFast, .group = "server"},
-    {.name = "wait", .arity = 3, .flags = kAboutConnection, .group = "generic",
+    {.name = "wait", .arity = 3, .flags = kConnectionCategory, .group = "generic",
      .first_version = ClusterVersion::k1_1},
-    {.name = "waitaof", .arity = 4, .flags = kAboutConnection, .group = "generic",
+    {.name = "waitaof", .arity = 4, .flags = kConnectionCategory, .group = "generic",
      .first_version = ClusterVersion::k1_1},
 });
 // clang-format on
@@ -71,7 +71,7 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
 }
 
 // Returns the error text for a script's call of a command that is not in known_commands().
-[[nodiscard]] inline std::string_view why_unknown(Args args) {
+[[nodiscard]] inline std::string_view unknown_command_error(Args args) {
   if (equals_ignoring_case(args[0], "info") || equals_ignoring_case(args[0], "cluster")) {
     return "ERR This Redis command is not allowed from script: every node runs the script, and "
            "would get another reply";
@@ -94,7 +94,7 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
 
 // Returns the script steps that COMMAND is charged in addition to its reply. They grow with the
 // number of commands that it inspects. Returns 0 for any other command.
-[[nodiscard]] inline std::uint64_t steps_to_describe(const CommandIndex& known, Args args) {
+[[nodiscard]] inline std::uint64_t command_info_steps(const CommandIndex& known, Args args) {
   constexpr std::uint64_t kStepsPerCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
   if (!equals_ignoring_case(args[0], "command")) return 0;

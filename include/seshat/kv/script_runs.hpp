@@ -115,11 +115,11 @@ inline std::string_view key_count_error(Args args) {
 }
 
 // Returns whether the command `name` is EVALSHA or EVALSHA_RO, ignoring case.
-[[nodiscard]] inline bool is_by_sha1(std::string_view name) {
+[[nodiscard]] inline bool is_evalsha(std::string_view name) {
   return equals_ignoring_case(name.substr(0, 7), "evalsha");
 }
 
-[[nodiscard]] inline bool is_read_form(std::string_view name) {
+[[nodiscard]] inline bool is_read_only_variant(std::string_view name) {
   return name.size() > 3 && equals_ignoring_case(name.substr(name.size() - 3), "_ro");
 }
 
@@ -130,7 +130,7 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 }
 
 // Returns whether the arguments of SCRIPT FLUSH or FUNCTION FLUSH are valid: [ASYNC | SYNC].
-[[nodiscard]] inline bool is_flush(Args args) {
+[[nodiscard]] inline bool are_flush_options_valid(Args args) {
   return args.size() == 2 || (args.size() == 3 && (equals_ignoring_case(args[2], "async") ||
                                                    equals_ignoring_case(args[2], "sync")));
 }
@@ -149,7 +149,7 @@ inline script::Interpreter& interpreter(ClusterVersion version = ClusterVersion:
 
 // Returns the RESP error reply if the script can't run, else "". Does not compile the script,
 // because that can take too long for the event loop.
-inline std::string why_not(std::string_view body) {
+inline std::string script_error_reply(std::string_view body) {
   std::string error;
   resp::Writer reply(error, resp::Protocol::kResp3);
   const Header header = read_header(body);
@@ -171,8 +171,8 @@ inline std::string why_not(std::string_view body) {
 }
 
 // Returns the error text if a script may not run this PUBLISH or SPUBLISH, else "".
-[[nodiscard]] inline std::string_view why_not_publish(Args args, bool is_read_only,
-                                                      const ScriptUser* user) {
+[[nodiscard]] inline std::string_view publish_error(Args args, bool is_read_only,
+                                                    const ScriptUser* user) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
   if (args[1].size() > kMaxChannelBytes) return kChannelTooLarge;
   const std::string_view denial = user == nullptr ? "" : user->refusal(args);
@@ -183,9 +183,10 @@ inline std::string why_not(std::string_view body) {
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. Any
 // database below kDatabases is accepted, because the settings of nodes may differ. In a cluster
 // with many shards, only `current` is accepted.
-[[nodiscard]] inline std::optional<std::uint32_t> selected(Args args, const ScriptUser* user,
-                                                           KeyScope scope, std::uint32_t current,
-                                                           resp::Writer& reply) {
+[[nodiscard]] inline std::optional<std::uint32_t> answer_select(Args args, const ScriptUser* user,
+                                                                KeyScope scope,
+                                                                std::uint32_t current,
+                                                                resp::Writer& reply) {
   const auto database = arguments::parse_database(args[1]);
   const std::string_view denial = user == nullptr ? "" : user->refusal(args);
   if (!denial.empty()) {
@@ -206,7 +207,7 @@ inline std::string why_not(std::string_view body) {
 // Returns the error text if a script may not call the command with these arguments, else "".
 [[nodiscard]] inline std::string refusal_of(const Command* command, Args args, bool is_read_only,
                                             const ScriptUser* user, KeyScope scope) {
-  if (command == nullptr) return std::string(why_unknown(args));
+  if (command == nullptr) return std::string(unknown_command_error(args));
   if (!arity_fits(*command, args.size())) {
     return "ERR Wrong number of args calling Redis command from script";
   }
@@ -215,8 +216,8 @@ inline std::string why_not(std::string_view body) {
   }
   const std::string_view denial = user == nullptr ? "" : user->refusal(*command, args);
   if (!denial.empty()) return std::string(denial);
-  const std::string_view outside = key_scope::why_not_in_script(scope, *command, args);
-  if (!outside.empty()) return std::string(outside);
+  const std::string_view scope_error = key_scope::script_scope_error(scope, *command, args);
+  if (!scope_error.empty()) return std::string(scope_error);
   const bool may_write = !is_read_only || !command->is_write();
   return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
@@ -236,23 +237,25 @@ class CommandsWithLimit : public script::Commands {
   [[nodiscard]] std::int64_t steps_left() const {
     if (rows_.is_exceeded()) return -1;
     return static_cast<std::int64_t>(
-        std::min(rows_.work_left_bytes() / kWorkPerStep, max_steps_at_once_));
+        std::min(rows_.work_left_bytes() / kWorkPerStep, max_steps_between_commands_));
   }
   std::int64_t share_steps(std::int64_t left) final {
     const std::uint64_t checks_bytes = user_ != nullptr ? user_->take_work_bytes() : 0;
-    (void)rows_.count_work(static_cast<std::uint64_t>(given_ - left) * kWorkPerStep + checks_bytes);
-    return given_ = steps_left();
+    (void)rows_.count_work(static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerStep +
+                           checks_bytes);
+    return granted_steps_ = steps_left();
   }
 
   bool call(Args args, resp::Protocol protocol, std::string& reply) final {
-    const Command* const command = known_.find(args);
+    const Command* const command = known_commands_.find(args);
     const bool may_continue = run(command, args, protocol, reply);
     if (called_ != nullptr && command != nullptr)
       called_->add(command->name, database(), args, reply.starts_with('-'));
     const bool is_tracked =
         called_ != nullptr && called_->tracks_keys() && command != nullptr &&
         command->has(kReadOnly) && arity_fits(*command, args.size()) &&
-        denial_in(std::string_view(reply).substr(reply.empty() ? 0 : 1)) == Denial::kNothing;
+        denial_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
+            Denial::kNothing;
     if (is_tracked)
       for_each_key(*command, args, [this](std::string_view key) { called_->add_read(key); });
     return may_continue;
@@ -262,11 +265,11 @@ class CommandsWithLimit : public script::Commands {
   CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions,
                     CalledCommands* called, ClusterVersion version,
                     std::uint64_t max_steps_at_once = Budget::kUnlimited)
-      : known_(known_commands(version)),
-        user_(script_user(permissions, known_.all())),
+      : known_commands_(known_commands(version)),
+        user_(script_user(permissions, known_commands_.all())),
         rows_(rows),
-        max_steps_at_once_(max_steps_at_once),
-        given_(steps_left()),
+        max_steps_between_commands_(max_steps_at_once),
+        granted_steps_(steps_left()),
         called_(called) {}
 
   // Executes a command for call(). Returns whether the script may continue. `command` is null if
@@ -277,26 +280,26 @@ class CommandsWithLimit : public script::Commands {
 
   // Records whether the command uses another database or slot than the script has declared. `seshat
   // reshard` warns of such scripts. `script` holds the arguments of EVAL or FCALL.
-  void note_reach(const Command* command, Args args, Args script) {
+  void record_scope_violation(const Command* command, Args args, Args script) {
     if (called_ == nullptr || command == nullptr || !arity_fits(*command, args.size())) return;
     const bool selects = is_select(args) && resp::parse_integer(args[1]) != database();
-    if (selects || !key_scope::why_not_in_shard(*command, args, true).empty())
+    if (selects || !key_scope::shard_scope_error(*command, args, true).empty())
       return called_->note(CalledCommands::kCrossesDatabases);
     if (database() != 0) return;
     const KeyScope scope = script.size() <= kFirstKey || script[kFirstKey - 1] == "0"
                                ? KeyScope{KeyScope::Kind::kNone}
                                : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKey])};
-    if (!key_scope::why_not_in_script(scope, *command, args).empty())
+    if (!key_scope::script_scope_error(scope, *command, args).empty())
       called_->note(CalledCommands::kCrossesSlots);
   }
 
-  const CommandIndex& known_;
+  const CommandIndex& known_commands_;
   const ScriptUser* const user_;  // null: the user is unrestricted
 
  private:
   const LimitedRows<Rows>& rows_;
-  const std::uint64_t max_steps_at_once_;  // limit for the steps between two commands
-  std::int64_t given_;                     // the steps last granted to the script
+  const std::uint64_t max_steps_between_commands_;  // limit for the steps between two commands
+  std::int64_t granted_steps_;                      // the steps last granted to the script
   CalledCommands* const called_;
 };
 
@@ -321,7 +324,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
                                                  to_apply.max_memory_bytes),
                 to_apply.budget->work_bytes},
         is_read_only_((flags & script::kNoWrites) != 0),
-        may_use_reserve_((flags & script::kAllowOom) != 0) {}
+        may_use_disk_reserve_((flags & script::kAllowOom) != 0) {}
 
   // Executes one command. Returns false if the entry can't be applied now or has exceeded a limit.
   bool run(const Command* command, Args args, resp::Protocol protocol,
@@ -331,25 +334,25 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
     return may_continue && !to_apply_.keys.has_exceeded_budget();
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return steps_to_describe(known_, args);
+    return command_info_steps(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(known_, args, user_);
+    return is_permitted(known_commands_, args, user_);
   }
 
  private:
   bool execute(const Command* command, Args args, resp::Protocol protocol, std::string& reply) {
     resp::Writer writer(reply, protocol);
-    note_reach(command, args, to_apply_.args);
+    record_scope_violation(command, args, to_apply_.args);
     if (is_select(args)) {
       const auto database =
-          selected(args, user_, to_apply_.scope, to_apply_.keys.database(), writer);
+          answer_select(args, user_, to_apply_.scope, to_apply_.keys.database(), writer);
       if (database) to_apply_.keys.select(*database);
       return true;
     }
     if (is_publish(args)) {
       publish(args, writer);
-      return has_room();
+      return is_within_memory_limit();
     }
     std::string refusal = refusal_of(command, args, is_read_only_, user_, to_apply_.scope);
     if (refusal.empty()) refusal = kv::size_error(*command, args, to_apply_);
@@ -357,8 +360,8 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       writer.error(refusal);
       return true;
     }
-    if (!command->is_about_keys()) {
-      answer_without_keys(known_, *command, args, to_apply_.keys.now_ms(), writer);
+    if (!command->accesses_keys()) {
+      answer_without_keys(known_commands_, *command, args, to_apply_.keys.now_ms(), writer);
       return true;
     }
     if (command->is_write()) {
@@ -370,24 +373,24 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       if (!reply.empty()) return true;
     }
     if (command->has(kDenyOom) &&
-        to_apply_.disk_state >= (may_use_reserve_ ? DiskState::kFull : DiskState::kLow)) {
+        to_apply_.disk_state >= (may_use_disk_reserve_ ? DiskState::kFull : DiskState::kLow)) {
       to_apply_.keys.exceed_budget(Outcome::kOutOfDisk);
       return false;
     }
-    may_use_reserve_ = may_use_reserve_ || command->is_write();
+    may_use_disk_reserve_ = may_use_disk_reserve_ || command->is_write();
     const Keyspace& keys = to_apply_.keys;
     (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply, &budget_,
                              true, to_apply_.max_key_size_bytes, protocol});
-    return !keys.failed() && !keys.is_too_large() && has_room();
+    return !keys.failed() && !keys.is_too_large() && is_within_memory_limit();
   }
   [[nodiscard]] std::uint32_t database() const override { return to_apply_.keys.database(); }
-  [[nodiscard]] bool has_room() const {
+  [[nodiscard]] bool is_within_memory_limit() const {
     return to_apply_.keys.cost_bytes() <= budget_.memory_bytes;
   }
   // Publishes a message and always replies 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
-    const std::string_view refusal = why_not_publish(args, is_read_only_, user_);
+    const std::string_view refusal = publish_error(args, is_read_only_, user_);
     if (!refusal.empty()) return reply.error(refusal);
     to_apply_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
     reply.integer(0);
@@ -396,17 +399,17 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   const CommandToApply& to_apply_;
   const Budget budget_;  // the limits for each command
   const bool is_read_only_;
-  bool may_use_reserve_;
+  bool may_use_disk_reserve_;
 };
 
 // Charges the entry for compiling `script`, unless CompiledScripts exempts the script.
 inline void count_compilation(Keyspace& keys, const script::Script& script) {
   const script::Interpreter::Compilation& compilation = interpreter().compilation();
   const std::uint64_t work_bytes = compilation.steps * kWorkPerStep;
-  const std::uint64_t id = compilation.is_kept ? fnv1a(script.sha1) : keys.next_random();
+  const std::uint64_t id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
   if (keys.scripts().add(id)) {
     (void)keys.rows().count_work(work_bytes);
-  } else if (compilation.was_needed) {
+  } else if (compilation.was_cache_miss) {
     keys.scripts().uncounted_work_bytes += work_bytes;
   }
 }
@@ -419,20 +422,21 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
     keys.fail();
     return false;
   }
-  CommandsOfEntry of_entry(to_apply, flags);
+  CommandsOfEntry entry_commands(to_apply, flags);
   script::Limits limits;
-  limits.steps = of_entry.steps_left();
+  limits.steps = entry_commands.steps_left();
   limits.is_urgent = keys.rows().budget().is_urgent;
-  const bool is_old = keys.cluster_version() == ClusterVersion::k1_0;
-  if (!is_old || to_apply.budget->memory_bytes < limits.max_reply_bytes)
+  const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
+  if (!is_version_1_0 || to_apply.budget->memory_bytes < limits.max_reply_bytes)
     limits.max_reply_bytes = to_apply.budget->memory_bytes;
   if (to_apply.max_memory_bytes != 0) limits.memory_bytes = to_apply.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::Stop stopped =
-      interpreter(keys.cluster_version()).run(script, limits, of_entry, reply);
-  if (stopped == script::Stop::kSteps && !is_old) keys.exceed_budget(Outcome::kOutOfSteps);
-  if (stopped == script::Stop::kReply && !is_old) keys.exceed_budget(Outcome::kReplyTooLarge);
+      interpreter(keys.cluster_version()).run(script, limits, entry_commands, reply);
+  if (stopped == script::Stop::kSteps && !is_version_1_0) keys.exceed_budget(Outcome::kOutOfSteps);
+  if (stopped == script::Stop::kReply && !is_version_1_0)
+    keys.exceed_budget(Outcome::kReplyTooLarge);
   if (stopped != script::Stop::kNone) keys.exceed_budget();
   count_compilation(keys, script);
   return interpreter().compilation().succeeded;
@@ -441,7 +445,7 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
 // Returns whether a command may compile code now. On the event loop, where that takes too long, it
 // returns false and marks the budget as exceeded, so the entry is retried on another thread.
 [[nodiscard]] inline bool may_compile(Keyspace& keys) {
-  if (keys.rows().budget().is_urgent) keys.rows().exceed();
+  if (keys.rows().budget().is_urgent) keys.rows().mark_exceeded();
   return !keys.is_too_large();
 }
 
@@ -474,16 +478,16 @@ class RecordingMap final : public OrderedMap {
     value = *row->second;
     return Lookup::kFound;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return is_frozen_ ? map_.scan_parts(from, to, visit) : Lookup::kNotInMemory;
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
+    return is_frozen_ ? map_.scan_with_skips(from, to, visit) : Lookup::kNotInMemory;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const override {
     return map_.count_work(bytes);
   }
 
   // Returns whether no row has changed since it was read.
-  [[nodiscard]] bool is_one_moment() const {
+  [[nodiscard]] bool are_rows_unchanged() const {
     if (rows_.size() < 2) return true;
     std::vector<std::string> keys;
     keys.reserve(rows_.size());
@@ -520,26 +524,26 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
     resp::Writer writer(reply, protocol);
-    note_reach(command, args, read_.args);
+    record_scope_violation(command, args, read_.args);
     if (is_select(args)) {
-      database_ = selected(args, user_, read_.scope, database_, writer).value_or(database_);
+      database_ = answer_select(args, user_, read_.scope, database_, writer).value_or(database_);
       return true;
     }
     const bool publishes = is_publish(args);
     const std::string refusal = publishes
-                                    ? std::string(why_not_publish(args, is_read_only_, user_))
+                                    ? std::string(publish_error(args, is_read_only_, user_))
                                     : refusal_of(command, args, is_read_only_, user_, read_.scope);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
     }
     if (publishes || command->is_write()) return stop(Lookup::kAbsent);
-    if (!command->is_about_keys()) {
-      answer_without_keys(known_, *command, args, times_.latest_ms(), writer);
+    if (!command->accesses_keys()) {
+      answer_without_keys(known_commands_, *command, args, times_.latest_ms(), writer);
       return true;
     }
     const std::uint32_t number = read_.numbers->number(database_);
-    note_uses(read_.uses, *command, args, number);
+    record_key_uses(read_.uses, *command, args, number);
     ReadScratch scratch;
     ReadCall call{map_, args, 0, scratch, times_};
     call.first_key = kNoKey;
@@ -555,10 +559,10 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
     return !scratch.is_exceeded || (read_.budget.is_urgent && stop(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return steps_to_describe(known_, args);
+    return command_info_steps(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(known_, args, user_);
+    return is_permitted(known_commands_, args, user_);
   }
   // Returns why a command has stopped the script: kAbsent if the script wants to write, otherwise
   // the result of the failed lookup. Returns kFound if no command has stopped it.
@@ -592,30 +596,30 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   limits.is_urgent = call.budget.is_urgent;
   limits.steps = limits.is_urgent ? kUrgentSteps : static_cast<std::int64_t>(call.max_steps);
   const LimitedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerStep);
-  CommandsOfRead of_read(call, limited, is_read_only);
+  CommandsOfRead read_commands(call, limited, is_read_only);
   limits.max_reply_bytes = call.budget.memory_bytes;
   if (call.max_memory_bytes != 0) limits.memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
   const std::size_t begin = reply.size();
   const std::uint64_t version = call.numbers->version();
-  const script::Stop stopped = lua.run(script, limits, of_read, reply);
-  if (of_read.stopped_by() == Lookup::kAbsent) lua.note_write(script);
-  if (of_read.stopped_by() != Lookup::kFound) return of_read.stopped_by();
+  const script::Stop stopped = lua.run(script, limits, read_commands, reply);
+  if (read_commands.stopped_by() == Lookup::kAbsent) lua.note_write(script);
+  if (read_commands.stopped_by() != Lookup::kFound) return read_commands.stopped_by();
   if (stopped != script::Stop::kNone) {
     if (call.budget.is_urgent) return Lookup::kNotInMemory;
     if (stopped == script::Stop::kReply)
-      return refuse(reply, std::string(kScriptStopped).append(kRepliesTooMuch));
+      return refuse(reply, std::string(kScriptStopped).append(kScriptRepliesTooLarge));
     return refuse(reply, std::string(kScriptStopped)
                              .append(limited.is_exceeded() ? kNeedsMoreSteps : kNeedsMoreMemory));
   }
-  if (map.is_one_moment() && call.numbers->is_unchanged(version)) return Lookup::kFound;
+  if (map.are_rows_unchanged() && call.numbers->is_unchanged(version)) return Lookup::kFound;
   reply.cut_back(begin);
   return Lookup::kNotInMemory;
 }
 
 #else
 
-inline std::string why_not(std::string_view /*body*/) {
+inline std::string script_error_reply(std::string_view /*body*/) {
   return "-" + std::string(script::kNotAvailable) + "\r\n";
 }
 

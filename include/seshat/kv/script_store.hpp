@@ -55,7 +55,7 @@ class ScriptStore {
 
   // Reads the body of a script. After kFailed or kNotInMemory, the entry must not be applied now.
   [[nodiscard]] Lookup find(std::string_view sha1, std::string& body) {
-    return noted(read_script(batch_, sha1, body));
+    return record_if_failed(read_script(batch_, sha1, body));
   }
   // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoaded scripts.
   bool add(std::string_view sha1, std::string_view body, Source source);
@@ -77,13 +77,13 @@ class ScriptStore {
   [[nodiscard]] static std::string list_key(Source source) {
     return {kScriptPrefix, static_cast<char>(source)};
   }
-  [[nodiscard]] Lookup noted(Lookup lookup) {
+  [[nodiscard]] Lookup record_if_failed(Lookup lookup) {
     failed_ = failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
     return lookup;
   }
   [[nodiscard]] std::string read_list(Source source) {
     std::string list;
-    const Lookup lookup = noted(batch_.get(list_key(source), list));
+    const Lookup lookup = record_if_failed(batch_.get(list_key(source), list));
     if (lookup != Lookup::kFound) list.clear();
     return list;
   }

@@ -45,7 +45,7 @@ class StateDigests {
   // Forgets the entries that were applied after the last publish().
   void begin_batch() {
     current_ = committed_;
-    ended_.clear();
+    finished_intervals_.clear();
     changes_hash_ = 0;
   }
   // Sets the hash of what the current entry has written.
@@ -55,13 +55,14 @@ class StateDigests {
   void end_entry(const MachineState& state) {
     StateDigest& digest = current_.digest;
     if (state.time_ms >= current_.until_ms) {
-      if (!is_empty(digest)) ended_.push_back(digest);
+      if (!is_empty(digest)) finished_intervals_.push_back(digest);
       digest = {state.applied_index, {}, 0};
       current_.until_ms = end_of_interval_ms(state.time_ms);
     }
-    constexpr std::uint64_t kOdd = 0x9e3779b97f4a7c15;
+    constexpr std::uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
     const std::uint64_t counts = state.key_count << 32 ^ state.expiring_count ^ state.time_ms << 8;
-    digest.hash = fold(digest.hash + std::exchange(changes_hash_, 0) + kOdd, counts ^ kOdd);
+    digest.hash =
+        fold(digest.hash + std::exchange(changes_hash_, 0) + kGoldenRatio, counts ^ kGoldenRatio);
     digest.last = state.applied_index;
   }
   // Makes the digests of the batch visible to read(). Call it when the batch is committed.
@@ -69,10 +70,10 @@ class StateDigests {
     committed_ = current_;
     const std::lock_guard lock(mutex_);
     published_current_ = current_.digest;
-    if (ended_.empty()) return;
-    published_.insert(published_.end(), ended_.begin(), ended_.end());
+    if (finished_intervals_.empty()) return;
+    published_.insert(published_.end(), finished_intervals_.begin(), finished_intervals_.end());
     while (published_.size() > kKeptIntervals) published_.pop_front();
-    ended_.clear();
+    finished_intervals_.clear();
   }
 
   // Returns the digests of the most recent intervals, oldest first.
@@ -99,7 +100,7 @@ class StateDigests {
   Interval committed_{{Index{1}, Index{}, 0}};
   // The state of the batch that is being applied
   Interval current_;
-  std::vector<StateDigest> ended_;
+  std::vector<StateDigest> finished_intervals_;
   std::uint64_t changes_hash_ = 0;
 
   mutable std::mutex mutex_;  // guards the members below

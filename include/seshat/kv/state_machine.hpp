@@ -120,7 +120,7 @@ class KeyValueMachine final : public StateMachine {
 
  private:
   // The entry that is being applied.
-  struct Work {
+  struct EntryContext {
     const Operation& operation;
     Keyspace& keys;
     const ApplyOptions& options;
@@ -135,17 +135,18 @@ class KeyValueMachine final : public StateMachine {
                                         bool is_urgent, bool is_first);
   static void add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
                        BatchCost& cost);
-  [[nodiscard]] Result<Outcome> apply_operation(const Work& work);
+  [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& work);
   [[nodiscard]] Outcome set(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Outcome del(const Operation& operation, Keyspace& keys);
   // Executes one command and appends its reply to `reply`.
-  [[nodiscard]] Result<void> run(const Work& work, std::span<const std::string_view> args,
+  [[nodiscard]] Result<void> run(const EntryContext& work, std::span<const std::string_view> args,
                                  std::string& reply, const Budget* budget = nullptr);
-  [[nodiscard]] Result<Outcome> run_alone(const Work& work);
-  [[nodiscard]] Result<Outcome> transact(const Work& work);
-  [[nodiscard]] Result<Outcome> run_all(const Work& work, const TransactionRecord& transaction);
-  [[nodiscard]] Result<Outcome> run_outbox(const Work& work);
-  [[nodiscard]] Result<Outcome> take_commit_step(const Work& work);
+  [[nodiscard]] Result<Outcome> run_single_command(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> run_transaction(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> run_commands(const EntryContext& work,
+                                             const TransactionRecord& transaction);
+  [[nodiscard]] Result<Outcome> run_outbox(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& work);
   [[nodiscard]] Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
   void undo_guard() {
@@ -173,7 +174,7 @@ class KeyValueMachine final : public StateMachine {
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
     return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
   }
-  static constexpr std::size_t kLongestErrorBytes = 256;  // only scripts produce longer errors
+  static constexpr std::size_t kMaxErrorBytes = 256;  // only scripts produce longer errors
   MachineState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation operation_;
@@ -237,7 +238,7 @@ inline std::string_view payload(const raft::Entry& entry) {
   return entry.data ? std::string_view(*entry.data) : std::string_view();
 }
 
-inline Error not_now() { return Error{"it would take too long on this thread"}; }
+inline Error too_slow_error() { return Error{"it would take too long on this thread"}; }
 
 inline Result<Outcome> configure(const raft::Entry& entry, MachineState& state) {
   if (entry.configuration == nullptr)
@@ -353,17 +354,17 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
 // Returns the row keys to prefetch for the keys that commands name, without pages of collections.
 inline std::vector<std::string> KeyValueMachine::rows_to_read(
     const std::vector<raft::Entry>& entries) const {
-  constexpr std::size_t kMostRows = 4096;  // more rows could evict each other from the caches
+  constexpr std::size_t kMaxRows = 4096;  // more rows could evict each other from the caches
   std::vector<std::string> rows;
   const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
     if (database >= kMaxDatabases) return;
-    for (const std::string_view key : keys.first(std::min(keys.size(), kMostRows - rows.size()))) {
+    for (const std::string_view key : keys.first(std::min(keys.size(), kMaxRows - rows.size()))) {
       value_key(databases_.number(database), slot_of(key), key, rows.emplace_back());
     }
   };
   Operation operation;
   for (const raft::Entry& entry : entries) {
-    if (rows.size() == kMostRows) break;
+    if (rows.size() == kMaxRows) break;
     if (entry.type != raft::EntryType::kNormal) continue;
     if (!codec::decode_operation_into(operation, detail::payload(entry))) continue;
     const std::span<const std::string_view> args = operation.arguments;
@@ -420,7 +421,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
                     .reply = std::string(is_awaited ? bytes : ""),
                     .detail = entry.index};
   if (keys.is_too_large()) {
-    if (options.is_urgent) return detail::not_now();
+    if (options.is_urgent) return detail::too_slow_error();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
   } else if (keys.failed()) {
     return Error{"the disk failed"};
@@ -439,7 +440,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
     if (keys.written_bytes() > largest_change_bytes_) largest_change_bytes_ = keys.written_bytes();
   }
   add_cost(keys, *outcome, options, cost);
-  if (options.is_urgent && cost.is_full) return detail::not_now();
+  if (options.is_urgent && cost.is_full) return detail::too_slow_error();
   batch_expiry_ms_ = std::min(batch_expiry_ms_, keys.earliest_new_expiry_ms());
   if (keys.new_expiries() != 0) new_expiries_ += keys.new_expiries();
   return outcome;
@@ -467,7 +468,7 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // Plain operations are small and remove_expired() limits itself, so neither needs a work limit.
   const bool has_limit =
-      !is_plain(operation.type) && operation.type != OperationType::kRemoveExpired;
+      !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
   if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
     budget.memory_bytes = std::max(budget.memory_bytes, operation.max_memory_bytes);
     budget.change_overhead_bytes = kChangeOverheadBytes;
@@ -484,7 +485,7 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
   return budget;
 }
 
-inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
+inline Result<Outcome> KeyValueMachine::apply_operation(const EntryContext& work) {
   const auto& [operation, keys, options, is_awaited, is_first] = work;
   switch (operation.type) {
     case OperationType::kSet:
@@ -495,13 +496,13 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
     case OperationType::kCommand:
       if (operation.database >= kMaxDatabases) return Error{"its database does not exist"};
       keys.select(operation.database);
-      return run_alone(work);
+      return run_single_command(work);
     case OperationType::kTransaction:
-      return transact(work);
+      return run_transaction(work);
     case OperationType::kScripts: {
       CalledCommands called(operation.is_monitored, operation.tracks_keys);
       if (is_awaited) keys.report_to(called);
-      Result<Outcome> outcome = transact(work);
+      Result<Outcome> outcome = run_transaction(work);
       if (outcome) outcome->called = called.report();
       return outcome;
     }
@@ -510,9 +511,9 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
       return run_outbox(work);
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
-      return take_commit_step(work);
+      return apply_commit_step(work);
     case OperationType::kMoveStep:
-      if (options.is_urgent) return detail::not_now();
+      if (options.is_urgent) return detail::too_slow_error();
       return MoveSteps(keys, state_, guard_).apply(operation);
     case OperationType::kTime:
       return Outcome{};
@@ -547,8 +548,9 @@ inline Outcome KeyValueMachine::del(const Operation& operation, Keyspace& keys) 
   return outcome;
 }
 
-inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::string_view> args,
-                                         std::string& reply, const Budget* budget) {
+inline Result<void> KeyValueMachine::run(const EntryContext& work,
+                                         std::span<const std::string_view> args, std::string& reply,
+                                         const Budget* budget) {
   const std::uint64_t max_value_size_bytes = work.operation.max_value_size_bytes;
   const bool known =
       !args.empty() &&
@@ -564,7 +566,7 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
                "': use the newer version that wrote it"};
 }
 
-inline Result<Outcome> KeyValueMachine::run_alone(const Work& work) {
+inline Result<Outcome> KeyValueMachine::run_single_command(const EntryContext& work) {
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   unused_reply_.clear();
   std::string& reply = work.is_awaited ? outcome.reply : unused_reply_;
@@ -573,19 +575,19 @@ inline Result<Outcome> KeyValueMachine::run_alone(const Work& work) {
   return outcome;
 }
 
-inline Result<Outcome> KeyValueMachine::transact(const Work& work) {
+inline Result<Outcome> KeyValueMachine::run_transaction(const EntryContext& work) {
   const auto transaction = read_transaction(work.operation.arguments);
   if (!transaction) return Error{"a transaction is damaged"};
   for (const auto& [key, token] : transaction->watched) {
     if (!work.keys.is_unchanged(key, token)) return Outcome{Outcome::Kind::kNone, 0, {}};
   }
-  return run_all(work, *transaction);
+  return run_commands(work, *transaction);
 }
 
 // Runs the commands of a transaction. Replies count towards its size limit even if no client waits,
 // so that all replicas agree. Error texts do not count, because they may differ between releases.
-inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
-                                                const TransactionRecord& transaction) {
+inline Result<Outcome> KeyValueMachine::run_commands(const EntryContext& work,
+                                                     const TransactionRecord& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
   const std::uint64_t max_total_bytes =
@@ -602,28 +604,28 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const Budget budget{left_bytes, left_bytes * Keyspace::kCopiesPerByte};
     const Result<void> done = run(work, args, reply, &budget);
     if (!done) return done.error();
-    const std::string_view own = std::string_view(reply).substr(begin);
-    const bool is_old = work.keys.cluster_version() == ClusterVersion::k1_0;
-    if (!own.starts_with('-') || (!is_old && own.size() > kLongestErrorBytes))
-      reply_bytes += own.size();
-    const std::uint64_t values = count_values(own);
+    const std::string_view new_reply = std::string_view(reply).substr(begin);
+    const bool is_version_1_0 = work.keys.cluster_version() == ClusterVersion::k1_0;
+    if (!new_reply.starts_with('-') || (!is_version_1_0 && new_reply.size() > kMaxErrorBytes))
+      reply_bytes += new_reply.size();
+    const std::uint64_t values = count_values(new_reply);
     (void)work.keys.rows().count_work(kWorkPerReplyValue * values);
     reply_values += values;
-    if (!is_old && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
+    if (!is_version_1_0 && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
       work.keys.exceed_budget(Outcome::kReplyTooLarge);
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_total_bytes) continue;
-    if (work.options.is_urgent) return detail::not_now();
+    if (work.options.is_urgent) return detail::too_slow_error();
     return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = work.keys.exceeded_limit()};
   }
   if (events_.has_published()) replies.detail = work.keys.index();
   return replies;
 }
 
-inline Result<Outcome> KeyValueMachine::take_commit_step(const Work& work) {
+inline Result<Outcome> KeyValueMachine::apply_commit_step(const EntryContext& work) {
   const auto run_part = [&](const Operation& operation, const TransactionRecord& part,
                             Keyspace& keys) {
-    return run_all({operation, keys, work.options, work.is_awaited}, part);
+    return run_commands({operation, keys, work.options, work.is_awaited}, part);
   };
   const auto budget = [&](const Operation& operation, std::size_t size_bytes) {
     return budget_of(operation, size_bytes, work.options.is_urgent, work.is_first);
@@ -631,7 +633,7 @@ inline Result<Outcome> KeyValueMachine::take_commit_step(const Work& work) {
   return CommitSteps{work.keys, state_, guard_, run_part, budget}.apply(work.operation);
 }
 
-inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
+inline Result<Outcome> KeyValueMachine::run_outbox(const EntryContext& work) {
   const std::optional<outbox::Record> record = outbox::read_record(work.operation.arguments);
   if (!record) return Error{"the commands of an outbox are damaged"};
   std::map<std::string, outbox::Mark> marks;
@@ -661,12 +663,12 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
             has_scripts(work.operation.type) ? &budget : nullptr);
     if (!done) return done.error();
     if (work.keys.has_exceeded_budget()) {
-      if (work.options.is_urgent) return detail::not_now();
+      if (work.options.is_urgent) return detail::too_slow_error();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
     }
     if (has_scripts(work.operation.type))
       (void)work.keys.rows().count_work(kWorkPerReplyValue * count_values(unused_reply_));
-    mark.note(unused_reply_);
+    mark.record_reply(unused_reply_);
   }
   Outcome errors{Outcome::Kind::kReply};
   for (const auto& [key, mark] : marks) {
@@ -701,7 +703,7 @@ inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operatio
 }
 
 inline Result<Outcome> KeyValueMachine::change_users(const Operation& operation, Keyspace& keys) {
-  if (!are_about_users(operation.arguments)) return Error{"a change of users is damaged"};
+  if (!are_valid_user_arguments(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
   if (apply_users(keys.rows(), operation.arguments, users_, reply, keys.cluster_version()))

@@ -70,7 +70,7 @@ class TransactionQueue {
     active_ = true;
     broken_ = watch_failed_;
   }
-  void break_off() { broken_ = active_; }
+  void mark_broken() { broken_ = active_; }
   // Returns the memory that a command with these arguments uses in the queue.
   [[nodiscard]] static std::size_t size_of(std::span<const std::string_view> args) {
     std::size_t size_bytes = 0;
@@ -86,7 +86,7 @@ class TransactionQueue {
   }
   void fail_watch() {
     watch_failed_ = true;
-    break_off();
+    mark_broken();
   }
   // Adds a watched key. If a key is watched twice, the first token counts.
   void watch(WatchedKey watched) {
@@ -117,7 +117,7 @@ class TransactionQueue {
 // ---- In the log ---------------------------------------------------------------------------------
 
 // A queued command, and the database that was selected before it.
-struct PlacedCommand {
+struct CommandInDatabase {
   std::uint32_t database;
   const TransactionQueue::Words* words;
 };
@@ -137,17 +137,17 @@ struct TransactionRecord {
 // Reads the arguments of a log entry in order. After an error, failed() stays true.
 class ArgumentReader {
  public:
-  explicit ArgumentReader(std::span<const std::string_view> arguments) : left_(arguments) {}
+  explicit ArgumentReader(std::span<const std::string_view> arguments) : remaining_(arguments) {}
   [[nodiscard]] bool failed() const { return failed_; }
-  [[nodiscard]] bool at_end() const { return left_.empty(); }
+  [[nodiscard]] bool at_end() const { return remaining_.empty(); }
 
   [[nodiscard]] std::span<const std::string_view> take(std::uint64_t count) {
-    if (failed_ || count > left_.size()) {
+    if (failed_ || count > remaining_.size()) {
       failed_ = true;
       return {};
     }
-    const auto taken = left_.first(static_cast<std::size_t>(count));
-    left_ = left_.subspan(taken.size());
+    const auto taken = remaining_.first(static_cast<std::size_t>(count));
+    remaining_ = remaining_.subspan(taken.size());
     return taken;
   }
   // Reads the next argument as a decimal number. If it is not one, sets failed() and returns 0.
@@ -165,18 +165,18 @@ class ArgumentReader {
   }
 
  private:
-  std::span<const std::string_view> left_;
+  std::span<const std::string_view> remaining_;
   bool failed_ = false;
 };
 
 // Encodes a transaction as the arguments of a log entry. They point into `watched`, the commands'
 // words and `numbers`, none of which may change afterwards.
 [[nodiscard]] inline std::vector<std::string_view> write_transaction(
-    const std::vector<WatchedKey>& watched, const std::vector<PlacedCommand>& commands,
+    const std::vector<WatchedKey>& watched, const std::vector<CommandInDatabase>& commands,
     std::vector<std::string>& numbers) {
-  constexpr std::size_t kNumbersOfToken = 5;
+  constexpr std::size_t kNumbersPerToken = 5;
   numbers.clear();
-  numbers.reserve(1 + kNumbersOfToken * watched.size() + 2 * commands.size());
+  numbers.reserve(1 + kNumbersPerToken * watched.size() + 2 * commands.size());
   std::vector<std::string_view> arguments;
   const auto add = [&](std::uint64_t number) {
     arguments.push_back(numbers.emplace_back(std::to_string(number)));
@@ -185,7 +185,7 @@ class ArgumentReader {
   for (const WatchedKey& key : watched) {
     arguments.push_back(key.key);
     add(key.token.mod_index.value);
-    add(key.token.there ? 1 : 0);
+    add(key.token.is_present ? 1 : 0);
     add(key.token.seen_at.value);
     add(key.token.database);
     add(key.token.number);
@@ -208,7 +208,7 @@ class ArgumentReader {
     const auto key = in.take(1);
     WatchToken token;
     token.mod_index.value = in.number();
-    token.there = in.number() != 0;
+    token.is_present = in.number() != 0;
     token.seen_at.value = in.number();
     token.database = in.database();
     token.number = in.number<std::uint32_t>();

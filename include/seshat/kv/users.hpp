@@ -64,7 +64,8 @@ struct Selector {
   std::vector<KeyPattern> keys;
   bool has_all_channels = false;
   std::vector<std::string> channels;
-  bool begins_with_all = false;       // the rules about commands begin with +@all, not with -@all
+  bool allows_commands_by_default =
+      false;                          // the rules about commands begin with +@all, not with -@all
   std::vector<std::string> commands;  // the remaining command rules, in order: "+get", "-@admin"
 };
 
@@ -81,9 +82,10 @@ struct User {
   // Returns whether the password is valid. The time taken does not reveal which hash matched.
   [[nodiscard]] bool accepts(std::string_view password) const {
     const std::string hash = sha256_hex(password);
-    bool is_right = has_no_password;
-    for (const std::string& known : passwords) is_right = same_secret(hash, known) || is_right;
-    return is_right;
+    bool is_match = has_no_password;
+    for (const std::string& known : passwords)
+      is_match = constant_time_equals(hash, known) || is_match;
+    return is_match;
   }
 };
 
@@ -130,7 +132,7 @@ struct RuleError {
 }
 
 // Returns the rule with its plaintext password, if any, hashed: >secret becomes #2bb8...
-[[nodiscard]] inline std::string without_password(std::string_view rule) {
+[[nodiscard]] inline std::string with_hashed_password(std::string_view rule) {
   if (!rule.starts_with('>') && !rule.starts_with('<')) return std::string(rule);
   return (rule.starts_with('>') ? "#" : "!") + sha256_hex(rule.substr(1));
 }
@@ -146,7 +148,7 @@ inline constexpr std::string_view kSyntaxError = "Syntax error";
 inline void add_command_rule(Selector& selector, char sign, const std::string& name) {
   std::vector<std::string>& rules = selector.commands;
   if (name == "@all") {
-    selector.begins_with_all = sign == '+';
+    selector.allows_commands_by_default = sign == '+';
     return rules.clear();
   }
   std::erase_if(rules, [&](std::string_view rule) {
@@ -156,7 +158,7 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
   rules.push_back(sign + name);
   // Drop leading rules that only repeat the initial +@all or -@all.
   const auto matters = [&](const std::string& rule) {
-    return (rule[0] == '+') != selector.begins_with_all;
+    return (rule[0] == '+') != selector.allows_commands_by_default;
   };
   rules.erase(rules.begin(), std::ranges::find_if(rules, matters));
 }
@@ -254,7 +256,7 @@ inline bool is_hash(std::string_view text) {
 }
 
 inline std::string_view change_passwords(User& user, std::string_view rule) {
-  const std::string hashed = without_password(rule);
+  const std::string hashed = with_hashed_password(rule);
   const std::string hash = hashed.substr(1);
   if (!is_hash(hash)) {
     return "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
@@ -329,7 +331,7 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
   User user;
   user.is_on = user.has_no_password = true;
   user.selectors[0].has_all_keys = user.selectors[0].has_all_channels = true;
-  user.selectors[0].begins_with_all = true;
+  user.selectors[0].allows_commands_by_default = true;
   return user;
 }
 
@@ -346,7 +348,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
   }
   rules.emplace_back(selector.has_all_channels ? "&*" : "resetchannels");
   for (const std::string& channel : selector.channels) rules.push_back("&" + channel);
-  rules.emplace_back(selector.begins_with_all ? "+@all" : "-@all");
+  rules.emplace_back(selector.allows_commands_by_default ? "+@all" : "-@all");
   rules.insert(rules.end(), selector.commands.begin(), selector.commands.end());
   return rules;
 }
@@ -384,9 +386,9 @@ namespace seshat {
 struct ChangedUsers {
   std::map<std::string, std::optional<acl::User>, std::less<>> users;
   std::set<std::string, std::less<>> deleted;  // deleted users, even if created again since
-  bool is_all = false;                         // `users` lists all users, not only changed ones
+  bool is_full_list = false;                   // `users` lists all users, not only changed ones
 
-  [[nodiscard]] bool empty() const { return users.empty() && !is_all; }
+  [[nodiscard]] bool empty() const { return users.empty() && !is_full_list; }
 };
 
 class UserChanges {
@@ -410,16 +412,16 @@ class UserChanges {
     batch_.users.insert_or_assign(std::string(name), std::move(user));
   }
   // Starts a batch that lists all users and replaces the known ones.
-  void begin_all() {
+  void begin_full_list() {
     batch_ = {};
-    batch_.is_all = true;
+    batch_.is_full_list = true;
   }
   // Makes the batch's changes available to take(). Call it once the batch's rows are visible.
   void publish() {
     if (batch_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (batch_.is_all) published_ = {};
-    published_.is_all = published_.is_all || batch_.is_all;
+    if (batch_.is_full_list) published_ = {};
+    published_.is_full_list = published_.is_full_list || batch_.is_full_list;
     for (auto& [name, user] : batch_.users)
       published_.users.insert_or_assign(name, std::move(user));
     published_.deleted.merge(batch_.deleted);
@@ -569,7 +571,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 }  // namespace user_store_detail
 
 // Returns whether these are valid arguments for an operation of type kUsers.
-[[nodiscard]] inline bool are_about_users(std::span<const std::string_view> arguments) {
+[[nodiscard]] inline bool are_valid_user_arguments(std::span<const std::string_view> arguments) {
   if (arguments.size() < 2) return false;
   if (arguments[0] == "set") return !acl::has_spaces(arguments[1]);
   return arguments[0] == "delete" &&
@@ -590,7 +592,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 // Reads all users from `map` into `changes`.
 [[nodiscard]] inline Result<void> restore_users(const OrderedMap& map, UserChanges& changes) {
   namespace detail = user_store_detail;
-  changes.begin_all();
+  changes.begin_full_list();
   std::string names;
   const Lookup lookup = map.get(detail::names_row(), names);
   if (lookup == Lookup::kAbsent) return {};

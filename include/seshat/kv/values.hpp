@@ -51,7 +51,7 @@ struct ReadScratch {
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
                                 StoredValue& value, std::uint32_t number = 0);
 // Decodes a row into `value`, whose data points into `record`. Returns kFailed if it is damaged.
-[[nodiscard]] Lookup decoded_value(std::string_view record, StoredValue& value);
+[[nodiscard]] Lookup decode_value_row(std::string_view record, StoredValue& value);
 [[nodiscard]] inline bool has_field_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
 }
@@ -86,13 +86,13 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // Checks a value's expiry. Returns kAbsent if it has expired by state_ms, kDue if it has expired
 // only by now_ms, and otherwise kFound.
-[[nodiscard]] Lookup at_times(const StoredValue& value, const ReadTimes& times);
+[[nodiscard]] Lookup check_expiry(const StoredValue& value, const ReadTimes& times);
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Lookup decoded_value(std::string_view record, StoredValue& value) {
+inline Lookup decode_value_row(std::string_view record, StoredValue& value) {
   const auto decoded = codec::decode_stored_value(record);
   if (!decoded) return Lookup::kFailed;
   value = *decoded;
@@ -104,7 +104,7 @@ namespace keyspace_detail {
 inline Lookup read_at(const OrderedMap& map, std::string_view map_key, std::string& storage,
                       StoredValue& value) {
   const Lookup lookup = map.get(map_key, storage);
-  return lookup == Lookup::kFound ? decoded_value(storage, value) : lookup;
+  return lookup == Lookup::kFound ? decode_value_row(storage, value) : lookup;
 }
 
 }  // namespace keyspace_detail
@@ -122,7 +122,7 @@ inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
   return keyspace_detail::read_at(map, scratch.map_key, scratch.record, value);
 }
 
-inline Lookup at_times(const StoredValue& value, const ReadTimes& times) {
+inline Lookup check_expiry(const StoredValue& value, const ReadTimes& times) {
   if (has_expired(value, times.state_ms)) return Lookup::kAbsent;
   return has_expired(value, times.now_ms) ? Lookup::kDue : Lookup::kFound;
 }

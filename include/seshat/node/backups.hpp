@@ -91,7 +91,7 @@ class FrozenRecords {
   }
   // Returns whether the snapshot was taken while the transaction `hold` blocked writes. If `hold`
   // is empty, returns whether the group owns all keys. Call read_info() first.
-  [[nodiscard]] bool is_of(TransactionId hold) const {
+  [[nodiscard]] bool is_consistent_with(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
     return map_->get(transaction_key(hold), row) == Lookup::kFound;
@@ -105,7 +105,7 @@ class FrozenRecords {
     bool is_damaged = !read_users(size_bytes, records) ||
                       (with_functions_ && !read_functions(size_bytes, records));
     bool has_more = false;
-    std::string_view lacking;
+    std::string_view unsupported_type;
     const std::string end(1, kNumberedValuePrefix + 1);
     const Lookup lookup =
         map_->scan(next_row_, end, [&](std::string_view row, std::string_view data) {
@@ -116,7 +116,7 @@ class FrozenRecords {
           };
           if (records.size() >= size_bytes) return stop_here();
           const Result<StoredValue> value = codec::decode_stored_value(data);
-          const std::optional<ValuePlace> place = place_of_row(row);
+          const std::optional<ValueKeyParts> place = parse_value_key(row);
           is_damaged = is_damaged || !value || !place;
           if (is_damaged) return false;
           if (has_expired(*value, time_ms_)) return true;
@@ -125,7 +125,7 @@ class FrozenRecords {
           if (ownership_.absent.has(unit_of(*database, slot_of(place->key)))) return true;
           const auto type =
               has_field_times(*value) ? backup::Type::kExpiringHash : backup_type_of(value->type);
-          if (!type) lacking = name_of(value->type);
+          if (!type) unsupported_type = name_of(value->type);
           if (!type) return false;
           const backup::Record record{*database, *type, place->key, value->data,
                                       value->expires_at_ms};
@@ -145,9 +145,9 @@ class FrozenRecords {
       return Error{
           "ERR storage failure: some data of this node can't be read; back up another node"};
     }
-    if (!lacking.empty()) {
+    if (!unsupported_type.empty()) {
       return Error{"ERR this version of seshat can't back up values of type " +
-                   std::string(lacking) +
+                   std::string(unsupported_type) +
                    ": delete them, or copy the data directory of a stopped node"};
     }
     if (!has_more) next_row_ = end;
@@ -196,13 +196,13 @@ class FrozenRecords {
   }
   // Appends a record with the next parts of a stream, starting at position `next_element_`. Returns
   // whether there are more.
-  [[nodiscard]] Result<bool> read_parts(backup::Record record, std::string& records) {
+  [[nodiscard]] Result<bool> read_stream_parts(backup::Record record, std::string& records) {
     collections::Stream stream(*map_, record.value);
     std::string value;
     backup::begin_elements(next_element_, stream.length(), value);
     next_element_ = stream_parts::visit_parts(stream, next_element_, [&](std::string_view part) {
       backup::append_element(record.type, {part}, value);
-      return value.size() < backup::kElementsSizeBytes;
+      return value.size() < backup::kTargetRecordSizeBytes;
     });
     if (stream.failed()) return Error{"a page can't be read"};
     record.value = value;
@@ -213,7 +213,7 @@ class FrozenRecords {
   // Returns whether there are more.
   [[nodiscard]] Result<bool> read_elements(backup::Record record, ValueType type,
                                            std::string& records) {
-    if (type == ValueType::kStream) return read_parts(record, records);
+    if (type == ValueType::kStream) return read_stream_parts(record, records);
     collections::Collection collection(*map_, record.value, collections::order_of(type));
     std::optional<Hash> hash;  // expired fields are included, with their times
     if (record.type == backup::Type::kExpiringHash) hash.emplace(*map_, record.value, 0);
@@ -227,7 +227,7 @@ class FrozenRecords {
                            hash ? backup_field(*hash, element) : backup_element(type, element),
                            value);
                        ++next_element_;
-                       return value.size() < backup::kElementsSizeBytes;
+                       return value.size() < backup::kTargetRecordSizeBytes;
                      });
     if (collection.failed() || (hash && hash->failed())) return Error{"a page can't be read"};
     record.value = value;
@@ -267,7 +267,8 @@ struct BackupStep {
 class Backups final : public BackupSource {
  public:
   static constexpr std::size_t kMaxBackups = 2;
-  static constexpr std::size_t kMaxParts = 64;  // limit on partial backups served to other nodes
+  static constexpr std::size_t kMaxPartialBackups =
+      64;  // limit on partial backups served to other nodes
   static constexpr std::uint64_t kMaxIdleMs = 60'000;
   static constexpr std::size_t kPieceSizeBytes = 256 << 10;
 
@@ -299,68 +300,69 @@ class Backups final : public BackupSource {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.is_known())
       return done(Error{environment_.refusal_text(kFirstDataGroup, Refusal::kNotLeader)});
-    if (holding_ + readings_.size() - count_of_parts() >= kMaxBackups) {
+    if (starting_backups_ + active_backups_.size() - partial_backup_count() >= kMaxBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
-    begin_all(done, 1, environment_.clock.now_ms());
+    begin_full_backup(done, 1, environment_.clock.now_ms());
   }
   void begin(const std::vector<GroupId>& groups, const Begun& done, TransactionId hold = {}) {
     const std::uint64_t id = ++last_id_;
-    Reading& reading = readings_.try_emplace(id, *this, id, done).first->second;
+    ActiveBackup& reading = active_backups_.try_emplace(id, *this, id, done).first->second;
     reading.hold = hold;
     reading.has_keys_in_group_1 = environment_.routing.find(kFirstDataGroup)->has_keys();
-    std::map<NodeId, std::vector<GroupId>> elsewhere;
+    std::map<NodeId, std::vector<GroupId>> remote_shards;
     for (const GroupId group : groups) {
       const std::optional<Leadership> remote = environment_.remote_leader(group);
-      if (remote) elsewhere[remote->leader].push_back(group);
+      if (remote) remote_shards[remote->leader].push_back(group);
       if (!remote) reading.groups.emplace_back(reading, group);
     }
     // The extra 1 keeps the count above zero until all requests are sent; some complete at once.
-    reading.awaited = reading.groups.size() + elsewhere.size() + 1;
-    for (const auto& [node, shards] : elsewhere) begin_on(node, shards, reading);
+    reading.pending_steps = reading.groups.size() + remote_shards.size() + 1;
+    for (const auto& [node, shards] : remote_shards) begin_remote(node, shards, reading);
     for (Group& group : reading.groups) environment_.catch_up(group.id, group);
-    caught_up(reading);
+    on_caught_up(reading);
   }
   void read(std::uint64_t id, const Read& done) override {
-    const auto found = readings_.find(id);
-    if (found == readings_.end() || found->second.is_busy || found->second.has_ended) {
+    const auto found = active_backups_.find(id);
+    if (found == active_backups_.end() || found->second.is_busy || found->second.has_ended) {
       return done(
           Error{"ERR this connection has no backup under way: it was not begun, or idle for " +
                 std::to_string(kMaxIdleMs / 1000) + " s"});
     }
-    Reading& reading = found->second;
+    ActiveBackup& reading = found->second;
     reading.is_busy = true;
     run([this, &reading, done] {
       Result<std::string> piece = read_piece(reading);
       environment_.post([this, &reading, done, piece = std::move(piece)]() mutable {
-        if (piece && piece->empty()) return read_elsewhere(reading, done);
-        settle(reading);
+        if (piece && piece->empty()) return read_remote(reading, done);
+        mark_idle(reading);
         done(std::move(piece));
       });
     });
   }
   void include_users(std::uint64_t id) override {
-    const auto found = readings_.find(id);
-    if (found != readings_.end() && !found->second.is_busy)
+    const auto found = active_backups_.find(id);
+    if (found != active_backups_.end() && !found->second.is_busy)
       found->second.groups.front().records->include_users();
   }
   void begin_stop() { is_stopping_ = true; }
   void end(std::uint64_t id) override {
-    const auto found = readings_.find(id);
-    if (found == readings_.end()) return;
+    const auto found = active_backups_.find(id);
+    if (found == active_backups_.end()) return;
     found->second.has_ended = true;
-    if (!found->second.is_busy) settle(found->second);
+    if (!found->second.is_busy) mark_idle(found->second);
   }
   void tick() {
-    for (const auto& repeat : std::exchange(repeats_, {})) repeat();
+    for (const auto& repeat : std::exchange(retries_, {})) repeat();
     const std::uint64_t now_ms = environment_.clock.now_ms();
-    for (auto at = readings_.begin(); at != readings_.end();) {
+    for (auto at = active_backups_.begin(); at != active_backups_.end();) {
       auto& [id, reading] = *at++;
-      if (now_ms - reading.kept_at_ms > kMaxIdleMs / 4) {
-        reading.kept_at_ms = now_ms;
-        for (const auto& [node, its_id] : reading.parts) call(node, {Step::kKeep, its_id});
+      if (now_ms - reading.keepalive_sent_ms > kMaxIdleMs / 4) {
+        reading.keepalive_sent_ms = now_ms;
+        for (const auto& [node, its_id] : reading.remote_backup_ids)
+          call(node, {Step::kKeep, its_id});
       }
       if (!reading.is_busy && now_ms - reading.used_at_ms > kMaxIdleMs) end(id);
     }
@@ -370,12 +372,12 @@ class Backups final : public BackupSource {
 
  private:
   using Step = BackupStep::Kind;
-  using Answered = std::function<void(BackupStep)>;
-  struct Reading;
+  using ReplyCallback = std::function<void(BackupStep)>;
+  struct ActiveBackup;
   struct Group final : Waiter {
-    Group(Reading& of, GroupId its_id) : reading(of), id(its_id) {}
+    Group(ActiveBackup& of, GroupId its_id) : reading(of), id(its_id) {}
     void done(const Outcome& /*outcome*/) override {}
-    void readable() override { reading.owner.caught_up(reading); }
+    void readable() override { reading.owner.on_caught_up(reading); }
     void failed(Refusal refusal) override {
       reading.problem = reading.owner.environment_.refusal_text(id, refusal);
       readable();
@@ -385,36 +387,37 @@ class Backups final : public BackupSource {
       return id != kFirstDataGroup || reading.has_keys_in_group_1;
     }
 
-    Reading& reading;
+    ActiveBackup& reading;
     const GroupId id;
     std::shared_ptr<FrozenRecords> records;  // used by `pool_` while `reading.is_busy`
     backup::Info info;
   };
-  struct Reading {
-    Reading(Backups& its_owner, std::uint64_t its_id, Begun begun)
-        : owner(its_owner), id(its_id), done_beginning(std::move(begun)) {}
+  struct ActiveBackup {
+    ActiveBackup(Backups& its_owner, std::uint64_t its_id, Begun begun)
+        : owner(its_owner), id(its_id), on_started(std::move(begun)) {}
 
     Backups& owner;
     const std::uint64_t id;
-    Begun done_beginning;
+    Begun on_started;
     TransactionId hold;
     bool has_keys_in_group_1 = true;
     std::deque<Group> groups;
-    std::size_t awaited = 0;  // number of catch-ups, and later of freezes, still in flight
+    std::size_t pending_steps = 0;  // number of catch-ups, and later of freezes, still in flight
     std::size_t next_group = 0;
-    std::map<NodeId, std::uint64_t> parts;  // ids of unfinished partial backups, by node
-    backup::Info of_parts;
-    std::uint64_t kept_at_ms = 0;
+    std::map<NodeId, std::uint64_t>
+        remote_backup_ids;  // ids of unfinished partial backups, by node
+    backup::Info remote_info;
+    std::uint64_t keepalive_sent_ms = 0;
     std::string problem;  // why the backup can't begin; empty if it can
     std::uint64_t used_at_ms = 0;
     bool is_busy = true;  // an operation in flight refers to this object
     bool has_ended = false;
   };
 
-  static constexpr std::string_view kNotOneMoment =
+  static constexpr std::string_view kInconsistentFreezeError =
       "TRYAGAIN the shards could not be frozen at one moment";
 
-  void begin_all(const Begun& done, int attempt, std::uint64_t began_ms) {
+  void begin_full_backup(const Begun& done, int attempt, std::uint64_t began_ms) {
     constexpr int kMaxAttempts = 8;
     // How long to retry while a shard has no leader, as happens after its replicas have moved.
     constexpr std::uint64_t kAwaitLeadersMs = 2'000;
@@ -423,13 +426,13 @@ class Backups final : public BackupSource {
       const bool awaits_leader = start.error().text.starts_with("CLUSTERDOWN") &&
                                  !environment_.routing.has_one_owner() &&
                                  environment_.clock.now_ms() < began_ms + kAwaitLeadersMs;
-      const bool repeats =
-          awaits_leader || (start.error().text == kNotOneMoment && attempt < kMaxAttempts);
-      if (!repeats) return done(std::move(start));
-      ++holding_;
-      repeats_.emplace_back([=, this] {
-        --holding_;
-        begin_all(done, awaits_leader ? attempt : attempt + 1, began_ms);
+      const bool should_retry = awaits_leader || (start.error().text == kInconsistentFreezeError &&
+                                                  attempt < kMaxAttempts);
+      if (!should_retry) return done(std::move(start));
+      ++starting_backups_;
+      retries_.emplace_back([=, this] {
+        --starting_backups_;
+        begin_full_backup(done, awaits_leader ? attempt : attempt + 1, began_ms);
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
@@ -442,17 +445,19 @@ class Backups final : public BackupSource {
       environment_.coordinator->release(hold, shards);
       begun(std::move(start));
     };
-    ++holding_;
+    ++starting_backups_;
     environment_.coordinator->hold_writes(
         hold,
         waiters_.add([=, this, layout = environment_.routing.layout()](const Outcome* outcome) {
-          --holding_;
+          --starting_backups_;
           if (outcome == nullptr)
             return begun(
                 Error{"CLUSTERDOWN a shard has no leader, or does not answer; see seshat shards"});
-          if (outcome->kind != Outcome::Kind::kOk) return begun(Error{std::string(kNotOneMoment)});
-          layout == environment_.routing.layout() ? begin(groups, frozen, hold)
-                                                  : frozen(Error{std::string(kNotOneMoment)});
+          if (outcome->kind != Outcome::Kind::kOk)
+            return begun(Error{std::string(kInconsistentFreezeError)});
+          layout == environment_.routing.layout()
+              ? begin(groups, frozen, hold)
+              : frozen(Error{std::string(kInconsistentFreezeError)});
         }));
   }
   [[nodiscard]] bool is_placed(GroupId id) const {
@@ -460,12 +465,12 @@ class Backups final : public BackupSource {
     return group != nullptr && group->is_placed;
   }
   // Returns how many partial backups other nodes are reading. Only full backups include group 1.
-  [[nodiscard]] std::size_t count_of_parts() const {
-    return static_cast<std::size_t>(std::ranges::count_if(readings_, [](const auto& reading) {
+  [[nodiscard]] std::size_t partial_backup_count() const {
+    return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& reading) {
       return reading.second.groups.front().id != kFirstDataGroup;
     }));
   }
-  void call(NodeId node, const BackupStep& step, const Answered& answered = {}) {
+  void call(NodeId node, const BackupStep& step, const ReplyCallback& answered = {}) {
     Waiter& waiter = waiters_.add([node, answered](const Outcome* outcome) {
       BackupStep reply;
       if (outcome == nullptr || !protobuf::decode<proto::BackupStep>(outcome->reply, reply)) {
@@ -476,13 +481,13 @@ class Backups final : public BackupSource {
     });
     environment_.call(node, protobuf::encode<proto::BackupStep>(step), waiter);
   }
-  void begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading);
-  void read_elsewhere(Reading& reading, const Read& done);
+  void begin_remote(NodeId node, const std::vector<GroupId>& shards, ActiveBackup& reading);
+  void read_remote(ActiveBackup& reading, const Read& done);
   // Counts one completed catch-up, and freezes the groups after the last one. May delete `reading`.
-  void caught_up(Reading& reading) {
-    if (--reading.awaited != 0) return;
-    if (!reading.problem.empty()) return begun(reading);
-    reading.awaited = reading.groups.size();
+  void on_caught_up(ActiveBackup& reading) {
+    if (--reading.pending_steps != 0) return;
+    if (!reading.problem.empty()) return finish_begin(reading);
+    reading.pending_steps = reading.groups.size();
     for (Group& group : reading.groups) freeze(group);
   }
   // Takes a snapshot of the group. Functions are backed up only from group 1, because the other
@@ -492,26 +497,26 @@ class Backups final : public BackupSource {
       auto records = std::make_shared<FrozenRecords>(map, group.id == kFirstDataGroup);
       Result<backup::Info> info =
           map != nullptr ? records->read_info() : Error{"ERR storage failure"};
-      if (info && group.has_keys() && !records->is_of(group.reading.hold))
-        info = Error{std::string(kNotOneMoment)};
+      if (info && group.has_keys() && !records->is_consistent_with(group.reading.hold))
+        info = Error{std::string(kInconsistentFreezeError)};
       environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
         group.records = records;
         if (info) group.info = *info;
         if (!info) group.reading.problem = info.error().text;
-        if (--group.reading.awaited == 0) begun(group.reading);
+        if (--group.reading.pending_steps == 0) finish_begin(group.reading);
       });
     });
   }
-  void begun(Reading& reading) {
-    const Begun answer = std::move(reading.done_beginning);
+  void finish_begin(ActiveBackup& reading) {
+    const Begun answer = std::move(reading.on_started);
     const std::string problem = reading.problem;
     BackupStart start{reading.id, info_of(reading)};
     if (!problem.empty()) reading.has_ended = true;
-    settle(reading);
+    mark_idle(reading);
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
-  [[nodiscard]] backup::Info info_of(const Reading& reading) const {
-    backup::Info info = reading.of_parts;
+  [[nodiscard]] backup::Info info_of(const ActiveBackup& reading) const {
+    backup::Info info = reading.remote_info;
     for (const Group& group : reading.groups) {
       if (reading.hold == TransactionId{}) info = group.info;
       if (reading.hold == TransactionId{} || !group.has_keys()) continue;
@@ -526,7 +531,7 @@ class Backups final : public BackupSource {
     return info;
   }
   // Returns the next records, or an empty string after the last local group. Runs on `pool_`.
-  [[nodiscard]] static Result<std::string> read_piece(Reading& reading) {
+  [[nodiscard]] static Result<std::string> read_piece(ActiveBackup& reading) {
     for (; reading.next_group < reading.groups.size(); ++reading.next_group) {
       Result<std::string> piece = reading.groups[reading.next_group].records->read(kPieceSizeBytes);
       if (!piece || !piece->empty()) return piece;
@@ -535,16 +540,16 @@ class Backups final : public BackupSource {
   }
   // Marks the backup as idle, and deletes it if it has ended. Call it when no operation refers to
   // `reading` any more.
-  void settle(Reading& reading) {
+  void mark_idle(ActiveBackup& reading) {
     reading.is_busy = false;
     reading.used_at_ms = environment_.clock.now_ms();
     if (!reading.has_ended) return;
-    for (const auto& [node, its_id] : reading.parts) call(node, {Step::kEnd, its_id});
+    for (const auto& [node, its_id] : reading.remote_backup_ids) call(node, {Step::kEnd, its_id});
     // The pool destroys the frozen map, because that may delete files.
     for (Group& group : reading.groups) {
       if (group.records != nullptr) run([records = std::move(group.records)] {});
     }
-    readings_.erase(reading.id);
+    active_backups_.erase(reading.id);
   }
   void run(std::function<void()> work) {
     if (!std::exchange(has_thread_, true)) {
@@ -555,10 +560,11 @@ class Backups final : public BackupSource {
   }
 
   Environment environment_;
-  std::map<std::uint64_t, Reading> readings_;
+  std::map<std::uint64_t, ActiveBackup> active_backups_;
   CallbackWaiters waiters_;
-  std::size_t holding_ = 0;  // number of starting backups that are not in `readings_` yet
-  std::vector<std::function<void()>> repeats_;
+  std::size_t starting_backups_ =
+      0;  // number of starting backups that are not in `active_backups_` yet
+  std::vector<std::function<void()>> retries_;
   // The last backup id. It starts from the clock, because other nodes may still use ids from before
   // this node restarted.
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
@@ -569,36 +575,37 @@ class Backups final : public BackupSource {
 
 // ---- Shards on other nodes ----------------------------------------------------------------------
 
-inline void Backups::begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading) {
+inline void Backups::begin_remote(NodeId node, const std::vector<GroupId>& shards,
+                                  ActiveBackup& reading) {
   if (node == NodeId{}) {
     reading.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
-    return caught_up(reading);
+    return on_caught_up(reading);
   }
   call(node, {.shards = shards, .hold = reading.hold},
        [this, node, &reading](const BackupStep& answer) {
          if (!answer.problem.empty()) reading.problem = answer.problem;
-         if (answer.problem.empty()) reading.parts[node] = answer.id;
-         reading.of_parts.key_count += answer.key_count;
-         std::ranges::copy(answer.positions, std::back_inserter(reading.of_parts.shards));
-         caught_up(reading);
+         if (answer.problem.empty()) reading.remote_backup_ids[node] = answer.id;
+         reading.remote_info.key_count += answer.key_count;
+         std::ranges::copy(answer.positions, std::back_inserter(reading.remote_info.shards));
+         on_caught_up(reading);
        });
 }
 
 // Reads the next piece from another node. A failure ends the backup, because a piece may be lost.
-inline void Backups::read_elsewhere(Reading& reading, const Read& done) {
-  if (reading.parts.empty()) {
-    settle(reading);
+inline void Backups::read_remote(ActiveBackup& reading, const Read& done) {
+  if (reading.remote_backup_ids.empty()) {
+    mark_idle(reading);
     return done(std::string());
   }
-  const NodeId node = reading.parts.begin()->first;
-  call(node, {Step::kRead, reading.parts.at(node)},
+  const NodeId node = reading.remote_backup_ids.begin()->first;
+  call(node, {Step::kRead, reading.remote_backup_ids.at(node)},
        [this, node, &reading, done](BackupStep answer) {
          if (answer.problem.empty() && answer.piece.empty()) {
-           call(node, {Step::kEnd, reading.parts.extract(node).mapped()});
-           return read_elsewhere(reading, done);
+           call(node, {Step::kEnd, reading.remote_backup_ids.extract(node).mapped()});
+           return read_remote(reading, done);
          }
          reading.has_ended = reading.has_ended || !answer.problem.empty();
-         settle(reading);
+         mark_idle(reading);
          answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
        });
 }
@@ -616,7 +623,7 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
     return reply({.problem = "ERR a replica was just moved away; try again"});
   }
   if (step.kind == Step::kBegin) {
-    if (step.shards.empty() || count_of_parts() >= kMaxParts) {
+    if (step.shards.empty() || partial_backup_count() >= kMaxPartialBackups) {
       return reply({.problem = "ERR busy: too many backups are being read from this cluster"});
     }
     return begin(
@@ -634,8 +641,8 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
       piece ? reply({.piece = *std::move(piece)}) : reply({.problem = piece.error().text});
     });
   }
-  const auto found = readings_.find(step.id);
-  if (found != readings_.end()) found->second.used_at_ms = environment_.clock.now_ms();
+  const auto found = active_backups_.find(step.id);
+  if (found != active_backups_.end()) found->second.used_at_ms = environment_.clock.now_ms();
   if (step.kind == Step::kEnd) end(step.id);
   reply({});
 }
@@ -708,7 +715,7 @@ class BackgroundSave {
     }
     const bool is_last = records.empty();
     for (backup::Record record; !records.empty();) {
-      if (backup::take_record(records, record) != backup::Taken::kRecord) {
+      if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
       if (Result<void> added = writer_->add(record); !added) return added;
@@ -733,7 +740,7 @@ class BackgroundSave {
     writer_.reset();
     file_.reset();
     status_.is_running = false;
-    status_.last_took_ms = environment_.clock.now_ms() - status_.began_ms;
+    status_.last_duration_ms = environment_.clock.now_ms() - status_.began_ms;
     status_.problem = result ? "" : result.error().text;
     if (result) {
       status_.last_saved_at_secs = environment_.clock.wall_ms() / 1000;

@@ -24,7 +24,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   struct Environment {
     const Config& config;
     const NodeClock& clock;
-    const NodeLife& life;
+    const NodeLifecycle& life;
     const WriteLimits& limits;
     const Groups& groups;
     const Publishing& publishing;
@@ -56,7 +56,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   void close() { backups_.reset(); }
   // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t reads() const { return reads_; }
-  [[nodiscard]] bool is_idle() const { return awaiting_.empty() && coordinator_.is_idle(); }
+  [[nodiscard]] bool is_idle() const { return change_waiters_.empty() && coordinator_.is_idle(); }
   void tick() {
     std::vector<Coordinator::LocalShard> shards;
     for (const Shard* shard : node_.groups.shards()) {
@@ -72,21 +72,21 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
 
   // Posts the await_change() callbacks whose group has changed, or all of them if `is_tick`.
   void wake(bool is_tick) {
-    if (awaiting_.empty()) return;
-    std::erase_if(awaiting_, [&](Awaiting& each) {
+    if (change_waiters_.empty()) return;
+    std::erase_if(change_waiters_, [&](ChangeWaiter& each) {
       if (!is_tick && each.version == version_of(each.group)) return false;
       post(std::move(each.work));
       return true;
     });
   }
   // Remembers which slots have moved away from this node's shards. Call it with each new shard map.
-  void note_map() {
+  void on_map_changed() {
     for (const GroupInfo& before : std::exchange(
              shards_, routing().is_known() ? routing().map().shards : std::vector<GroupInfo>())) {
       const GroupInfo* now = routing().find(before.id);
       if (now == nullptr || now->slots == before.slots || !was_master(before.id, 0)) continue;
       former_slots_ = former_slots() | (KeySet{before.slots} - now->keys()).units();
-      former_until_ms_ = node_.clock.now_ms() + Shard::kLongestScanMs;
+      former_slots_until_ms_ = node_.clock.now_ms() + Shard::kLongestScanMs;
     }
   }
 
@@ -103,12 +103,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // Returns true, once, when some paused requests can continue.
   [[nodiscard]] bool end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.is_full(group); };
-    bool may_continue = std::erase_if(paused_, has_room) != 0;
+    bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
     for (const auto& shard : node_.groups.shards())
       may_continue = shard->end_write_pause() || may_continue;
-    if (version_due_ms_ != 0 && !pause_for_version())
+    if (version_deadline_ms_ != 0 && !pause_for_version())
       may_continue = std::exchange(awaits_version_, false) || may_continue;
-    return elections_.take_end() || may_continue;
+    return elections_.take_wait_ended() || may_continue;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
   // read(), this does not depend on client.follower_reads.
@@ -162,8 +162,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
     return {append(group, std::move(operation), waiter)};
   }
-  void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
-                        Waiter& waiter) override {
+  void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
+                           Waiter& waiter) override {
     Operation limited = operation;
     if (!node_.limits.fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
     // Postpone a retry while this node's shard map may be stale. Otherwise each attempt would lock
@@ -180,10 +180,10 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return node_.groups[group].guard();
   }
   void await_change(GroupId group, std::function<void()> work) override {
-    awaiting_.push_back({group, version_of(group), std::move(work)});
+    change_waiters_.push_back({group, version_of(group), std::move(work)});
   }
   [[nodiscard]] KeyUnits former_slots() const override {
-    return node_.clock.now_ms() < former_until_ms_ ? former_slots_ : KeyUnits{};
+    return node_.clock.now_ms() < former_slots_until_ms_ ? former_slots_ : KeyUnits{};
   }
   [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
     ++reads_;
@@ -216,7 +216,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   // Returns whether this node knows all ACL users. A new node does once it has applied its log up
   // to the first up-to-date commit index that it has learned.
-  [[nodiscard]] bool check_users() override {
+  [[nodiscard]] bool has_cluster_users() override {
     if (knows_users_) return true;
     const raft::Raft& raft = node_.groups.replica(kFirstDataGroup).raft();
     if (!users_complete_at_ && raft.is_current()) users_complete_at_ = raft.commit_index();
@@ -238,7 +238,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const std::uint64_t state_ms = data.state_time_ms();
     if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
     const bool stale = read_only && reads_stale();
-    return {state_ms, stale ? state_ms : forwarding_.heard_time_ms(group)};
+    return {state_ms, stale ? state_ms : forwarding_.last_leader_time_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
     return node_.cluster.membership().cluster_version();
@@ -254,7 +254,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         slot, refusal, by_tls);
   }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
-    if (request.action == AdminAction::kSnapshot) return node_.exchange.take_all(done);
+    if (request.action == AdminAction::kSnapshot) return node_.exchange.snapshot_all_groups(done);
     if (request.action == AdminAction::kCompact) return compact(done);
     node_.cluster.administer(request, std::move(done));
   }
@@ -285,7 +285,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool pause_if_full(GroupId group) override {
     Shard& data = node_.groups[group];
     if (data.raft().is_leader() || !forwarding_.is_full(group)) return data.pause_if_full();
-    paused_.insert(group);
+    paused_groups_.insert(group);
     return true;
   }
   // Returns true while requests should wait for a new cluster to raise its version from 1.0. The
@@ -293,8 +293,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool pause_for_version() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!awaits_version_ || cluster_version() == ClusterVersion::kNewest) return false;
-    if (version_due_ms_ == 0) version_due_ms_ = node_.clock.now_ms() + kMaxWaitMs;
-    return node_.clock.now_ms() < version_due_ms_;
+    if (version_deadline_ms_ == 0) version_deadline_ms_ = node_.clock.now_ms() + kMaxWaitMs;
+    return node_.clock.now_ms() < version_deadline_ms_;
   }
 
  private:
@@ -327,7 +327,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
   using Version = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
-  struct Awaiting {
+  struct ChangeWaiter {
     GroupId group;
     Version version;
     std::function<void()> work;
@@ -341,7 +341,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
     if (node_.cluster.network() == nullptr || !node_.cluster.membership().peer(to))
       return Forwarding::Sent::kNo;
-    return sent(node_.cluster.network()->forward(to, std::move(forwarded)));
+    return to_send_result(node_.cluster.network()->forward(to, std::move(forwarded)));
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
@@ -363,7 +363,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return placement().remote_leader(group);
   }
   Forwarding::Sent send_rpc(NodeId to, EncodedMessage&& message) override {
-    return sent(node_.cluster.send(to, std::move(message)));
+    return to_send_result(node_.cluster.send(to, std::move(message)));
   }
   void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
                  Waiter& waiter) override {
@@ -375,10 +375,10 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return node_.cluster.network()->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
   }
 
-  [[nodiscard]] static Forwarding::Sent sent(PeerLink::Pushed pushed) {
-    if (pushed == PeerLink::Pushed::kQueued) return Forwarding::Sent::kYes;
-    return pushed == PeerLink::Pushed::kTooLarge ? Forwarding::Sent::kTooLarge
-                                                 : Forwarding::Sent::kNo;
+  [[nodiscard]] static Forwarding::Sent to_send_result(PeerLink::PushResult pushed) {
+    if (pushed == PeerLink::PushResult::kQueued) return Forwarding::Sent::kYes;
+    return pushed == PeerLink::PushResult::kTooLarge ? Forwarding::Sent::kTooLarge
+                                                     : Forwarding::Sent::kNo;
   }
   Index append(GroupId group, Operation&& operation, Waiter& waiter) {
     node_.limits.stamp(operation);
@@ -414,7 +414,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const Index written =
         std::max(after.index, forwarded ? forwarding_.answered_index(group) : Index{});
     return has_state && !raft.is_leader() && raft.last_applied() >= written &&
-           !(forwarded && forwarding_.is_under_way(after.forwarded_id));
+           !(forwarded && forwarding_.has_write_in_flight(after.forwarded_id));
   }
   [[nodiscard]] bool forwards(const Waiter& waiter) const {
     return waiter.is_forwarded() || forwards(waiter.follows_moved());
@@ -434,17 +434,17 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   Forwarding forwarding_;
   Elections elections_{node_.config, node_.clock, node_.cluster};
   std::unique_ptr<Backups> backups_ = make_backups();
-  std::vector<Awaiting> awaiting_;
+  std::vector<ChangeWaiter> change_waiters_;
   std::uint64_t reads_ = 0;
-  std::vector<GroupInfo> shards_;  // the shards at the last call of note_map()
+  std::vector<GroupInfo> shards_;  // the shards at the last call of on_map_changed()
   KeyUnits former_slots_;
-  std::uint64_t former_until_ms_ = 0;
+  std::uint64_t former_slots_until_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
   bool knows_users_ = false;
   bool awaits_version_ = false;
-  std::uint64_t version_due_ms_ = 0;        // deadline of pause_for_version(); 0: not set yet
+  std::uint64_t version_deadline_ms_ = 0;   // deadline of pause_for_version(); 0: not set yet
   std::optional<Index> users_complete_at_;  // log index at which all ACL users are known
-  std::set<GroupId> paused_;                // groups with too many forwarded writes in flight
+  std::set<GroupId> paused_groups_;         // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

@@ -67,7 +67,7 @@ class ClusterMember final : public Group,
     std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
   };
 
-  static constexpr std::string_view kBrokenPromise =
+  static constexpr std::string_view kDataUnsafeMessage =
       "stopping: this node can't guarantee its data any more";
   static constexpr std::uint64_t kStatusIntervalMs = 1000;
 
@@ -98,15 +98,15 @@ class ClusterMember final : public Group,
   void state_changed() override { read_records(); }
   void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
   // Updates the Hello for new connections, and whether this node may vote.
-  void refresh_self();
-  void log_forgetting() { forgetting_.log(replicas_); }
+  void refresh_hello_and_voting();
+  void log_lost_entries() { lost_entries_logger_.log(replicas_); }
 
   // Accepts or refuses a peer's handshake. This and the next three functions handle PeerEvents.
   void greet(const Hello& hello, const std::function<void(HelloReply)>& answer);
   void peer_up(NodeId peer, const Hello& hello);
   void peer_refused(NodeId peer, const HelloReply& refusal);
   void handle(const CallRequest& request, std::function<void(CallReply)> answer);
-  void heard_status(NodeId peer, NodeStatus status) {
+  void on_peer_status(NodeId peer, NodeStatus status) {
     placement_.heard(peer, status);
     peer_statuses_.heard(peer, std::move(status), environment_.clock.now_ms());
   }
@@ -130,7 +130,7 @@ class ClusterMember final : public Group,
   // After a network failure, a connection takes seconds to break, but status reports stop at once.
   [[nodiscard]] bool reaches(NodeId node) const {
     if (node == id()) return true;
-    const PeerStatuses::Heard* heard = peer_statuses_.last_heard(node);
+    const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(node);
     const std::uint64_t now_ms = environment_.clock.now_ms();
     return is_connected(node) &&
            (heard == nullptr || now_ms - heard->at_ms <= 2 * kStatusIntervalMs);
@@ -148,7 +148,7 @@ class ClusterMember final : public Group,
     const MemberState state = membership_.state(id()).value_or(MemberState::kActive);
     if (was_removed_ || state == MemberState::kLeaving || state == MemberState::kRemoved)
       return false;
-    return has_met_majority_ ||
+    return has_reached_majority_ ||
            (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kDialingMs);
   }
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
@@ -159,8 +159,8 @@ class ClusterMember final : public Group,
   [[nodiscard]] bool may_vote() const { return may_vote_; }
   // Returns the address to dial for `member`. cluster.dial overrides the advertised address.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
-    const auto instead = dial_.find(member.value);
-    return instead == dial_.end() ? membership_.addr(member) : instead->second;
+    const auto override_addr = dial_.find(member.value);
+    return override_addr == dial_.end() ? membership_.addr(member) : override_addr->second;
   }
   void set_dial(const config::Dial& dial) {
     dial_ = dial;
@@ -174,9 +174,9 @@ class ClusterMember final : public Group,
   void send_published(NodeId to, Published published) override {
     if (network_ != nullptr) network_->publish(to, std::move(published));
   }
-  PeerLink::Pushed send(NodeId to, EncodedMessage message) {
+  PeerLink::PushResult send(NodeId to, EncodedMessage message) {
     return network_ != nullptr ? network_->send_encoded(to, std::move(message))
-                               : PeerLink::Pushed::kLost;
+                               : PeerLink::PushResult::kLost;
   }
 
   // Returns the routing table of the newest shard map that this node knows.
@@ -209,15 +209,15 @@ class ClusterMember final : public Group,
     return peer_statuses_.fresh_status(node, environment_.clock.now_ms());
   }
   void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) override {
-    const auto heard = [this, answer = std::move(answer)](Result<CallReply> reply) {
+    const auto on_reply = [this, answer = std::move(answer)](Result<CallReply> reply) {
       const CallStatus no_answer =
-          network_ != nullptr ? CallStatus::kUnderWay : CallStatus::kNotReady;
+          network_ != nullptr ? CallStatus::kInProgress : CallStatus::kNotReady;
       if (!reply)
         reply = CallReply{no_answer, reply.error().text + "; it may have received the request"};
       environment_.post([answer, reply = *std::move(reply)] { answer(reply); });
     };
-    if (network_ == nullptr) return heard(Error{"this node has no connection to other nodes"});
-    network_->call(dial_addr(node), request, kCallTimeoutMs, heard);
+    if (network_ == nullptr) return on_reply(Error{"this node has no connection to other nodes"});
+    network_->call(dial_addr(node), request, kCallTimeoutMs, on_reply);
   }
 
   [[nodiscard]] History history() const {
@@ -244,7 +244,7 @@ class ClusterMember final : public Group,
   }
   // Switches to a new shard map and opens its groups. Ignores maps older than the current one,
   // which a newly joined node sees while it replays the log.
-  [[nodiscard]] Result<void> follow(const ShardMap& map) {
+  [[nodiscard]] Result<void> adopt_map(const ShardMap& map) {
     if (map.epoch < routing_.map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
     Result<void> opened = open_groups();
@@ -276,7 +276,7 @@ class ClusterMember final : public Group,
     if (!own_hello().empty) return;
     const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusIntervalMs;
     membership_.forget_silent_peers([this, since_ms](NodeId peer) {
-      const PeerStatuses::Heard* heard = peer_statuses_.last_heard(peer);
+      const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(peer);
       return is_connected(peer) || (heard != nullptr && heard->at_ms > since_ms);
     });
   }
@@ -284,13 +284,13 @@ class ClusterMember final : public Group,
     if (membership_.has_just_joined(peer)) {
       return logger_.debug("a peer is not in the list of members yet", {{"peer", peer.node_id}});
     }
-    if (!peer_statuses_.refused(peer.node_id, problem)) return;
+    if (!peer_statuses_.record_refusal(peer.node_id, problem)) return;
     if (membership_.was_removed(peer)) {
       return logger_.info("told a node that it has left the cluster", {{"peer", peer.node_id}});
     }
     logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
   }
-  void check_cluster();
+  void check_join_addr();
   void become_founder(const Origin& origin);
   void replace_member(NodeId node, const std::function<void(CallReply)>& answer);
   void continue_joining() {
@@ -301,7 +301,7 @@ class ClusterMember final : public Group,
         founding != nullptr && founding->origin())
       return become_founder(*founding->origin());
     if (!joining_->membership()) return;
-    if (Result<void> opened = follow(joining_->map()); !opened)
+    if (Result<void> opened = adopt_map(joining_->map()); !opened)
       return environment_.fail(opened.error().text, kCouldNotJoin);
     membership_.set_joined(*joining_->membership());
     environment_.storage.set_cluster_id(membership_.cluster_id());
@@ -311,7 +311,7 @@ class ClusterMember final : public Group,
   }
   void end_joining() {
     joining_.reset();
-    refresh_self();  // update the Hello before dialing the new peers
+    refresh_hello_and_voting();  // update the Hello before dialing the new peers
     refresh_peers();
     for (const auto& [node, greet] : std::exchange(early_hellos_, {})) greet();
   }
@@ -334,8 +334,8 @@ class ClusterMember final : public Group,
 
   std::string fresh_cluster_id_;
   std::optional<RecordWriter> record_writer_;
-  bool is_reading_ = false;   // the membership and shard map are being read from disk
-  bool reads_again_ = false;  // the records changed during the current read
+  bool is_reading_ = false;       // the membership and shard map are being read from disk
+  bool must_read_again_ = false;  // the records changed during the current read
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
@@ -343,10 +343,10 @@ class ClusterMember final : public Group,
                         [this](NodeId node) { return fresh_status(node); },
                         static_cast<std::uint32_t>(environment_.config.cluster.replication_factor),
                         environment_.config.cluster.replace_after_secs * 1000}};
-  ForgettingLog forgetting_{logger_, environment_.config.node.data_dir};
-  std::uint64_t next_forget_ms_ = 0;
+  LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
+  std::uint64_t next_peer_cleanup_ms_ = 0;
   std::optional<HelloState> hello_state_;  // state from which the last Hello was built
-  bool has_met_majority_ = false;          // this node has reached a majority since it started
+  bool has_reached_majority_ = false;      // this node has reached a majority since it started
   bool has_voted_ = false;
   bool may_vote_ = false;
   bool was_removed_ = false;
@@ -385,7 +385,8 @@ inline Result<raft::Restored> ClusterMember::restore() {
   if (machine_.restored_membership()) membership_.set_record(*machine_.restored_membership());
   if (environment_.config.node.has_guessed_addr) membership_.keep_qualified_addr();
   const NodeIdentity& identity = environment_.storage.identity();
-  if (machine_.restored_shard_map()) placement_.set_map(completed(*machine_.restored_shard_map()));
+  if (machine_.restored_shard_map())
+    placement_.set_map(with_missing_groups(*machine_.restored_shard_map()));
   if (placement_.map() || !identity.origin.joins())
     routing_ = RoutingTable(placement_.map().value_or(founding_map(identity.shards)));
   return restored;
@@ -400,17 +401,17 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  const FoundingPast past{identity.origin, identity.cluster_id, membership_.record(),
-                          storage.is_new(),
-                          routing_.is_known() ? founding_shards(routing_.map()) : 0};
-  const Result<ResolvedOrigin> settled =
+  const StoredFoundingState past{identity.origin, identity.cluster_id, membership_.record(),
+                                 storage.is_new(),
+                                 routing_.is_known() ? founding_shards(routing_.map()) : 0};
+  const Result<ResolvedOrigin> resolved =
       seshat::resolve_origin(past, founding_settings(environment_.config));
-  if (!settled) return settled.error();
-  if (!settled->warning.empty()) logger_.warn(settled->warning);
-  if (Result<void> recorded = storage.record_origin(settled->origin); !recorded) return recorded;
-  membership_.set_founders(settled->origin.founders, settled->origin.incarnations);
+  if (!resolved) return resolved.error();
+  if (!resolved->warning.empty()) logger_.warn(resolved->warning);
+  if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
+  membership_.set_founders(resolved->origin.founders, resolved->origin.incarnations);
   // Use the recorded origin, because the settings may have changed since the first start.
-  const bool was_alone = !settled->origin.joins() && settled->origin.founders.size() == 1;
+  const bool was_alone = !resolved->origin.joins() && resolved->origin.founders.size() == 1;
   storage.set_ends_on_damage(membership_.record() ? membership_.roles().voters.size() > 1
                                                   : !was_alone);
   return {};
@@ -440,7 +441,7 @@ inline Result<void> ClusterMember::open_groups() {
   if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
   if (Result<void> started = environment_.start_groups(groups); !started) return started;
   if (routing_.is_known()) membership_.set_map(routing_.map());
-  refresh_self();  // may_vote_ must be correct before the first message
+  refresh_hello_and_voting();  // may_vote_ must be correct before the first message
   return {};
 }
 
@@ -470,11 +471,11 @@ inline Result<void> ClusterMember::check_peer_port() const {
 
 inline void ClusterMember::join() {
   if (network_ == nullptr) return;
-  if (membership_.record()) return check_cluster();
+  if (membership_.record()) return check_join_addr();
   const Origin& origin = environment_.storage.identity().origin;
   if (!origin.joins()) return;
-  const Joining::Ask ask = [this](const std::string& addr, const CallRequest& request,
-                                  std::function<void(Result<CallReply>)> answer) {
+  const Joining::SendRpc ask = [this](const std::string& addr, const CallRequest& request,
+                                      std::function<void(Result<CallReply>)> answer) {
     network_->call(addr, request, kCallTimeoutMs,
                    [this, answer = std::move(answer)](Result<CallReply> reply) {
                      environment_.post([this, answer, reply = std::move(reply)] {
@@ -491,7 +492,8 @@ inline void ClusterMember::join() {
   joining_ =
       std::make_unique<Joining>(AutoFounding(settings, environment_.storage.identity()), ask);
   for (const auto& [founder, addr] : settings.initial_members) {
-    if (founder != id()) joining_->learn(dial_.contains(founder.value) ? dial_addr(founder) : addr);
+    if (founder != id())
+      joining_->add_address(dial_.contains(founder.value) ? dial_addr(founder) : addr);
   }
 }
 
@@ -502,7 +504,7 @@ inline void ClusterMember::become_founder(const Origin& origin) {
   std::vector<NodeId> voters;
   for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
-  if (Result<void> opened = follow(founding_map(shards)); !opened)
+  if (Result<void> opened = adopt_map(founding_map(shards)); !opened)
     return environment_.fail(opened.error().text, kCouldNotJoin);
   logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
   end_joining();
@@ -511,7 +513,7 @@ inline void ClusterMember::become_founder(const Origin& origin) {
 // Stops this node if cluster.join_addr belongs to another cluster, which means that the data
 // directory is the wrong one. It is no error if nobody answers, because that node may be gone. The
 // check is skipped after `seshat recover`, when the setting still names a node of the old cluster.
-inline void ClusterMember::check_cluster() {
+inline void ClusterMember::check_join_addr() {
   const Config& config = environment_.config;
   const bool was_recovered = !membership_.record()->recovered_from.empty();
   if (!config.joins() || (was_recovered && !environment_.storage.identity().origin.joins())) return;
@@ -537,26 +539,26 @@ inline void ClusterMember::tick() {
   // While a newer record is being read, decisions based on the old one could undo it.
   if (!is_reading_) changes_->tick();
   if (raft().is_leader() && !is_reading_ && !is_stopping_) record_writer_->propose_next();
-  record_writer_->found_sql();
+  record_writer_->bootstrap_sql();
   recover_shards();
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (network_ == nullptr || now_ms < next_forget_ms_) return;
-  next_forget_ms_ = now_ms + kStatusIntervalMs;
+  if (network_ == nullptr || now_ms < next_peer_cleanup_ms_) return;
+  next_peer_cleanup_ms_ = now_ms + kStatusIntervalMs;
   forget_silent_peers();
 }
 
 // Makes this node the only voter of the shards named by `seshat recover --shards`. A shard is taken
 // off that list as soon as it has any leader, because its lost nodes may have returned.
 inline void ClusterMember::recover_shards() {
-  constexpr std::uint64_t kPatienceMs = 3'000;
+  constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
   const auto has_leader = [this](GroupId id) {
     return placement_.is_placed(id) && placement_.leader(id) != NodeId{};
   };
-  if (std::erase_if(shards, has_leader) != 0) environment_.storage.set_recovers(shards);
+  if (std::erase_if(shards, has_leader) != 0) environment_.storage.set_shards_to_recover(shards);
   for (const GroupId id : shards) {
     const bool is_due =
-        environment_.clock.now_ms() >= started_ms_ + kPatienceMs && placement_.is_placed(id);
+        environment_.clock.now_ms() >= started_ms_ + kRecoveryDelayMs && placement_.is_placed(id);
     if (!is_due || !placement_.recover(id)) continue;
     logger_.warn("continues a shard alone; the lost nodes are fenced", {{"group", id}});
   }
@@ -565,16 +567,16 @@ inline void ClusterMember::recover_shards() {
 // A node votes in a shard with its own replica set only after it has reached a majority of the
 // cluster. Otherwise nodes that were given up as lost could return, form a majority of that shard,
 // and elect a leader before they learn that they are fenced.
-inline void ClusterMember::refresh_self() {
+inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
   }
-  has_met_majority_ = has_met_majority_ || reaches_majority(*replica_);
+  has_reached_majority_ = has_reached_majority_ || reaches_majority(*replica_);
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
   const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
     const bool in_group = group == kSystemGroup ? may_vote_ : in_data_groups;
-    const bool may_be_fenced = replica->is_placed() && !has_met_majority_;
+    const bool may_be_fenced = replica->is_placed() && !has_reached_majority_;
     replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_removed(group));
   }
   if (network_ == nullptr) return;
@@ -590,7 +592,7 @@ inline void ClusterMember::refresh_self() {
 // next status report arrives.
 inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
-  const PeerStatuses::Heard* heard = peer_statuses_.last_heard(node);
+  const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(node);
   return heard != nullptr && std::ranges::any_of(heard->status.groups, [&](const auto& status) {
            return status.group == replica.group() && status.has_forgotten;
          });
@@ -652,7 +654,7 @@ inline void ClusterMember::greet(const Hello& hello,
   if (joining_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. The reply to the join request may be
     // lost, and the node that got the request may have left since.
-    if (hello.to == id()) joining_->learn(hello.addr);
+    if (hello.to == id()) joining_->add_address(hello.addr);
     if (hello.to == id() && !hello.cluster_id.empty() && joining_->founding() != nullptr)
       joining_->founding()->note_cluster();
     early_hellos_[hello.node_id] = [this, hello, answer] { greet(hello, answer); };
@@ -694,10 +696,10 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
     changes_->removed();
   }
-  if (!refusal.removed && membership_.has_not_heard_of_joining(refusal.self)) {
+  if (!refusal.removed && membership_.is_unaware_of_our_join(refusal.self)) {
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
   }
-  if (refusal.removed || !peer_statuses_.refused(peer, refusal.reason)) return;
+  if (refusal.removed || !peer_statuses_.record_refusal(peer, refusal.reason)) return;
   logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal.reason}});
 }
 
@@ -707,7 +709,7 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
 // because the results of two could arrive in the wrong order.
 inline void ClusterMember::read_records() {
   if (is_reading_) {
-    reads_again_ = true;
+    must_read_again_ = true;
     return;
   }
   is_reading_ = true;
@@ -715,7 +717,7 @@ inline void ClusterMember::read_records() {
     Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
     // Open new groups on this thread, so that the event loop does not wait for the disk.
     if (shard_map && *shard_map) {
-      *shard_map = completed(**shard_map);
+      *shard_map = with_missing_groups(**shard_map);
       const Result<void> opened = environment_.storage.open_groups(own_groups(**shard_map));
       if (!opened) shard_map = opened.error();
     }
@@ -728,9 +730,9 @@ inline void ClusterMember::read_records() {
 inline void ClusterMember::set_records(const Result<std::optional<ClusterMembership>>& membership,
                                        const Result<std::optional<ShardMap>>& shard_map) {
   is_reading_ = false;
-  if (std::exchange(reads_again_, false)) read_records();
-  if (!membership) return environment_.fail(membership.error().text, kBrokenPromise);
-  if (!shard_map) return environment_.fail(shard_map.error().text, kBrokenPromise);
+  if (std::exchange(must_read_again_, false)) read_records();
+  if (!membership) return environment_.fail(membership.error().text, kDataUnsafeMessage);
+  if (!shard_map) return environment_.fail(shard_map.error().text, kDataUnsafeMessage);
   if (*shard_map && *shard_map != placement_.map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
       const GroupInfo* before = routing_.find(shard.id);
@@ -742,8 +744,8 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
           logger_.info("replaces a dead replica", {{"group", shard.id}, {"peer", node}});
       }
     }
-    if (Result<void> opened = follow(**shard_map); !opened)
-      return environment_.fail(opened.error().text, kBrokenPromise);
+    if (Result<void> opened = adopt_map(**shard_map); !opened)
+      return environment_.fail(opened.error().text, kDataUnsafeMessage);
     placement_.set_map(routing_.map());
   }
   if (!*membership) return;
@@ -752,12 +754,12 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
     return environment_.fail("the system group belongs to cluster " + record.cluster_id +
                                  ", but the data directory belongs to " + membership_.cluster_id() +
                                  ": check cluster.initial_members and node.data_dir",
-                             kBrokenPromise);
+                             kDataUnsafeMessage);
   }
   Storage& storage = environment_.storage;
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
   membership_.set_record(record);
-  refresh_self();  // update the Hello before dialing the new peers
+  refresh_hello_and_voting();  // update the Hello before dialing the new peers
   storage.set_ends_on_damage(membership_.roles().voters.size() > 1);
   if (joining_ && membership_.is_listed()) end_joining();
   refresh_peers();

@@ -80,8 +80,8 @@ class Coordinator {
     if (operation.layout != store_.routing().layout())
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     const auto attempt = std::make_shared<Attempt>(next_id(), operation, store_.routing(), waiter);
-    const auto& parts = attempt->divided.parts();
-    if (attempt->divided.is_broadcast()) {
+    const auto& parts = attempt->split_operation.parts();
+    if (attempt->split_operation.is_broadcast()) {
       attempt->home = kFirstDataGroup;
       return lock_whole_shards(attempt, waited_ms);
     }
@@ -103,14 +103,14 @@ class Coordinator {
                             .arguments = {"0"},
                             .layout = store_.routing().layout()};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
-    for (const GroupId shard : store_.routing().shards()) attempt->divided.parts()[shard];
+    for (const GroupId shard : store_.routing().shards()) attempt->split_operation.parts()[shard];
     lock_whole_shards(attempt, UINT32_MAX);  // the longest wait gives the highest lock priority
   }
   void release(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards) send_until_done(shard, {.kind = Kind::kFinish, .id = id});
   }
   [[nodiscard]] TransactionId next_id() {
-    return {stamp_ = std::max(stamp_ + 1, clock_.wall_ms() << 10), origin_};
+    return {last_id_stamp_ = std::max(last_id_stamp_ + 1, clock_.wall_ms() << 10), origin_};
   }
 
   void tick(const std::vector<LocalShard>& shards) {
@@ -130,13 +130,13 @@ class Coordinator {
         : id(its_id),
           bytes(codec::encode(whole)),
           operation(*codec::decode_operation(bytes)),
-          divided(whole, routing),
+          split_operation(whole, routing),
           waiter(its_waiter) {
       operation.arguments.clear();
     }
 
     [[nodiscard]] bool is_prepared() {
-      return locked.size() == divided.parts().size() - divided.parts().count(home);
+      return locked.size() == split_operation.parts().size() - split_operation.parts().count(home);
     }
     // Returns the waiter, which the caller must call.
     [[nodiscard]] Waiter& end() {
@@ -148,7 +148,7 @@ class Coordinator {
     const TransactionId id;
     const std::string bytes;
     Operation operation;  // the original operation, without its arguments
-    TransactionParts divided;
+    TransactionParts split_operation;
     Waiter& waiter;
     State state = State::kPreparing;
     GroupId home;  // the shard that stores the decision; 0 if the attempt only takes locks
@@ -165,11 +165,11 @@ class Coordinator {
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation.awaits_locks = true;
     attempt->rank = waited_ms + kTimeoutMs;
-    const auto silent = std::make_shared<std::size_t>(attempt->divided.parts().size());
-    for (const auto& [shard, part] : attempt->divided.parts()) {
+    const auto unanswered = std::make_shared<std::size_t>(attempt->split_operation.parts().size());
+    for (const auto& [shard, part] : attempt->split_operation.parts()) {
       Waiter& waiter = waiters_.add(
           [=, this](const Outcome&) {
-            if (--*silent == 0) prepare(attempt);
+            if (--*unanswered == 0) prepare(attempt);
           },
           [=, this](Refusal refusal) { abort(*attempt, refusal); });
       (void)store_.propose(shard, {OperationType::kTime, 0, {}}, waiter);
@@ -178,7 +178,7 @@ class Coordinator {
 
   void prepare(const AttemptPtr& attempt) {
     if (attempt->is_prepared()) return decide(attempt);
-    for (const auto& part : attempt->divided.parts()) {
+    for (const auto& part : attempt->split_operation.parts()) {
       const GroupId shard = part.first;
       if (shard == attempt->home || attempt->state != State::kPreparing) continue;
       const auto done = [=, this](const Outcome& outcome) { on_prepared(attempt, shard, outcome); };
@@ -196,8 +196,8 @@ class Coordinator {
                   "a participant has prepared after kCommit was sent");
     if (outcome.kind == Outcome::Kind::kReply) attempt->locked.push_back(shard);
     if (attempt->state == State::kEnded || !take_replies(*attempt, shard, outcome))
-      return abort(*attempt, not_done(*attempt, outcome));
-    if (attempt->divided.is_failure(outcome.reply)) return abort(*attempt, outcome);
+      return abort(*attempt, outcome_after_abort(*attempt, outcome));
+    if (attempt->split_operation.is_failure(outcome.reply)) return abort(*attempt, outcome);
     attempt->reply_bytes += outcome.reply.size();
     if (attempt->reply_bytes > attempt->operation.max_transaction_size_bytes)
       return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
@@ -213,14 +213,14 @@ class Coordinator {
     attempt->state = State::kDeciding;
     const auto failed = [=, this](Refusal refusal) {
       if (!may_have_run(refusal)) return abort(*attempt, refusal);
-      follow_home(attempt->id, attempt->home, attempt->locked);
+      resolve_from_home(attempt->id, attempt->home, attempt->locked);
       attempt->end().failed(refusal);
     };
     const auto done = [=, this](const Outcome& outcome) {
       if (outcome.kind != Outcome::Kind::kReply)
-        return abort(*attempt, not_done(*attempt, outcome));
+        return abort(*attempt, outcome_after_abort(*attempt, outcome));
       if (!take_replies(*attempt, attempt->home, outcome)) return failed(Refusal::kUnknown);
-      if (attempt->divided.is_failure(outcome.reply)) return abort(*attempt, outcome);
+      if (attempt->split_operation.is_failure(outcome.reply)) return abort(*attempt, outcome);
       on_committed(attempt);
     };
     note_step(attempt->home,
@@ -231,12 +231,14 @@ class Coordinator {
   // Finishes all participants and replies to the client. A participant that only reads is just
   // unlocked, because its commands need not run again.
   void on_committed(const AttemptPtr& attempt) {
-    const auto writes = [&](GroupId shard) { return attempt->divided.parts().at(shard).writes; };
+    const auto writes = [&](GroupId shard) {
+      return attempt->split_operation.parts().at(shard).writes;
+    };
     const auto reply = [attempt](bool is_visible) {
       if (!is_visible) return attempt->end().failed(Refusal::kUnknown);
-      attempt->end().done(attempt->divided.merged());
+      attempt->end().done(attempt->split_operation.merged());
     };
-    if (attempt->divided.is_broadcast())
+    if (attempt->split_operation.is_broadcast())
       return finish_all(attempt->id, attempt->home, attempt->locked, writes, reply);
     finish_all(attempt->id, attempt->home, attempt->locked, writes);
     reply(true);
@@ -245,12 +247,12 @@ class Coordinator {
   // ---- Both states
 
   WriteMark send_part(Attempt& attempt, GroupId shard, CommitStep step, Waiter& waiter) {
-    const TransactionParts::Part& part = attempt.divided.parts().at(shard);
+    const TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
     step.id = attempt.id;
     step.rank = attempt.rank;
-    step.is_broadcast = attempt.divided.is_broadcast();
-    step.needs_absent_keys = attempt.divided.needs_absent_keys();
-    std::vector<PlacedCommand> commands;
+    step.is_broadcast = attempt.split_operation.is_broadcast();
+    step.needs_absent_keys = attempt.split_operation.needs_absent_keys();
+    std::vector<CommandInDatabase> commands;
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
     std::vector<std::string> numbers;
@@ -265,23 +267,25 @@ class Coordinator {
   }
 
   [[nodiscard]] static bool may_have_run(Refusal refusal) {
-    return leaves_outcome_open(refusal) || refusal == Refusal::kReplyTooLarge;
+    return is_outcome_unknown(refusal) || refusal == Refusal::kReplyTooLarge;
   }
 
   [[nodiscard]] static bool take_replies(Attempt& attempt, GroupId shard, const Outcome& outcome) {
-    TransactionParts::Part& part = attempt.divided.parts().at(shard);
+    TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
     if (outcome.kind != Outcome::Kind::kReply ||
-        !kv::is_outcome(outcome, true, part.commands.size()))
+        !kv::is_valid_outcome(outcome, true, part.commands.size()))
       return false;
     part.replies = outcome.reply;
     return true;
   }
 
   // Returns the outcome of the whole operation, after a part has not run.
-  [[nodiscard]] Outcome not_done(const Attempt& attempt, const Outcome& of_part) {
-    if (of_part.kind == Outcome::Kind::kNone) return attempt.divided.not_executed(of_part);
-    if (of_part.kind == Outcome::Kind::kTooLarge) return of_part;
-    stamp_ = std::max(stamp_, static_cast<std::uint64_t>(of_part.get<Outcome::AbortedUntil>()));
+  [[nodiscard]] Outcome outcome_after_abort(const Attempt& attempt, const Outcome& part_outcome) {
+    if (part_outcome.kind == Outcome::Kind::kNone)
+      return attempt.split_operation.aborted_outcome(part_outcome);
+    if (part_outcome.kind == Outcome::Kind::kTooLarge) return part_outcome;
+    last_id_stamp_ = std::max(
+        last_id_stamp_, static_cast<std::uint64_t>(part_outcome.get<Outcome::AbortedUntil>()));
     return {Outcome::Kind::kRetry, 0, attempt.bytes};
   }
 
@@ -326,7 +330,7 @@ class Coordinator {
     ended(true);
   }
 
-  void follow_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
+  void resolve_from_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release(id, participants);
     send_until_done(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
       if (commits == nullptr) return;
@@ -372,7 +376,7 @@ class Coordinator {
         return due;
       };
       for (const auto& each : shard.guard->prepared) {
-        if (is_due(each->step.id)) follow_home(each->step.id, each->step.home, {shard.id});
+        if (is_due(each->step.id)) resolve_from_home(each->step.id, each->step.home, {shard.id});
       }
       for (const auto& each : shard.guard->committed) {
         if (is_due(each->step.id))
@@ -384,7 +388,7 @@ class Coordinator {
   ReplicatedStore& store_;
   const NodeClock& clock_;
   const std::uint64_t origin_;
-  std::uint64_t stamp_ = 0;
+  std::uint64_t last_id_stamp_ = 0;
   CallbackWaiters waiters_;
   std::array<WriteMark, kMaxGroups> last_steps_{};
   // Finished transactions for which the next tick sends kForget, by home shard.

@@ -32,41 +32,42 @@ namespace seshat {
 // committed when it heard from a leader again.
 class ApplyLag {
  public:
-  static constexpr std::uint64_t kLong = std::numeric_limits<std::uint64_t>::max();
+  static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
 
   // Samples the log's progress; call it every tick. `committed` is the highest known commit index.
   void note(std::uint64_t now_ms, bool has_leader, Index committed, Index applied) {
     if (!has_leader) {
-      seen_.clear();
+      samples_.clear();
       has_caught_up_ = false;
       return;
     }
-    if (!seen_.empty() && now_ms - seen_.back().at_ms < kIntervalMs) return;
-    if (seen_.empty()) first_ = committed;
-    has_caught_up_ = has_caught_up_ || applied >= first_;
-    seen_.push_back({now_ms, committed});
-    while (now_ms - seen_.front().at_ms > kKeptMs) seen_.pop_front();
+    if (!samples_.empty() && now_ms - samples_.back().at_ms < kIntervalMs) return;
+    if (samples_.empty()) catch_up_index_ = committed;
+    has_caught_up_ = has_caught_up_ || applied >= catch_up_index_;
+    samples_.push_back({now_ms, committed});
+    while (now_ms - samples_.front().at_ms > kHistoryMs) samples_.pop_front();
   }
-  // Returns how far applying lags behind committing. Returns kLong if this node knows no leader, or
+  // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no leader, or
   // has not caught up since it found one.
   [[nodiscard]] std::uint64_t behind_ms(std::uint64_t now_ms, Index applied) const {
-    if (seen_.empty() || (!has_caught_up_ && applied < first_)) return kLong;
-    const auto missing = std::find_if(seen_.begin(), seen_.end(),
-                                      [&](const Seen& seen) { return seen.committed > applied; });
-    return missing == seen_.end() ? 0 : now_ms - missing->at_ms;
+    if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
+    const auto missing =
+        std::find_if(samples_.begin(), samples_.end(),
+                     [&](const CommitSample& sample) { return sample.committed > applied; });
+    return missing == samples_.end() ? 0 : now_ms - missing->at_ms;
   }
 
  private:
   static constexpr std::uint64_t kIntervalMs = 100;
-  static constexpr std::uint64_t kKeptMs = 2000;
+  static constexpr std::uint64_t kHistoryMs = 2000;
 
-  struct Seen {
+  struct CommitSample {
     std::uint64_t at_ms;
     Index committed;
   };
-  std::deque<Seen> seen_;       // recent samples of the commit index, oldest first
-  Index first_;                 // commit index when the node last found a leader
-  bool has_caught_up_ = false;  // the node has applied `first_`
+  std::deque<CommitSample> samples_;  // recent samples of the commit index, oldest first
+  Index catch_up_index_;              // commit index when the node last found a leader
+  bool has_caught_up_ = false;        // the node has applied `catch_up_index_`
 };
 
 // Notices that a group has work, but commits nothing.
@@ -181,31 +182,32 @@ class Batching {
     note_commit(log.committed, now);
     const std::uint64_t waiting = log.last - log.handed_out;
     if (waiting == 0) {
-      until_.reset();
+      deadline_.reset();
       return false;
     }
-    expected_ = std::max(expected_, log.last - log.committed);
-    const bool all_arrived = expected_ < kMinWrites || waiting >= expected_ - expected_ / 16;
-    const bool begins = !until_;
-    if (begins) until_ = now + std::min<Clock::duration>(2 * round_time_, kMaxWait);
-    if (allowed_ && !all_arrived && now < *until_) {
-      if (begins) ++rounds_;
+    expected_writes_ = std::max(expected_writes_, log.last - log.committed);
+    const bool all_arrived =
+        expected_writes_ < kMinWrites || waiting >= expected_writes_ - expected_writes_ / 16;
+    const bool begins = !deadline_;
+    if (begins) deadline_ = now + std::min<Clock::duration>(2 * round_time_, kMaxWait);
+    if (allowed_ && !all_arrived && now < *deadline_) {
+      if (begins) ++delayed_rounds_;
       return true;
     }
     begin_round(log, now);
     return false;
   }
-  [[nodiscard]] std::optional<Clock::time_point> until() const { return until_; }
+  [[nodiscard]] std::optional<Clock::time_point> until() const { return deadline_; }
   // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {
-    until_.reset();
+    deadline_.reset();
     round_.reset();
-    expected_ = 0;
+    expected_writes_ = 0;
     round_time_ = {};  // so that the first write of a later term does not wait
   }
 
   // Returns how many rounds of replication were delayed to wait for more writes.
-  [[nodiscard]] std::uint64_t rounds() const { return rounds_; }
+  [[nodiscard]] std::uint64_t rounds() const { return delayed_rounds_; }
 
  private:
   // The round that is being timed: from sending its writes until all of them are committed.
@@ -219,21 +221,21 @@ class Batching {
     round_time_ += (now - round_->began - round_time_) / 8;
     round_.reset();
   }
-  // Ends the wait and starts timing a round. `expected_` falls by an eighth of the difference in
+  // Ends the wait and starts timing a round. `expected_writes_` falls by an eighth of the difference in
   // each round, so that disconnected clients are no longer expected after a few rounds.
   void begin_round(const Log& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
-    expected_ -= (expected_ - unanswered + 7) / 8;
-    until_.reset();
+    expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;
+    deadline_.reset();
     if (!round_) round_ = {log.last, now};
   }
 
   bool allowed_ = false;
-  std::optional<Clock::time_point> until_;  // end of the wait; set only while writes wait
-  std::uint64_t expected_ = 0;              // recent peak number of uncommitted writes
-  Clock::duration round_time_{};            // moving average of a round's duration
+  std::optional<Clock::time_point> deadline_;  // end of the wait; set only while writes wait
+  std::uint64_t expected_writes_ = 0;          // recent peak number of uncommitted writes
+  Clock::duration round_time_{};               // moving average of a round's duration
   std::optional<Round> round_;
-  std::uint64_t rounds_ = 0;
+  std::uint64_t delayed_rounds_ = 0;
 };
 
 }  // namespace seshat

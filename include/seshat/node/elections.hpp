@@ -38,20 +38,22 @@ class Elections {
       const std::optional<Leadership> remote = cluster_.placement().remote_leader(shard->id());
       const bool may_forward = !cluster_.routing().has_one_owner() ||
                                config_.client.on_follower != Config::OnFollower::kRedirect;
-      if (remote ? remote->leader != NodeId{} : is_led(replica.raft(), may_forward)) {
+      if (remote ? remote->leader != NodeId{} : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
-      } else if (may_wait && may_be_led_soon(replica, remote)) {
+      } else if (may_wait && expects_leader_soon(replica, remote)) {
         awaited |= bit_of(shard->id());
       }
     }
     // The end of the last wait needs no flag, because the return value reports it.
-    has_ended_ = has_ended_ || (awaited != 0 && (awaited_ & ~awaited) != 0);
-    awaited_ = awaited;
+    has_wait_ended_ = has_wait_ended_ || (awaited != 0 && (awaited_groups_ & ~awaited) != 0);
+    awaited_groups_ = awaited;
     return awaited != 0;
   }
-  [[nodiscard]] bool is_awaited(GroupId group) const { return (awaited_ & bit_of(group)) != 0; }
+  [[nodiscard]] bool is_awaited(GroupId group) const {
+    return (awaited_groups_ & bit_of(group)) != 0;
+  }
   // Returns true, once, after the wait for one group has ended while others still lack a leader.
-  [[nodiscard]] bool take_end() { return std::exchange(has_ended_, false); }
+  [[nodiscard]] bool take_wait_ended() { return std::exchange(has_wait_ended_, false); }
 
  private:
   // How long requests wait for a leader, in multiples of the longest election timeout.
@@ -62,7 +64,7 @@ class Elections {
   }
   // Returns whether the group has a leader that can take requests. Also checks the connection to
   // the leader, because followers keep naming a crashed leader until they start an election.
-  [[nodiscard]] bool is_led(const raft::Raft& raft, bool may_forward) {
+  [[nodiscard]] bool has_usable_leader(const raft::Raft& raft, bool may_forward) {
     const NodeId leader = raft.leader();
     if (leader == NodeId{} || raft.transferring()) return false;
     if (!may_forward || std::ranges::find(connected_, leader) != connected_.end()) return true;
@@ -70,7 +72,7 @@ class Elections {
     connected_.push_back(leader);
     return true;
   }
-  [[nodiscard]] bool may_be_led_soon(const Replica& replica, std::optional<Leadership> remote) {
+  [[nodiscard]] bool expects_leader_soon(const Replica& replica, std::optional<Leadership> remote) {
     const std::uint64_t now_ms = clock_.now_ms();
     const std::uint64_t since_ms =
         leaderless_since_ms_.try_emplace(replica.group(), now_ms).first->second;
@@ -86,8 +88,8 @@ class Elections {
   const ClusterMember& cluster_;
   std::vector<NodeId> connected_;  // leaders found connected during the current update()
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
-  std::uint64_t awaited_ = 0;  // bit mask of the groups whose election requests wait for
-  bool has_ended_ = false;
+  std::uint64_t awaited_groups_ = 0;  // bit mask of the groups whose election requests wait for
+  bool has_wait_ended_ = false;
 };
 
 }  // namespace seshat

@@ -14,9 +14,9 @@
 
 namespace seshat {
 
-class ForgettingLog {
+class LostEntriesLogger {
  public:
-  ForgettingLog(const Logger& logger, const std::string& data_dir)
+  LostEntriesLogger(const Logger& logger, const std::string& data_dir)
       : logger_(logger), data_dir_(data_dir) {}
 
   // Logs which members have lost acknowledged entries, or have caught up, since the last call. The

@@ -29,7 +29,7 @@ class Groups final : public LogStore {
   Groups(Storage& storage, const NodeClock& clock) : storage_(storage), clock_(clock) {}
 
   Shard& make_shard(GroupId id, const Shard::Environment& environment) {
-    return owned_.emplace_back(id, environment);
+    return owned_shards_.emplace_back(id, environment);
   }
   // Registers a group that has started.
   void add(Group& group) {
@@ -120,7 +120,7 @@ class Groups final : public LogStore {
       log.handed_out += raft.handed_out_index().value;
       log.last += raft.log().last_index().value;
     }
-    if (std::exchange(led_, led) != led) batching_.reset();
+    if (std::exchange(led_shards_, led) != led) batching_.reset();
     return led != 0 && batching_.waits(log, clock_.steady_now());
   }
   void expect_busy_disk(std::size_t size_bytes, std::optional<GroupId> except) {
@@ -133,13 +133,13 @@ class Groups final : public LogStore {
 
   Storage& storage_;
   const NodeClock& clock_;
-  std::deque<Shard> owned_;
+  std::deque<Shard> owned_shards_;
   std::vector<Shard*> shards_;
   std::vector<Group*> all_;
   std::array<Group*, kMaxGroups> by_id_{};
   std::map<GroupId, Replica*> replicas_;
   Batching batching_;
-  std::uint64_t led_ = 0;
+  std::uint64_t led_shards_ = 0;
   std::uint64_t progress_ = 0;  // sum of all applied and durable indexes at the last tick
   std::uint64_t progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;

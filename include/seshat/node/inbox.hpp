@@ -25,7 +25,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     Mailbox<std::function<void()>>& mailbox;
     const LocalNode::Callbacks& callbacks;
     const NodeClock& clock;
-    const NodeLife& life;
+    const NodeLifecycle& life;
     const Groups& groups;
     ClusterMember& cluster;
     SnapshotExchange& exchange;
@@ -43,17 +43,18 @@ class Inbox final : public StoreEvents, public PeerEvents {
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
-    node_.mailbox.leave(
+    node_.mailbox.push_without_wake(
         [this, group, write_id] { node_.groups.replica(group).on_synced(write_id); });
   }
   void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) override {
-    node_.mailbox.leave([this, group, last, outcomes = std::move(outcomes)] {
+    node_.mailbox.push_without_wake([this, group, last, outcomes = std::move(outcomes)] {
       node_.groups.replica(group).on_applied(last, outcomes);
       node_.groups.find(group)->state_changed();
     });
   }
   void on_batch_end(bool has_time) override {
-    if (node_.mailbox.claim()) has_time ? node_.callbacks.run_loop() : node_.callbacks.wake();
+    if (node_.mailbox.claim_wake_up())
+      has_time ? node_.callbacks.run_loop() : node_.callbacks.wake();
   }
   void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
                   std::vector<raft::Entry> entries) override {
@@ -74,7 +75,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
   void on_storage_failed(std::string what) override {
     node_.mailbox.push([this, what = std::move(what)] {
-      node_.fail("storage failure: " + what, ClusterMember::kBrokenPromise);
+      node_.fail("storage failure: " + what, ClusterMember::kDataUnsafeMessage);
     });
   }
 
@@ -87,7 +88,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     for (EncodedMessage& message : frame.encoded) {
       if (!is_sql(message) || (node_.sql != nullptr && node_.sql->receive_now(from, message)))
         continue;
-      node_.mailbox.leave([this, from, incarnation, message = std::move(message)] {
+      node_.mailbox.push_without_wake([this, from, incarnation, message = std::move(message)] {
         if (node_.cluster.membership().is_peer(from, incarnation)) receive(from, message);
       });
     }
@@ -95,7 +96,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     if (!has_content(frame)) return;
     const bool forwards =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
-    const bool accepted = node_.mailbox.leave_droppable(
+    const bool accepted = node_.mailbox.push_droppable_without_wake(
         [this, from, incarnation, frame = std::move(frame)]() mutable {
           receive(from, incarnation, frame);
         });
@@ -109,7 +110,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     });
   }
   void on_batch_end() override {
-    if (node_.mailbox.claim()) node_.callbacks.run_loop();
+    if (node_.mailbox.claim_wake_up()) node_.callbacks.run_loop();
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
     node_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
@@ -146,13 +147,13 @@ class Inbox final : public StoreEvents, public PeerEvents {
   void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                           std::string reason) override {
     node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.exchange.broken(group, writer, reason);
+      node_.exchange.on_connection_lost(group, writer, reason);
     });
   }
   void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                           std::string reason) override {
     node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.exchange.failed(group, writer, reason);
+      node_.exchange.on_receive_failed(group, writer, reason);
     });
   }
 
@@ -177,7 +178,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     for (const EncodedMessage& message : frame.encoded) receive(from, message);
     if (!frame.status) return;
     node_.reports.heard(from, *frame.status);
-    node_.cluster.heard_status(from, *std::move(frame.status));
+    node_.cluster.on_peer_status(from, *std::move(frame.status));
     node_.refresh_placement();
   }
   void peer_down(NodeId peer, const std::string& reason) {

@@ -48,14 +48,14 @@ struct Sources {
   }
   // Returns whether the group has a replica here that Redis clients depend on. They do not depend
   // on the SQL group or on shards that own no keys.
-  [[nodiscard]] bool has_keys_or_members(GroupId group) const {
+  [[nodiscard]] bool is_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find(group);
     const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
     return groups.replica(group).kind() != GroupKind::kSql && has_replica(group) && !is_spare;
   }
 };
 
-inline std::string numbers(const std::vector<NodeId>& nodes) {
+inline std::string join_node_ids(const std::vector<NodeId>& nodes) {
   std::string text;
   for (const NodeId node : nodes) text += (text.empty() ? "" : ",") + std::to_string(node.value);
   return text;
@@ -74,10 +74,10 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   add("term", raft.current_term().value);
   add("leader", raft.leader().value);
   add("vote", raft.voted_for().value);
-  line(out, prefix + "voters", numbers(raft.configuration().voters));
-  line(out, prefix + "outgoing", numbers(raft.configuration().outgoing));
-  line(out, prefix + "learners", numbers(raft.configuration().learners));
-  line(out, prefix + "members_that_forgot", numbers(raft.members_that_forgot()));
+  line(out, prefix + "voters", join_node_ids(raft.configuration().voters));
+  line(out, prefix + "outgoing", join_node_ids(raft.configuration().outgoing));
+  line(out, prefix + "learners", join_node_ids(raft.configuration().learners));
+  line(out, prefix + "members_that_forgot", join_node_ids(raft.members_that_forgot()));
   add("configuration_index", raft.configuration_index().value);
   add("first_index", log.first_index.value);
   add("last_index", raft.log().last_index().value);
@@ -227,7 +227,7 @@ inline std::uint64_t last_backup_secs(const Sources& node) {
 
 inline void append_persistence(std::string& out, const Sources& node) {
   const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
-    return node.has_keys_or_members(group.first) && node.exchange.is_restoring(group.first);
+    return node.is_needed_by_clients(group.first) && node.exchange.is_restoring(group.first);
   });
   line(out, "loading", restoring ? 1 : 0);
   line(out, "last_backup_time", last_backup_secs(node));
@@ -240,7 +240,7 @@ inline void append_persistence(std::string& out, const Sources& node) {
   line(out, "rdb_current_bgsave_time_sec",
        seconds(save.is_running, node.clock.now_ms() - save.began_ms));
   line(out, "rdb_last_bgsave_time_sec",
-       seconds(save.last_took_ms.has_value(), save.last_took_ms.value_or(0)));
+       seconds(save.last_duration_ms.has_value(), save.last_duration_ms.value_or(0)));
   line(out, "rdb_last_save_time", save.last_saved_at_secs);
   line(out, "rdb_last_bgsave_status", save.problem.empty() ? "ok" : "err");
   line(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
@@ -289,16 +289,16 @@ inline ClusterStatus cluster_status_of(const Sources& node) {
   for (const auto& [member, info] : cluster.membership().record()->members) {
     MemberStatus& entry = status.members.emplace_back();
     entry.info = info;
-    const bool is_emptied =
+    const bool is_draining =
         info.state == MemberState::kActive && cluster.placement().is_leaving(member);
-    if (is_emptied) entry.info.state = MemberState::kLeaving;
+    if (is_draining) entry.info.state = MemberState::kLeaving;
     entry.is_self = member == cluster.id();
     entry.connected = entry.is_self || cluster.is_connected(member);
     if (entry.is_self) entry.status = status_of(node);
-    const PeerStatuses::Heard* heard = cluster.peer_statuses().last_heard(member);
+    const PeerStatuses::StatusReport* heard = cluster.peer_statuses().last_status_report(member);
     if (heard == nullptr) continue;
     entry.status = heard->status;
-    entry.heard_ms_ago = node.clock.now_ms() - heard->at_ms;
+    entry.status_age_ms = node.clock.now_ms() - heard->at_ms;
   }
   return status;
 }
@@ -394,11 +394,11 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
 // Returns why the cluster can't afford to lose another node yet after this one has started, or an
 // empty string. A rolling update stops the next node as soon as this one is ready. If
 // `awaits_links` is set, this node must also reach every voter that other nodes reach.
-inline std::string why_not_settled(const Sources& node, const Topology& topology,
-                                   bool awaits_links) {
+inline std::string why_not_redundant(const Sources& node, const Topology& topology,
+                                     bool awaits_links) {
   const ClusterMember& cluster = node.cluster;
   const auto is_learner = [&](const auto& group) {
-    return !group.second->is_placed() && node.has_keys_or_members(group.first) &&
+    return !group.second->is_placed() && node.is_needed_by_clients(group.first) &&
            !group.second->raft().configuration().is_voter(cluster.id());
   };
   if (node.config.cluster.auto_promote &&
@@ -436,7 +436,7 @@ class View final : public NodeView {
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
     for (const auto& [id, replica] : node_.groups.replicas()) {
-      if (node_.has_keys_or_members(id)) visit(id, replica->raft());
+      if (node_.is_needed_by_clients(id)) visit(id, replica->raft());
     }
   }
   [[nodiscard]] const Clock& clock() const override { return node_.clock; }
@@ -495,7 +495,7 @@ class View final : public NodeView {
     const bool is_new = state ? *state == MemberState::kJoining && node_.config.cluster.auto_promote
                               : node_.storage.identity().origin.joins();
     const bool is_behind = std::ranges::any_of(node_.groups.replicas(), [&](const auto& group) {
-      return node_.has_keys_or_members(group.first) &&
+      return node_.is_needed_by_clients(group.first) &&
              !why_not_serving(node_, *group.second).empty();
     });
     const std::string leader =
@@ -511,7 +511,7 @@ class View final : public NodeView {
     metrics.shards_with_leader =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
     for (const auto& [id, replica] : node_.groups.replicas()) {
-      if (!node_.has_keys_or_members(id)) continue;
+      if (!node_.is_needed_by_clients(id)) continue;
       metrics.groups.push_back(group_metrics(node_, *replica));
       // Ignore a leaderless shard while others can be served, or it would make every node unready.
       const bool is_leaderless = replica->raft().leader() == NodeId{};
@@ -528,10 +528,10 @@ class View final : public NodeView {
         metrics.not_serving = why_not_serving(node_, *replica);
       }
     }
-    if (metrics.not_serving.empty() && !has_settled_) {
+    if (metrics.not_serving.empty() && !has_been_ready_) {
       metrics.not_serving =
-          why_not_settled(node_, topology, node_.clock.now_ms() < awaits_links_until_ms_);
-      has_settled_ = metrics.not_serving.empty();
+          why_not_redundant(node_, topology, node_.clock.now_ms() < awaits_links_until_ms_);
+      has_been_ready_ = metrics.not_serving.empty();
     }
     metrics.members = topology.nodes.size();
     metrics.moves = topology.moves;
@@ -558,7 +558,7 @@ class View final : public NodeView {
   const Sources node_;
   const std::uint64_t awaits_links_until_ms_ =
       node_.clock.now_ms() + 120'000;  // long enough for cached DNS records to expire
-  mutable bool has_settled_ = false;
+  mutable bool has_been_ready_ = false;
 };
 
 }  // namespace seshat::node_info

@@ -35,7 +35,7 @@ namespace seshat {
 inline constexpr std::uint64_t kTickIntervalMs = 25;
 
 // Whether a node is about to end, and why.
-struct NodeLife {
+struct NodeLifecycle {
   bool is_stopping = false;
   std::optional<std::string> failure;  // the fatal error, such as a failed disk
 

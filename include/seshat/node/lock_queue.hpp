@@ -36,7 +36,7 @@ class LockQueue {
   LockQueue(const SharedGuard& guard, const Clock& clock, Append append)
       : guard_(guard), clock_(clock), append_(std::move(append)) {}
 
-  [[nodiscard]] static bool is_for(const Operation& operation) {
+  [[nodiscard]] static bool applies_to(const Operation& operation) {
     return operation.awaits_locks || is_commit_step(operation.type);
   }
   [[nodiscard]] bool is_idle() const { return waiting_.empty() && unapplied_.empty(); }
@@ -45,12 +45,12 @@ class LockQueue {
   // operation was queued or refused.
   Index propose(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> closing = move_step_of(operation);
-    Waiting next{closing ? footprint_of(closing->keys) : footprint_of(operation),
-                 commit_step_of(operation),
-                 closing.has_value(),
-                 operation.layout,
-                 &waiter,
-                 clock_.now_ms() + kMaxWaitMs};
+    QueuedOperation next{closing ? footprint_of(closing->keys) : footprint_of(operation),
+                         commit_step_of(operation),
+                         closing.has_value(),
+                         operation.layout,
+                         &waiter,
+                         clock_.now_ms() + kMaxWaitMs};
     const Guard::Verdict verdict = check(next, waiting_.end());
     if (verdict == Guard::Verdict::kFree) return append(std::move(operation), next);
     next.operation = codec::encode(operation);
@@ -69,7 +69,7 @@ class LockQueue {
   void update(bool leads, Index applied) {
     if (!leads) {
       unapplied_.clear();
-      for (Waiting& each : std::exchange(waiting_, {}))
+      for (QueuedOperation& each : std::exchange(waiting_, {}))
         each.take_waiter().failed(Refusal::kNotLeader);
       return;
     }
@@ -78,14 +78,14 @@ class LockQueue {
     const std::uint64_t version = guard_.current()->version;
     const bool is_due = std::exchange(version_, version) != version ||
                         (!waiting_.empty() && waiting_.front().until_ms <= clock_.now_ms());
-    if (std::exchange(has_changed_, false) || is_due) release();
+    if (std::exchange(has_changed_, false) || is_due) process_queue();
   }
 
  private:
   static constexpr std::size_t kMaxWaiting = 512;
   static constexpr std::uint64_t kMaxWaitMs = 500;
 
-  struct Waiting {
+  struct QueuedOperation {
     Footprint used;
     std::optional<CommitStep> step;
     bool is_closing;
@@ -100,11 +100,11 @@ class LockQueue {
       return *std::exchange(waiter, nullptr);
     }
   };
-  using Queue = std::list<Waiting>;
+  using Queue = std::list<QueuedOperation>;
 
   // Returns whether `next` can run (kFree), must wait (kWait) or must be retried from the start
   // (kMoved). A kPrepare does not overtake operations before `place` that wait for the same locks.
-  [[nodiscard]] Guard::Verdict check(Waiting& next, Queue::iterator place) const {
+  [[nodiscard]] Guard::Verdict check(QueuedOperation& next, Queue::iterator place) const {
     const Guard& guard = *guard_.current();
     const Guard::Verdict verdict =
         next.is_closing ? Guard::Verdict::kFree : guard.check_ownership(next.used, next.layout);
@@ -114,16 +114,16 @@ class LockQueue {
       return Guard::Verdict::kMoved;
     if (verdict != Guard::Verdict::kFree) return verdict;
     bool gives_up = false;
-    const auto meet = [&](const Footprint& used, const CommitStep* other) {
+    const auto check_conflict = [&](const Footprint& used, const CommitStep* other) {
       if (!used.conflicts_with(next.used) || (other != nullptr && is_finishing(other->id))) return;
       next.is_locked = true;
       gives_up = gives_up || (other != nullptr && next.step && outranks(*other, *next.step));
     };
-    for (const OpenTransaction& other : unapplied_) meet(other.locks, &other.step);
-    for (const auto& other : guard.prepared) meet(other->locks, &other->step);
+    for (const OpenTransaction& other : unapplied_) check_conflict(other.locks, &other.step);
+    for (const auto& other : guard.prepared) check_conflict(other->locks, &other->step);
     const bool takes_locks = next.step && next.step->kind == CommitStep::Kind::kPrepare;
     for (auto other = waiting_.begin(); takes_locks && other != place; ++other) {
-      if (other->is_locked) meet(other->used, other->step ? &*other->step : nullptr);
+      if (other->is_locked) check_conflict(other->used, other->step ? &*other->step : nullptr);
     }
     if (gives_up) return Guard::Verdict::kMoved;
     return next.is_locked ? Guard::Verdict::kWait : Guard::Verdict::kFree;
@@ -138,26 +138,26 @@ class LockQueue {
       return each.step.id == id && each.step.kind == CommitStep::Kind::kFinish;
     });
   }
-  Index append(Operation operation, Waiting& next) {
+  Index append(Operation operation, QueuedOperation& next) {
     const Index index = append_(std::move(operation), next.take_waiter());
     if (index == Index{} || !next.step || next.step->kind > CommitStep::Kind::kFinish) return index;
     has_changed_ = has_changed_ || next.step->kind == CommitStep::Kind::kFinish;
     unapplied_.push_back({*next.step, index, std::move(next.used)});
     return index;
   }
-  static void refuse(Waiting& next) {
+  static void refuse(QueuedOperation& next) {
     next.take_waiter().done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
   }
   // Appends or refuses every queued operation that is done waiting. Their callbacks may add to the
   // queue during the loop.
-  void release() {
+  void process_queue() {
     for (auto at = waiting_.begin(); at != waiting_.end();) {
       const Guard::Verdict verdict = check(*at, at);
       if (verdict == Guard::Verdict::kWait && clock_.now_ms() < at->until_ms) {
         ++at;
         continue;
       }
-      Waiting next = std::move(*at);
+      QueuedOperation next = std::move(*at);
       at = waiting_.erase(at);
       if (verdict == Guard::Verdict::kFree) {
         append(*codec::decode_operation(next.operation), next);

@@ -95,7 +95,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
-  void rest_ms(std::uint64_t ms) { not_before_ms_ = now_ms() + ms; }
+  void pause_for_ms(std::uint64_t ms) { not_before_ms_ = now_ms() + ms; }
   [[nodiscard]] const Ownership& ownership(GroupId shard) const {
     return *store_.guard(shard).current()->ownership;
   }
@@ -103,12 +103,12 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     raft::require(!is_busy_ && step_.empty(), "a move has two steps under way");
     step.move = move_;
     shard_ = shard;
-    closes_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
+    step_awaits_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     step_ = protobuf::encode<proto::MoveStep>(step);
     propose();
   }
   // Removes as many of `rows` as fit into one log entry, and returns them encoded.
-  [[nodiscard]] std::string piece_of(MovedRows& rows) const {
+  [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
     std::string piece;
     for (; !rows.empty() &&
            (piece.empty() || piece.size() + rows.front().size_bytes() <= piece_bytes_);
@@ -143,7 +143,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
  private:
   void propose() {
-    constexpr std::uint64_t kRepeatMs = 50;
+    constexpr std::uint64_t kRetryDelayMs = 50;
     pace_.count_step(step_.size());
     is_busy_ = true;
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
@@ -152,19 +152,21 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
       if (self->on_outcome(self->shard_, outcome)) {
         self->step_.clear();
       } else {
-        self->rest_ms(kRepeatMs);
+        self->pause_for_ms(kRetryDelayMs);
       }
       self->run();
     });
-    (void)store_.propose(
-        shard_, {.type = OperationType::kMoveStep, .arguments = {step_}, .awaits_locks = closes_},
-        waiter);
+    (void)store_.propose(shard_,
+                         {.type = OperationType::kMoveStep,
+                          .arguments = {step_},
+                          .awaits_locks = step_awaits_locks_},
+                         waiter);
   }
 
   const std::uint64_t move_;
   GroupId shard_;
   std::string step_;  // the encoded step in progress; empty if there is none
-  bool closes_ = false;
+  bool step_awaits_locks_ = false;
   bool is_busy_ = false;
   bool has_ended_ = false;
   std::uint64_t not_before_ms_ = 0;
@@ -192,7 +194,8 @@ class MoveSender final : public MoveTask {
     const Ownership& own = ownership(plan_.from);
     if (own.move == move() && own.token != token_) return fail("its sender has restarted");
     const std::uint64_t stuck_ms = now_ms() - progress_at_ms_;
-    const bool may_be_closed = keys_ != Keys::kOpen || (own.move == move() && own.is_closed);
+    const bool may_be_closed =
+        keys_state_ != KeysState::kOpen || (own.move == move() && own.is_closed);
     if (may_be_closed && stuck_ms > kMaxClosedMs)
       return fail("a shard or its sender's disk did not answer in time");
     if (stuck_ms > kMaxStuckMs && store_.leads(plan_.from) == false) fail("its sender was stuck");
@@ -201,16 +204,16 @@ class MoveSender final : public MoveTask {
  private:
   static constexpr std::size_t kWindowPieces = 4;
   static constexpr std::size_t kMaxBacklogPieces = 8;
-  static constexpr int kMaxLastRounds = 8;
+  static constexpr int kMaxCatchUpRounds = 8;
 
   // The state of the keys after the last step that was sent.
-  enum class Keys : std::uint8_t { kOpen, kClosed, kComplete };
+  enum class KeysState : std::uint8_t { kOpen, kClosed, kComplete };
 
   void advance() override {
     if (const std::string_view why = why_failed(); !why.empty()) return fail(why);
     // The estimate is rough, so it only stops a move that clearly does not fit.
     if (sequences_[plan_.to] == 0 &&
-        pause_for_room(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
+        pause_for_disk_space(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
       return;
     if (sequences_[plan_.to] == 0)
       return send_next(plan_.to, {.kind = Kind::kReceive,
@@ -221,29 +224,30 @@ class MoveSender final : public MoveTask {
       return send_next(
           plan_.from,
           {.kind = Kind::kSend, .keys = plan_.keys, .layout = store_.routing().map().rules_since});
-    if (keys_ == Keys::kComplete) return end(MoveReport::State::kComplete, {});
+    if (keys_state_ == KeysState::kComplete) return end(MoveReport::State::kComplete, {});
     if (!has_caught_up()) return;
-    const bool is_closed = keys_ == Keys::kClosed;
-    if (!is_closed && !rows_.empty() && pause_for_room(0)) return;
+    const bool is_closed = keys_state_ == KeysState::kClosed;
+    if (!is_closed && !rows_.empty() && pause_for_disk_space(0)) return;
     const std::size_t backlog = recorder_.size_bytes() / piece_bytes_;
     if (!is_closed && backlog >= kMaxBacklogPieces) return set_closed(true);
-    if (rows_.empty() && !has_changes_) take_changes();
-    if (!rows_.empty()) return send_next(plan_.to, {.kind = Kind::kRows, .rows = piece_of(rows_)});
+    if (rows_.empty() && !has_taken_changes_) take_changes();
+    if (!rows_.empty())
+      return send_next(plan_.to, {.kind = Kind::kRows, .rows = take_encoded_rows(rows_)});
     if (!code_.has_all()) return read_code();
     if (!scanner_.has_all_values() || !scanner_.has_all_pages()) {
       if (is_closed) return set_closed(false);
       if (!must_pause()) return read_window();
-      has_changes_ = backlog == 0;
+      has_taken_changes_ = backlog == 0;
     } else if (is_closed) {
       raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),
                     "a move is completed while its keys are open");
       if (!may_lose_keys()) return;
-      keys_ = Keys::kComplete;
+      keys_state_ = KeysState::kComplete;
       send_next(plan_.to, {.kind = Kind::kComplete,
                            .keys = plan_.keys,
                            .time_ms = store_.times(plan_.from, false).state_ms});
-    } else if (backlog != 0 && ++last_rounds_ < kMaxLastRounds) {
-      has_changes_ = false;
+    } else if (backlog != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
+      has_taken_changes_ = false;
       advance();
     } else if (host_.has_cluster_leader()) {
       set_closed(true);
@@ -255,14 +259,14 @@ class MoveSender final : public MoveTask {
     return store_.guard(plan_.from).current()->committed.empty() ||
            !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
   }
-  [[nodiscard]] bool pause_for_room(std::uint64_t needed_bytes) {
+  [[nodiscard]] bool pause_for_disk_space(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;
     if (!store_.disk_is_full(plan_.to) && host_.room_bytes(plan_.to) > needed_bytes + piece_bytes_)
       return false;
     report_.problem =
         "the disks of the target are too full for a copy: enlarge them, delete keys, or cancel the "
         "move";
-    rest_ms(kPauseMs);
+    pause_for_ms(kPauseMs);
     return true;
   }
 
@@ -290,7 +294,7 @@ class MoveSender final : public MoveTask {
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
     // A refused kClose also counts as progress, because the keys stay open to clients.
-    if (outcome != nullptr && keys_ != Keys::kComplete) progress_at_ms_ = now_ms();
+    if (outcome != nullptr && keys_state_ != KeysState::kComplete) progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = sequences_[shard] == 1
                             ? " is busy with `seshat import --follow`, or deletes old keys"
@@ -306,9 +310,9 @@ class MoveSender final : public MoveTask {
     return true;
   }
   void set_closed(bool is_closed) {
-    raft::require(keys_ != Keys::kComplete, "the keys of a complete move are reopened");
-    keys_ = is_closed ? Keys::kClosed : Keys::kOpen;
-    if (is_closed) has_changes_ = false;
+    raft::require(keys_state_ != KeysState::kComplete, "the keys of a complete move are reopened");
+    keys_state_ = is_closed ? KeysState::kClosed : KeysState::kOpen;
+    if (is_closed) has_taken_changes_ = false;
     if (is_closed) code_.begin_pass();
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
@@ -317,7 +321,7 @@ class MoveSender final : public MoveTask {
   // changes already sent, and the next changes are at least as new as the rows.
   void read_window() {
     report_.percent = scanner_.percent();
-    has_changes_ = false;
+    has_taken_changes_ = false;
     read(plan_.from, DiskRead::kFrozen, [this](const OrderedMap& map) {
       return scanner_.read(map, kWindowPieces * piece_bytes_, rows_) &&
              scanner_.read_garbage(map, rows_, garbage_);
@@ -327,7 +331,7 @@ class MoveSender final : public MoveTask {
   // The target follows the links in these pages to delete them, so it needs their last changes
   // first.
   void take_changes() {
-    has_changes_ = true;
+    has_taken_changes_ = true;
     ChangeRecorder::Changes changes = recorder_.take();
     for (auto& [key, row] : changes.rows) rows_.push_back(std::move(row));
     for (MovedRow& row : std::exchange(garbage_, {})) rows_.push_back(std::move(row));
@@ -361,10 +365,11 @@ class MoveSender final : public MoveTask {
   std::map<GroupId, std::uint64_t> sequences_;
   MoveReport report_{plan_.number};
   std::uint64_t progress_at_ms_ = now_ms();
-  int last_rounds_ = 0;
-  bool has_changes_ = false;  // take_changes() need not run again before the next scan or kClose
+  int catch_up_rounds_ = 0;
+  bool has_taken_changes_ =
+      false;  // take_changes() need not run again before the next scan or kClose
   bool knows_all_collections_ = false;
-  Keys keys_ = Keys::kOpen;
+  KeysState keys_state_ = KeysState::kOpen;
 };
 
 }  // namespace seshat

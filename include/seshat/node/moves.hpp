@@ -35,7 +35,7 @@ class MoveFinisher final : public MoveTask {
               .has_moved = map.move->decision == Move::Decision::kMoved},
         shards_{map.move->from, map.move->to},
         is_substitute_(is_substitute) {
-    if (is_substitute) rest_ms(1'000);
+    if (is_substitute) pause_for_ms(1'000);
     if (step_.has_moved) std::swap(shards_[0], shards_[1]);
     if (store_.cluster_version() >= ClusterVersion::k1_1) step_.target = map.move->to;
   }
@@ -111,7 +111,7 @@ class MoveReleaser final : public MoveTask {
     send(shard_, step);
   }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
-    if (outcome != nullptr) rest_ms(kTickIntervalMs);
+    if (outcome != nullptr) pause_for_ms(kTickIntervalMs);
     return outcome != nullptr;
   }
 
@@ -130,7 +130,8 @@ class MovePurger final : public MoveTask {
   static constexpr std::size_t kWindowPieces = 8;
 
   void advance() override {
-    if (!rows_.empty()) return send(shard_, {.kind = Kind::kPurge, .rows = piece_of(rows_)});
+    if (!rows_.empty())
+      return send(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_)});
     if (is_unreadable_) return stop();
     if (scanner_.has_all()) return send(shard_, {.kind = Kind::kPurged});
     if (must_pause()) return;
@@ -175,8 +176,8 @@ class Moves final : private MoveHost {
   }
 
   [[nodiscard]] bool is_idle() const {
-    return !sender_ && !finisher_ && !substitute_ && purgers_.empty() && releasers_.empty() &&
-           !is_moving(map());
+    return !sender_ && !finisher_ && !substitute_finisher_ && purgers_.empty() &&
+           releasers_.empty() && !is_moving(map());
   }
   [[nodiscard]] std::optional<MoveReport> report() const {
     return sender_ ? std::optional(sender_->report()) : std::nullopt;
@@ -196,12 +197,12 @@ class Moves final : private MoveHost {
       const std::shared_ptr<const Guard> guard = shard->guard().current();
       const Ownership& own = *guard->ownership;
       const bool leads = shard->raft().is_leader();
-      keep(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
-      keep(releasers_, *shard,
-           leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()),
-           [this, shard, move = own.move](GroupId target) {
-             return lacks_copy(*shard, target, move);
-           });
+      reconcile_task(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
+      reconcile_task(releasers_, *shard,
+                     leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()),
+                     [this, shard, move = own.move](GroupId target) {
+                       return lacks_copy(*shard, target, move);
+                     });
     }
   }
 
@@ -210,27 +211,30 @@ class Moves final : private MoveHost {
   [[nodiscard]] bool update() {
     const Move& move = map().move ? *map().move : shared_default<Move>();
     const bool is_open = move.decision == Move::Decision::kNone;
-    const std::uint64_t sent = is_open && move.sender == node_.cluster.id() ? move.number : 0;
-    if (sender_ && sender_->move() != sent) sender_->stop_recording();
-    keep(sender_, sent, move, token_);
+    const std::uint64_t move_to_send =
+        is_open && move.sender == node_.cluster.id() ? move.number : 0;
+    if (sender_ && sender_->move() != move_to_send) sender_->stop_recording();
+    reconcile_task(sender_, move_to_send, move, token_);
     const bool leads = node_.cluster.raft().is_leader();
-    keep(finisher_, !is_open && leads ? move.number : 0, map(), false);
+    reconcile_task(finisher_, !is_open && leads ? move.number : 0, map(), false);
     const bool substitutes =
         !is_open && !leads && (awaits_decision(move.from, move) || awaits_decision(move.to, move));
-    keep(substitute_, substitutes ? move.number : 0, map(), true);
+    reconcile_task(substitute_finisher_, substitutes ? move.number : 0, map(), true);
     if (leads && std::exchange(epoch_, map().epoch) != map().epoch) announce(move);
     if (finisher_ && finisher_->is_done()) node_.cluster.placement().note_finished(move.number);
     for (const auto& [shard, purger] : purgers_) purger->run();
     const bool has_received = move.decision == Move::Decision::kMoved &&
                               node_.groups[move.to].received_move() == move.number;
-    if (has_received && std::exchange(received_, move.number) != move.number) return true;
+    if (has_received && std::exchange(last_received_move_, move.number) != move.number) return true;
     if (!sender_) return false;
     const MoveReport& report = sender_->report();
     node_.cluster.placement().note_report(report);
-    if (report.state == MoveReport::State::kCopying || std::exchange(reported_, sent) == sent)
+    if (report.state == MoveReport::State::kCopying ||
+        std::exchange(last_reported_move_, move_to_send) == move_to_send)
       return false;
     if (!report.problem.empty())
-      node_.logger.warn("a move will be repeated", {{"move", sent}, {"reason", report.problem}});
+      node_.logger.warn("a move will be repeated",
+                        {{"move", move_to_send}, {"reason", report.problem}});
     return true;
   }
 
@@ -253,15 +257,16 @@ class Moves final : private MoveHost {
   [[nodiscard]] std::uint64_t room_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing().find(shard)->replicas;
     if (nodes.empty()) nodes = node_.cluster.raft().configuration().voters;
-    std::vector<std::uint64_t> rooms;
+    std::vector<std::uint64_t> room_per_node;
     for (const NodeId node : nodes) {
-      const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(node);
+      const PeerStatuses::StatusReport* heard =
+          node_.cluster.peer_statuses().last_status_report(node);
       std::uint64_t bytes = heard != nullptr ? heard->status.move_room_bytes : 0;
       if (node == node_.cluster.id()) bytes = own_room_bytes();
-      rooms.push_back(bytes != 0 ? bytes : UINT64_MAX);
+      room_per_node.push_back(bytes != 0 ? bytes : UINT64_MAX);
     }
-    std::ranges::sort(rooms, std::greater<>());
-    return rooms.empty() ? 0 : rooms[rooms.size() / 2];
+    std::ranges::sort(room_per_node, std::greater<>());
+    return room_per_node.empty() ? 0 : room_per_node[room_per_node.size() / 2];
   }
   // Estimates the size of `keys` on disk. Assumes that all keys have the same size, and all slots
   // the same number of keys.
@@ -300,7 +305,8 @@ class Moves final : private MoveHost {
         node_.groups[target].received_move() < move)
       return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
-      const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(peer.id);
+      const PeerStatuses::StatusReport* heard =
+          node_.cluster.peer_statuses().last_status_report(peer.id);
       if (heard == nullptr || !node_.cluster.reaches(peer.id)) return false;
       const auto found = std::ranges::find(heard->status.groups, target, &GroupStatus::group);
       return found == heard->status.groups.end() ||
@@ -311,18 +317,19 @@ class Moves final : private MoveHost {
   // Runs the task for move number `move`, creating it if needed. Stops the task of any other move.
   // If `move` is 0, no task remains.
   template <class Task, class... Arguments>
-  void keep(std::shared_ptr<Task>& task, std::uint64_t move, const Arguments&... arguments) {
+  void reconcile_task(std::shared_ptr<Task>& task, std::uint64_t move,
+                      const Arguments&... arguments) {
     if (task && task->move() != move) std::exchange(task, nullptr)->stop();
     if (!task && move != 0) task = std::make_shared<Task>(environment_, arguments...);
     if (task) task->run();
   }
   // Runs the shard's task for its latest move if `is_wanted`, and otherwise stops and removes it.
   template <class Task, class... Arguments>
-  void keep(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard, bool is_wanted,
-            const Arguments&... arguments) {
+  void reconcile_task(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard,
+                      bool is_wanted, const Arguments&... arguments) {
     if (!is_wanted && tasks.empty()) return;
     const Ownership& own = *shard.guard().current()->ownership;
-    keep(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
+    reconcile_task(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
     if (!is_wanted) tasks.erase(shard.id());
   }
 
@@ -346,12 +353,12 @@ class Moves final : private MoveHost {
   std::function<Histogram()> latencies_;  // client latencies; null without a Redis server
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
-  std::shared_ptr<MoveFinisher> substitute_;
+  std::shared_ptr<MoveFinisher> substitute_finisher_;
   std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
   std::map<GroupId, std::shared_ptr<MoveReleaser>> releasers_;
-  std::uint64_t received_ = 0;  // the last move whose complete copy was reported
+  std::uint64_t last_received_move_ = 0;  // the last move whose complete copy was reported
   std::uint64_t epoch_ = 0;
-  std::uint64_t reported_ = 0;  // the last move whose end was reported
+  std::uint64_t last_reported_move_ = 0;  // the last move whose end was reported
 };
 
 }  // namespace seshat

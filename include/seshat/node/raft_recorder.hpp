@@ -160,7 +160,7 @@ class Steps {
     at_us_ = end_us;
   }
   // The next three functions add children to the step that next() has just added.
-  void add_own(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
+  void add_local(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
     add(name, self_, 2, from_us, to_us);
   }
   void add_peer(const PeerTimes& peer);
@@ -186,30 +186,31 @@ class Steps {
 inline void Steps::add_peer(const PeerTimes& peer) {
   const std::string name = "to node " + std::to_string(peer.id.value);
   if (peer.answered_us == 0) {
-    return add_own(name + " (no answer yet)", peer.sent_us,
-                   std::max(peer.sent_us, request_.ended_us));
+    return add_local(name + " (no answer yet)", peer.sent_us,
+                     std::max(peer.sent_us, request_.ended_us));
   }
-  add_own(name, peer.sent_us, peer.answered_us);
-  const std::uint64_t whole_us = peer.answered_us - peer.sent_us;
-  const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower.held_us, whole_us);
+  add_local(name, peer.sent_us, peer.answered_us);
+  const std::uint64_t round_trip_us = peer.answered_us - peer.sent_us;
+  const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower.held_us, round_trip_us);
   const std::uint64_t sync_us = std::min<std::uint64_t>(peer.follower.sync_us, held_us);
   if (sync_us == 0) return;
-  const std::uint64_t from_us = peer.sent_us + (whole_us - held_us) / 2 + (held_us - sync_us) / 2;
+  const std::uint64_t from_us =
+      peer.sent_us + (round_trip_us - held_us) / 2 + (held_us - sync_us) / 2;
   add("write and fsync", peer.id, 3, from_us, from_us + sync_us);
 }
 
 // Nests the leader's steps in the current step. Their times come from another node and may be
 // wrong, so they are clamped to the current step.
 inline void Steps::add_leader(const std::vector<TraceStep>& steps, std::uint64_t sent_us) {
-  constexpr std::uint32_t kDeepest = 8;
+  constexpr std::uint32_t kMaxDepth = 8;
   if (steps.empty()) return;
-  const std::uint64_t whole_us = at_us_ - sent_us;
-  const std::uint64_t held_us = std::min(steps.front().took_us, whole_us);
-  const std::uint64_t from_us = sent_us + (whole_us - held_us) / 2;
+  const std::uint64_t round_trip_us = at_us_ - sent_us;
+  const std::uint64_t held_us = std::min(steps.front().took_us, round_trip_us);
+  const std::uint64_t from_us = sent_us + (round_trip_us - held_us) / 2;
   for (const TraceStep& step : steps) {
     const std::uint64_t begin_us = std::min(step.begin_us, held_us);
     const std::uint64_t took_us = std::min(step.took_us, held_us - begin_us);
-    add(step.name, step.node, 2 + std::min(step.depth, kDeepest), from_us + begin_us,
+    add(step.name, step.node, 2 + std::min(step.depth, kMaxDepth), from_us + begin_us,
         from_us + begin_us + took_us);
   }
 }
@@ -223,10 +224,10 @@ inline void add_write(Steps& steps, const EntryTimes& times, std::uint64_t ended
   steps.next("wait for other writes", sent_us);
   steps.next("replicate", times.committed_us);
   if (times.synced_us != 0) {
-    steps.add_own("write and fsync", times.writing_us, times.synced_us);
+    steps.add_local("write and fsync", times.writing_us, times.synced_us);
   } else if (times.writing_us != 0) {
-    steps.add_own("write and fsync (not complete yet)", times.writing_us,
-                  std::max(times.writing_us, ended_us));
+    steps.add_local("write and fsync (not complete yet)", times.writing_us,
+                    std::max(times.writing_us, ended_us));
   }
   for (const PeerTimes& peer : times.peers) steps.add_peer(peer);
   steps.next("apply", times.applied_us);
@@ -272,7 +273,7 @@ class RaftRecorder final : public RaftListener {
 
   // Starts to record. Recording stops when end() was called once for each begin().
   void begin() {
-    ++recordings_;
+    ++active_recordings_;
     listen_if_needed();
   }
   void end();
@@ -294,7 +295,7 @@ class RaftRecorder final : public RaftListener {
 
   // ---- Other listeners
   // Forwards all Raft events to `listener` as well. Null ends the forwarding.
-  void pass_on_to(RaftListener* listener) {
+  void forward_events_to(RaftListener* listener) {
     listener_ = listener;
     listen_if_needed();
   }
@@ -302,8 +303,8 @@ class RaftRecorder final : public RaftListener {
   // ---- RaftListener
   void on_event(const RaftEvent& event) override {
     if (listener_ != nullptr) listener_->on_event(event);
-    if (!rpcs_.empty()) follow_rpcs(event);
-    if (recordings_ == 0) return;
+    if (!rpcs_.empty()) update_rpc_times(event);
+    if (active_recordings_ == 0) return;
     record({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
   }
   void on_request(const RequestEvent& event) override;
@@ -324,7 +325,7 @@ class RaftRecorder final : public RaftListener {
  private:
   static constexpr std::size_t kMaxRpcs = 256;
 
-  struct Recorded {
+  struct RecordedEvent {
     RaftEvent::Kind what{};
     std::uint64_t at_us = 0;
     GroupId group = {};
@@ -356,24 +357,26 @@ class RaftRecorder final : public RaftListener {
     rpcs_.push_back({group, append.entries.back().index, now_us()});
     listen_if_needed();
   }
-  void follow_rpcs(const RaftEvent& event);
-  [[nodiscard]] std::optional<raft::FollowerTimes> answer(GroupId group, Index match_index);
-  void record(const Recorded& event) {
+  void update_rpc_times(const RaftEvent& event);
+  [[nodiscard]] std::optional<raft::FollowerTimes> take_follower_times(GroupId group,
+                                                                       Index match_index);
+  void record(const RecordedEvent& event) {
     if (ring_.size() < kMaxEvents) return ring_.push_back(event);
     ring_[next_] = event;
     next_ = (next_ + 1) % kMaxEvents;
   }
   [[nodiscard]] std::vector<PeerTimes> peers_of(const RequestStep& step) const;
-  static void add(const Recorded& event, Index index, std::uint64_t& write_id, EntryTimes& times);
+  static void add(const RecordedEvent& event, Index index, std::uint64_t& write_id,
+                  EntryTimes& times);
   void listen_if_needed() {
-    is_listening = recordings_ != 0 || !rpcs_.empty() || listener_ != nullptr;
+    is_listening = active_recordings_ != 0 || !rpcs_.empty() || listener_ != nullptr;
   }
 
   Clock clock_;
   NodeId self_;
   RaftListener* listener_ = nullptr;
-  std::size_t recordings_ = 0;
-  std::vector<Recorded> ring_;
+  std::size_t active_recordings_ = 0;
+  std::vector<RecordedEvent> ring_;
   std::size_t next_ = 0;  // position of the oldest event, once `ring_` is full
   std::deque<Rpc> rpcs_;
 
@@ -387,7 +390,7 @@ class RaftRecorder final : public RaftListener {
 // =================================================================================================
 
 inline void RaftRecorder::end() {
-  if (--recordings_ == 0) {
+  if (--active_recordings_ == 0) {
     ring_.clear();
     next_ = 0;
     requests_.clear();
@@ -402,7 +405,7 @@ inline void RaftRecorder::on_received(GroupId group, const raft::Message& messag
     return;
   }
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body);
-  if (reply == nullptr || recordings_ == 0) return;
+  if (reply == nullptr || active_recordings_ == 0) return;
   record({.what = RaftEvent::Kind::kAnswered,
           .at_us = now_us(),
           .group = group,
@@ -416,16 +419,16 @@ inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
   if (listener_ != nullptr) listener_->on_sending(group, message);
   if (auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body)) {
     if (rpcs_.empty() || !reply->success) return;
-    reply->times = answer(group, reply->match_index).value_or(raft::FollowerTimes{});
+    reply->times = take_follower_times(group, reply->match_index).value_or(raft::FollowerTimes{});
     return;
   }
   auto* append = std::get_if<raft::AppendEntries>(&message.body);
-  if (append == nullptr || recordings_ == 0) return;
-  Recorded sent{.what = RaftEvent::Kind::kSent,
-                .at_us = now_us(),
-                .group = group,
-                .peer = message.to,
-                .round = append->round};
+  if (append == nullptr || active_recordings_ == 0) return;
+  RecordedEvent sent{.what = RaftEvent::Kind::kSent,
+                     .at_us = now_us(),
+                     .group = group,
+                     .peer = message.to,
+                     .round = append->round};
   if (!append->entries.empty()) {
     append->asks_for_times = true;
     sent.first = append->entries.front().index;
@@ -440,7 +443,7 @@ inline EntryTimes RaftRecorder::times_of(GroupId group, Index index, std::uint64
   EntryTimes times;
   std::uint64_t write_id = 0;
   for (std::size_t i = 0; i < ring_.size(); ++i) {
-    const Recorded& event = ring_[(next_ + i) % ring_.size()];
+    const RecordedEvent& event = ring_[(next_ + i) % ring_.size()];
     if (event.group == group && event.at_us >= since_us) add(event, index, write_id, times);
   }
   return times;
@@ -448,7 +451,7 @@ inline EntryTimes RaftRecorder::times_of(GroupId group, Index index, std::uint64
 
 // Adds the event's time to `times` if it concerns entry `index`. Only the first event of each kind
 // counts. `write_id` remembers, between calls, which disk write contains the entry.
-inline void RaftRecorder::add(const Recorded& event, Index index, std::uint64_t& write_id,
+inline void RaftRecorder::add(const RecordedEvent& event, Index index, std::uint64_t& write_id,
                               EntryTimes& times) {
   const auto set = [&](std::uint64_t& at_us, bool includes) {
     if (at_us == 0 && includes) at_us = event.at_us;
@@ -483,11 +486,11 @@ inline void RaftRecorder::add(const Recorded& event, Index index, std::uint64_t&
 // ---- Requests -----------------------------------------------------------------------------------
 
 inline void RaftRecorder::on_request(const RequestEvent& event) {
-  if (event.request == 0 || recordings_ == 0) return;
+  if (event.request == 0 || active_recordings_ == 0) return;
   std::vector<RequestStep>& steps = requests_[event.request].steps;
-  const bool describes =
+  const bool updates_last_step =
       event.kind == RequestEvent::Kind::kConfirmed || event.kind == RequestEvent::Kind::kAnswered;
-  if (!describes) {
+  if (!updates_last_step) {
     const bool continues = !steps.empty() && steps.back().kind == event.kind;
     if (!continues) steps.push_back({event.kind, now_us(), event.group});
   } else if (!steps.empty()) {
@@ -515,7 +518,7 @@ inline RequestTimes RaftRecorder::times_of(std::uint64_t id, const AnsweredReque
 inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) const {
   std::vector<PeerTimes> peers;
   for (std::size_t i = 0; i < ring_.size(); ++i) {
-    const Recorded& event = ring_[(next_ + i) % ring_.size()];
+    const RecordedEvent& event = ring_[(next_ + i) % ring_.size()];
     if (event.group != step.group || event.at_us < step.began_us || event.round < step.round) {
       continue;
     }
@@ -554,7 +557,7 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request,
 
 // ---- A follower ---------------------------------------------------------------------------------
 
-inline void RaftRecorder::follow_rpcs(const RaftEvent& event) {
+inline void RaftRecorder::update_rpc_times(const RaftEvent& event) {
   if (event.kind == RaftEvent::Kind::kLeaderChanged) {
     std::erase_if(rpcs_, [&](const Rpc& each) { return each.group == event.group; });
     return listen_if_needed();
@@ -574,7 +577,8 @@ inline void RaftRecorder::follow_rpcs(const RaftEvent& event) {
 
 // Returns the timings for a reply that acknowledges `match_index`, and forgets the acknowledged
 // messages. If there are several, the timings are those of the last one.
-inline std::optional<raft::FollowerTimes> RaftRecorder::answer(GroupId group, Index match_index) {
+inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(GroupId group,
+                                                                            Index match_index) {
   std::optional<raft::FollowerTimes> times;
   const std::uint64_t now = now_us();
   const auto duration = [](std::uint64_t begin_us, std::uint64_t end_us) {

@@ -29,7 +29,7 @@ class RecordWriter {
     const ClusterChanges::OtherNodes& other_nodes;
     ClusterChanges& changes;
     Replica& system;
-    std::function<bool(NodeId)> reaches;
+    std::function<bool(NodeId)> can_reach;
     std::string fresh_cluster_id;  // the id for a cluster that has none yet
   };
 
@@ -45,7 +45,7 @@ class RecordWriter {
         membership_.proposal(node_.fresh_cluster_id, stamp_ms());
     if (next && node_.config.sql.is_restored) next->has_restored_sql = true;
     if (!next && !node_.placement.map()) return propose_map();  // the map precedes any join
-    if (!next) next = membership_.upgraded(node_.reaches);
+    if (!next) next = membership_.upgraded(node_.can_reach);
     if (!next) next = node_.changes.next_record(stamp_ms());
     if (!next) next = with_sql_founder();
     if (!next) return propose_map();
@@ -54,22 +54,23 @@ class RecordWriter {
   // Bootstraps the SQL group if the membership record names this node as its founder. It first
   // checks again that no other member has SQL entries, because this node may run on an old copy of
   // its disk. Call it every tick.
-  void found_sql() {
+  void bootstrap_sql() {
     if (lacks_sql_members() &&
-        membership_.record()->sql_founder == membership_.self().incarnation && others_await_sql())
+        membership_.record()->sql_founder == membership_.self().incarnation &&
+        others_have_empty_sql_log())
       sql_->found_alone();
   }
 
  private:
   void propose_map() {
     Placement::Overrides overrides = node_.changes.overrides();
-    overrides.wants_sql = node_.config.sql.enabled && membership_.has_seen_all();
+    overrides.wants_sql = node_.config.sql.enabled && membership_.has_seen_all_founders();
     const ShardMap wanted = node_.placement.wanted_map(overrides);
     if (node_.placement.map() != wanted)
       propose(OperationType::kSetShardMap, codec::encode(wanted));
   }
   // Returns whether all other members have just reported an SQL group without entries.
-  [[nodiscard]] bool others_await_sql() const {
+  [[nodiscard]] bool others_have_empty_sql_log() const {
     return std::ranges::all_of(membership_.members(), [this](const auto& member) {
       if (member.first == membership_.self().node_id) return true;
       const NodeStatus status = node_.other_nodes.fresh_status(member.first).value_or(NodeStatus{});
@@ -83,7 +84,7 @@ class RecordWriter {
   // Returns a membership record that names this node as the founder of the SQL group. Returns
   // nullopt if the group has begun, or if its founder is still a member.
   [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
-    if (!lacks_sql_members() || !others_await_sql()) return std::nullopt;
+    if (!lacks_sql_members() || !others_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next = *membership_.record();
     for (const auto& [member, info] : next.members) {
       const bool is_founder = next.sql_founder != 0 && info.incarnation == next.sql_founder;

@@ -25,10 +25,10 @@ namespace seshat {
 
 namespace recovery_detail {
 
-[[nodiscard]] inline ClusterMembership sole_member(ClusterMembership record,
-                                                   const NodeIdentity& identity,
-                                                   const std::string& cluster_id,
-                                                   std::uint64_t now_ms) {
+[[nodiscard]] inline ClusterMembership with_sole_member(ClusterMembership record,
+                                                        const NodeIdentity& identity,
+                                                        const std::string& cluster_id,
+                                                        std::uint64_t now_ms) {
   NodeInfo self = record.members[identity.id];
   const auto founder = identity.origin.founders.find(identity.id);
   if (self.addr.empty() && founder != identity.origin.founders.end()) self.addr = founder->second;
@@ -81,8 +81,8 @@ namespace recovery_detail {
     if (done && info.kind == GroupKind::kData && has_replica(info.id))
       done = shards.add(info.id, survivor.groups.at(info.id));
   }
-  if (done) done = shards.settle_transactions();
-  if (done) done = shards.settle_keys();
+  if (done) done = shards.resolve_transactions();
+  if (done) done = shards.assign_keys();
   for (const GroupInfo& shard : map.shards) {
     if (!has_replica(shard.id)) map.retired.push_back(shard.id);
   }
@@ -167,8 +167,8 @@ Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& 
   const auto old = read_membership(records);
   Result<ShardMap> map = newest_map(survivor);
   if (!old || !map) return old ? map.error() : old.error();
-  ClusterMembership record = recovery_detail::sole_member(old->value_or(ClusterMembership{}),
-                                                          survivor.identity, cluster_id, now_ms);
+  ClusterMembership record = recovery_detail::with_sole_member(
+      old->value_or(ClusterMembership{}), survivor.identity, cluster_id, now_ms);
   const NodeId self = survivor.identity.id;
   RecoveryPlan plan;
   plan.identity = survivor.identity;

@@ -67,8 +67,8 @@ class Shard final : public Group {
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.joins;
     with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
     Group::start(std::move(with));
-    last_restored_ = raft().log().last_index();
-    started_ms_ = current_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
+    last_restored_index_ = raft().log().last_index();
+    started_ms_ = caught_up_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
     measured_index_ = raft().last_applied();
   }
   void set_key_event_classes(KeyEventClasses classes) { machine_.set_event_classes(classes); }
@@ -81,7 +81,7 @@ class Shard final : public Group {
     machine_.uses().set_now(environment_.clock.now_ms());
     lag_.note(environment_.clock.now_ms(), raft().leader() != NodeId{}, known_commit_index(),
               raft().last_applied());
-    if (behind_ms() <= kMaxBehindMs) current_at_ms_ = environment_.clock.now_ms();
+    if (behind_ms() <= kMaxBehindMs) caught_up_at_ms_ = environment_.clock.now_ms();
     stall_.note(environment_.clock.now_ms(),
                 raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
                 raft().commit_index());
@@ -123,7 +123,7 @@ class Shard final : public Group {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
     // A restarted node does not know what it has led.
     const bool may_have_led =
-        last_restored_ != Index{} && environment_.clock.now_ms() < started_ms_ + 60'000;
+        last_restored_index_ != Index{} && environment_.clock.now_ms() < started_ms_ + 60'000;
     return was_leader_ || may_have_led ||
            (led_until_ms_ != 0 && ago_ms <= std::max(ms, has_led_keys_ ? kLongestScanMs : 0));
   }
@@ -194,14 +194,14 @@ class Shard final : public Group {
   }
 
  private:
-  // A node that lags by more than kMaxBehindMs for kMaxUnheardMs invalidates its clients' caches.
+  // A node that lags by more than kMaxBehindMs for kMaxStaleCacheMs invalidates its clients' caches.
   static constexpr std::uint64_t kMaxBehindMs = 1000;
-  static constexpr std::uint64_t kMaxUnheardMs = 2000;
+  static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
 
   // Passes key events to Environment::notify. It skips those of entries that were in the log at
   // startup, because these may be applied for the second time.
   void report(const std::vector<KeyEvent>& events) const {
-    const auto first = std::ranges::upper_bound(events, last_restored_, {}, &KeyEvent::index);
+    const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
     environment_.notify(id_, {first, events.end()});
   }
   Index append(Operation&& operation, Waiter& waiter);
@@ -230,7 +230,7 @@ class Shard final : public Group {
     expiry_.found(found);
     std::vector<std::string> numbers;
     for (std::size_t entry = 0; entry < found.entries(); ++entry)
-      (void)propose(removal_of(found, numbers, entry), expiry_);
+      (void)propose(removal_operation(found, numbers, entry), expiry_);
   }
 
   const GroupId id_;
@@ -242,8 +242,9 @@ class Shard final : public Group {
   Term expiry_term_;  // the term in which expiry_ was last used
   ApplyLag lag_;
   CommitStall stall_;
-  Index last_restored_;              // the end of the log when this node started
-  std::uint64_t current_at_ms_ = 0;  // when this node was last caught up, or invalidated all caches
+  Index last_restored_index_;  // the end of the log when this node started
+  std::uint64_t caught_up_at_ms_ =
+      0;  // when this node was last caught up, or invalidated all caches
   std::uint64_t measured_at_ms_ = 0;
   Index measured_index_;
   std::uint64_t entries_per_sec_ = 0;
@@ -264,7 +265,7 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
     waiter.failed(Refusal::kNotLeader);
     return {};
   }
-  if (LockQueue::is_for(operation) && raft().is_leader())
+  if (LockQueue::applies_to(operation) && raft().is_leader())
     return locks_.propose(std::move(operation), waiter);
   return append(std::move(operation), waiter);
 }
@@ -278,12 +279,12 @@ inline Index Shard::append(Operation&& operation, Waiter& waiter) {
 // ---- Clients that cache values ------------------------------------------------------------------
 
 // Returns the keys that have changed since the last call. A node that is cut off does not learn of
-// changes, so it reports all keys as changed every kMaxUnheardMs until it has caught up.
+// changes, so it reports all keys as changed every kMaxStaleCacheMs until it has caught up.
 inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed = machine_.changes().take(raft().last_applied());
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (now_ms - current_at_ms_ <= kMaxUnheardMs) return changed;
-  current_at_ms_ = now_ms;
+  if (now_ms - caught_up_at_ms_ <= kMaxStaleCacheMs) return changed;
+  caught_up_at_ms_ = now_ms;
   changed.add_all();
   return changed;
 }

@@ -70,33 +70,33 @@ class ShardReports final : public KeyReports {
 
   // ---- for the clients of this node
   [[nodiscard]] bool report_gained_keys(GroupId id) override {
-    want(id, &Wants::gained, true);
+    want(id, &WantedReports::gained, true);
     return shards_[id].report_gained_keys();
   }
   [[nodiscard]] bool report_changed_keys(GroupId id) override {
-    OfShard& group = of(id);
+    ShardState& group = state_of(id);
     if (!group.own.changed && !placement_.has_replica(id)) {
-      group.awaits_changes_until_ms = clock_.now_ms() + kMaxStartMs;
+      group.awaits_changes_until_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
-    want(id, &Wants::changed, true);
+    want(id, &WantedReports::changed, true);
     return shards_[id].report_changed_keys() && !awaits_changes(group);
   }
   void ignore_changed_keys(GroupId id) override {
-    OfShard& group = of(id);
+    ShardState& group = state_of(id);
     if (group.own.changed) group.changed = {};
-    want(id, &Wants::changed, false);
+    want(id, &WantedReports::changed, false);
     const auto wants = [](const auto& listener) { return listener.second.wants.changed; };
     if (std::ranges::none_of(group.listeners, wants)) shards_[id].ignore_changed_keys();
   }
   [[nodiscard]] GainedKeys take_gained_keys(GroupId id) override {
     if (!placement_.is_placed(id)) return shards_[id].take_gained_keys();
     collect(id);
-    return std::exchange(of(id).gained, {});
+    return std::exchange(state_of(id).gained, {});
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
     if (!placement_.is_placed(id)) return shards_[id].take_changed_keys();
     collect(id);
-    return std::exchange(of(id).changed, {});
+    return std::exchange(state_of(id).changed, {});
   }
 
   // ---- events
@@ -108,54 +108,54 @@ class ShardReports final : public KeyReports {
   void heard(NodeId from, const NodeStatus& status);
   // Handles a change of the shard's placement. Call it when Placement::refresh() has returned `id`.
   void placement_changed(GroupId id) {
-    OfShard& group = of(id);
+    ShardState& group = state_of(id);
     const std::uint64_t number = placement_.replica_number(id);
-    if (std::exchange(group.replica_number, number) != number) group.has_missed = true;
+    if (std::exchange(group.replica_number, number) != number) group.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
-    is_dirty_ = is_dirty_ || (number == 0 && group.own != Wants{});
+    is_dirty_ = is_dirty_ || (number == 0 && group.own != WantedReports{});
   }
   void tick();
   void end_iteration() {
     if (!has_listeners_) return;
     for (const auto& shard : shards_.shards()) {
-      if (!of(shard->id()).listeners.empty()) collect(shard->id());
+      if (!state_of(shard->id()).listeners.empty()) collect(shard->id());
     }
   }
 
   // ---- this node's status
   void add_to(NodeStatus& own) {
     for (GroupStatus& status : own.groups) {
-      status.wants_gained_keys = status.lacks_replica && of(status.group).own.gained;
-      status.wants_changed_keys = status.lacks_replica && of(status.group).own.changed;
+      status.wants_gained_keys = status.lacks_replica && state_of(status.group).own.gained;
+      status.wants_changed_keys = status.lacks_replica && state_of(status.group).own.changed;
     }
   }
   // Returns whether this node's status must be sent again, and clears that flag.
   [[nodiscard]] bool take_dirty() { return std::exchange(is_dirty_, false); }
 
  private:
-  static constexpr std::uint64_t kSignOfLifeMs = 500;
+  static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
   static constexpr std::uint64_t kMaxSilenceMs = 2'000;
   // An old leader sends events for this long, because it may apply its last entries as a follower.
   static constexpr std::uint64_t kOverlapMs = 1'000;
-  static constexpr std::uint64_t kMaxStartMs = 200;
+  static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
   static constexpr std::size_t kMaxReportBytes = 64 << 10;
 
-  struct Wants {
+  struct WantedReports {
     bool gained = false;
     bool changed = false;
-    friend bool operator==(const Wants&, const Wants&) = default;
+    friend bool operator==(const WantedReports&, const WantedReports&) = default;
   };
   struct Listener {
-    Wants wants;
-    Wants served = {};         // what the last report covered
-    std::uint64_t number = 0;  // sequence number of the last report
+    WantedReports wants;
+    WantedReports served = {};  // what the last report covered
+    std::uint64_t number = 0;   // sequence number of the last report
     std::uint64_t sent_ms = 0;
   };
-  struct OfShard {
-    Wants own;
+  struct ShardState {
+    WantedReports own;
     GainedKeys gained;  // keys that the clients of this node have not taken yet
     ChangedKeys changed;
-    bool has_missed = false;
+    bool has_missed_reports = false;
     std::uint64_t replica_number = 1;
     Index delivered;  // the last entry whose events were delivered
     // State on the leader
@@ -164,32 +164,32 @@ class ShardReports final : public KeyReports {
     // State on a node without a replica: the last report that it received
     Term term;
     std::uint64_t number = 0;
-    std::uint64_t heard_ms = 0;
+    std::uint64_t last_report_ms = 0;
     std::uint64_t awaits_changes_until_ms = 0;
   };
 
-  [[nodiscard]] OfShard& of(GroupId id) { return groups_.at(id.value); }
-  void want(GroupId id, bool Wants::* what, bool is_wanted) {
-    const bool has_changed = std::exchange(of(id).own.*what, is_wanted) != is_wanted;
+  [[nodiscard]] ShardState& state_of(GroupId id) { return groups_.at(id.value); }
+  void want(GroupId id, bool WantedReports::* what, bool is_wanted) {
+    const bool has_changed = std::exchange(state_of(id).own.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
     is_dirty_ = true;
-    of(id).heard_ms = clock_.now_ms();
+    state_of(id).last_report_ms = clock_.now_ms();
   }
   // Returns whether the first caching client still waits for the leader's first report. That client
   // has cached nothing yet, so the report need not invalidate anything.
-  [[nodiscard]] bool awaits_changes(const OfShard& group) const {
+  [[nodiscard]] bool awaits_changes(const ShardState& group) const {
     return clock_.now_ms() < group.awaits_changes_until_ms;
   }
   // Makes the shard collect the keys that `wants` selects. Returns false if the entries that are
   // being applied right now will be missed.
-  [[nodiscard]] bool listen(GroupId id, Wants wants) {
+  [[nodiscard]] bool listen(GroupId id, WantedReports wants) {
     const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
     return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
   }
   void collect(GroupId id);
   [[nodiscard]] static ShardReport report_of(const GainedKeys& gained, const ChangedKeys& changed,
-                                             Wants wants);
-  void keep(OfShard& group, GainedKeys&& gained, ChangedKeys&& changed) {
+                                             WantedReports wants);
+  void keep_for_local_clients(ShardState& group, GainedKeys&& gained, ChangedKeys&& changed) {
     if (group.own.gained && !gained.empty()) group.gained.add(std::move(gained));
     if (group.own.changed && !changed.empty()) group.changed.add(std::move(changed));
   }
@@ -204,7 +204,7 @@ class ShardReports final : public KeyReports {
   ClusterMember& cluster_;
   const Clock& clock_;
   const bool redirects_;
-  std::array<OfShard, kMaxGroups> groups_;
+  std::array<ShardState, kMaxGroups> groups_;
   bool has_listeners_ = false;
   bool is_dirty_ = false;
 };
@@ -216,9 +216,9 @@ class ShardReports final : public KeyReports {
 // ---- Keys ---------------------------------------------------------------------------------------
 
 inline void ShardReports::collect(GroupId id) {
-  OfShard& group = of(id);
-  if (group.has_missed && listen(id, group.own)) {
-    group.has_missed = false;
+  ShardState& group = state_of(id);
+  if (group.has_missed_reports && listen(id, group.own)) {
+    group.has_missed_reports = false;
     group.gained.has_all = group.own.gained;
     if (group.own.changed && !awaits_changes(group)) group.changed.add_all();
   }
@@ -226,15 +226,15 @@ inline void ShardReports::collect(GroupId id) {
   ChangedKeys changed = shards_[id].take_changed_keys();
   if (!placement_.has_replica(id)) return;
   for (auto& [node, listener] : group.listeners) {
-    const bool is_due =
-        listener.served != listener.wants || clock_.now_ms() >= listener.sent_ms + kSignOfLifeMs;
+    const bool is_due = listener.served != listener.wants ||
+                        clock_.now_ms() >= listener.sent_ms + kKeepaliveIntervalMs;
     if (!is_due && gained.empty() && changed.empty()) continue;
     if (listener.served != listener.wants && !listen(id, listener.wants)) {
       listener.served = {};
       continue;
     }
     ShardReport report = report_of(gained, changed, listener.wants);
-    const Wants served = std::exchange(listener.served, listener.wants);
+    const WantedReports served = std::exchange(listener.served, listener.wants);
     report.has_all_gained = report.has_all_gained || served.gained != listener.wants.gained;
     report.has_all_changed = report.has_all_changed || served.changed != listener.wants.changed;
     report.group = id;
@@ -243,26 +243,26 @@ inline void ShardReports::collect(GroupId id) {
     listener.sent_ms = clock_.now_ms();
     if (shards_[id].raft().is_leader()) send(node, report);
   }
-  keep(group, std::move(gained), std::move(changed));
+  keep_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
 inline ShardReport ShardReports::report_of(const GainedKeys& gained, const ChangedKeys& changed,
-                                           Wants wants) {
-  constexpr std::size_t kBytesOfKey = 16;  // bytes per key, in addition to its name
+                                           WantedReports wants) {
+  constexpr std::size_t kKeyOverheadBytes = 16;  // bytes per key, in addition to its name
   ShardReport report;
   std::size_t size_bytes = 0;
   if (wants.gained) {
     report.has_all_gained = gained.has_all;
-    for (const auto* entry : gained.in_turn()) {
+    for (const auto* entry : gained.in_fill_order()) {
       report.gained.push_back({entry->first.first, entry->first.second, entry->second});
-      size_bytes += entry->first.second.size() + kBytesOfKey;
+      size_bytes += entry->first.second.size() + kKeyOverheadBytes;
     }
   }
   if (wants.changed) {
     report.has_all_changed = changed.has_all();
     for (const auto& [key, index] : changed.keys()) {
       report.changed.push_back(key);
-      size_bytes += key.size() + kBytesOfKey;
+      size_bytes += key.size() + kKeyOverheadBytes;
     }
   }
   return size_bytes <= kMaxReportBytes ? report : ShardReport{{}, {}, 0, true, true};
@@ -275,12 +275,12 @@ inline void ShardReports::receive(std::string_view body) {
   if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
     return;
   deliver(report.group, report.events);
-  OfShard& group = of(report.group);
+  ShardState& group = state_of(report.group);
   if (report.number == 0 || placement_.has_replica(report.group)) return;
   const bool follows = report.term == group.term && report.number == group.number + 1;
   group.term = report.term;
   group.number = report.number;
-  group.heard_ms = clock_.now_ms();
+  group.last_report_ms = clock_.now_ms();
   GainedKeys gained{.keys = {}, .has_all = report.has_all_gained || !follows};
   for (ShardReport::Gain& each : report.gained) {
     gained.add({each.database, std::move(each.key)}, each.gain);
@@ -290,15 +290,15 @@ inline void ShardReports::receive(std::string_view body) {
   if (report.has_all_changed) group.awaits_changes_until_ms = 0;
   if ((report.has_all_changed || !follows) && !is_awaited) changed.add_all();
   for (const std::string& key : report.changed) changed.add(key, {});
-  keep(group, std::move(gained), std::move(changed));
+  keep_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
 inline void ShardReports::heard(NodeId from, const NodeStatus& status) {
   for (const GroupStatus& theirs : status.groups) {
     if (!placement_.is_placed(theirs.group)) continue;
-    std::map<NodeId, Listener>& listeners = of(theirs.group).listeners;
-    const Wants wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
-    if (wants == Wants{} || !shards_[theirs.group].raft().is_leader()) {
+    std::map<NodeId, Listener>& listeners = state_of(theirs.group).listeners;
+    const WantedReports wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
+    if (wants == WantedReports{} || !shards_[theirs.group].raft().is_leader()) {
       listeners.erase(from);
     } else {
       Listener& listener = listeners[from];
@@ -314,16 +314,17 @@ inline void ShardReports::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   has_listeners_ = false;
   for (const auto& shard : shards_.shards()) {
-    OfShard& group = of(shard->id());
+    ShardState& group = state_of(shard->id());
     const bool leads = shard->raft().is_leader();
     if (leads) group.sends_events_until_ms = now_ms + kOverlapMs;
     std::erase_if(group.listeners, [&](const auto& listener) {
       return !leads || !cluster_.is_connected(listener.first);
     });
     has_listeners_ = has_listeners_ || !group.listeners.empty();
-    if (placement_.has_replica(shard->id()) || now_ms < group.heard_ms + kMaxSilenceMs) continue;
-    group.heard_ms = now_ms;
-    group.has_missed = group.own != Wants{};
+    if (placement_.has_replica(shard->id()) || now_ms < group.last_report_ms + kMaxSilenceMs)
+      continue;
+    group.last_report_ms = now_ms;
+    group.has_missed_reports = group.own != WantedReports{};
   }
 }
 
@@ -333,7 +334,7 @@ inline void ShardReports::tick() {
 inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) {
   deliver(id, events);
   const raft::Raft& raft = shards_[id].raft();
-  const bool sends = raft.is_leader() || clock_.now_ms() < of(id).sends_events_until_ms;
+  const bool sends = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
   if (!placement_.is_placed(id) || !sends) return;
   std::vector<NodeId> receivers;
   for (const auto& [node, addr] : cluster_.other_nodes()) {
@@ -352,15 +353,15 @@ inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) 
 
 inline void ShardReports::deliver(GroupId id, std::span<const KeyEvent> events) {
   if (events.empty()) return;
-  const Index before = of(id).delivered;
-  of(id).delivered = std::max(before, events.back().index);
+  const Index before = state_of(id).delivered;
+  state_of(id).delivered = std::max(before, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= before) continue;
     const bool only_on_master = redirects_ && event.kind == KeyEvent::Kind::kChange &&
                                 cluster_.routing().is_sharded(event.database);
     if (only_on_master && !shards_[id].has_appended(event.index)) continue;
     visit_notifications(event, shards_[id].key_event_classes(), [&](const auto&... message) {
-      publishing_.publish_here(id, event.index, event.after, message...);
+      publishing_.publish_locally(id, event.index, event.after, message...);
     });
   }
 }

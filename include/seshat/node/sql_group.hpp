@@ -64,7 +64,7 @@ class SqlGroup final : public Group, public sql::Group {
     replica_->plan_transfers({[this](NodeId to) { request_transfer(to); },
                               [this] { return view().transfer_to.has_value(); },
                               [this](NodeId node) { return is_candidate(node); }});
-    publish();
+    publish_view();
   }
 
   // ---- the event loop
@@ -77,27 +77,27 @@ class SqlGroup final : public Group, public sql::Group {
   // message is sent, because a vote or a leadership transfer gives up this node's lease.
   void end_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->readable({});  // keeps the lease alive
-    publish();
+    publish_view();
     replica_->pump();
-    publish();
-    release_copied();
+    publish_view();
+    complete_copy_waiters();
   }
   void begin_stop() override {
     const std::lock_guard lock(mutex_);
     view_.is_stopping = is_stopping_ = true;
   }
   void receive(NodeId from, const EncodedMessage& message) {
-    tell([&](Listener& listener) { listener.received(from, message); });
+    notify_listener([&](Listener& listener) { listener.received(from, message); });
   }
   // Offers a message to the listener without waiting for the event loop. If it returns false, pass
   // the message to receive(). Any thread may call it.
   [[nodiscard]] bool receive_now(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
-    tell([&](Listener& listener) { is_taken = listener.received_early(from, message); });
+    notify_listener([&](Listener& listener) { is_taken = listener.received_early(from, message); });
     return is_taken;
   }
   void peer_down(NodeId peer) {
-    tell([&](Listener& listener) { listener.disconnected(peer); });
+    notify_listener([&](Listener& listener) { listener.disconnected(peer); });
   }
   void add_to(GroupStatus& status) const override {
     status.digests = machine_.digests().read();
@@ -149,8 +149,8 @@ class SqlGroup final : public Group, public sql::Group {
     constexpr std::size_t kMaxWaiting = 1024;
     const std::lock_guard lock(mutex_);
     if (term != view_.term) return;
-    if (uncopied_.size() == kMaxWaiting) uncopied_.pop_back();
-    uncopied_.push_back({{}, std::move(done)});
+    if (copy_waiters_.size() == kMaxWaiting) copy_waiters_.pop_back();
+    copy_waiters_.push_back({{}, std::move(done)});
   }
   void set_replicas(Term term, std::vector<NodeId> replicas) override {
     const std::lock_guard lock(mutex_);
@@ -161,10 +161,10 @@ class SqlGroup final : public Group, public sql::Group {
     candidates_ = std::move(candidates);
   }
   void request_transfer(std::optional<NodeId> to) override {
-    constexpr std::uint64_t kRequestMs = 5'000;
+    constexpr std::uint64_t kTransferTimeoutMs = 5'000;
     const std::lock_guard lock(mutex_);
     if (view_.leader == view_.self) view_.transfer_to = to;
-    transfer_until_ms_ = environment_.clock.now_ms() + kRequestMs;
+    transfer_until_ms_ = environment_.clock.now_ms() + kTransferTimeoutMs;
   }
   void transfer_leadership(NodeId to) override {
     environment_.post([this, to] {
@@ -183,7 +183,7 @@ class SqlGroup final : public Group, public sql::Group {
 
  private:
   // A pending call of await_copies().
-  struct Uncopied {
+  struct CopyWaiter {
     Index index;  // the commit index to wait for; 0: the loop has not set it yet
     std::function<void()> done;
   };
@@ -199,12 +199,12 @@ class SqlGroup final : public Group, public sql::Group {
            std::ranges::count(candidates_, node) != 0;
   }
   template <class Call>
-  void tell(const Call& call) {
+  void notify_listener(const Call& call) {
     const std::lock_guard lock(listener_mutex_);
     if (listener_ != nullptr) call(*listener_);
   }
-  void publish();
-  void release_copied();
+  void publish_view();
+  void complete_copy_waiters();
   void committed(const sql::WalLog& log, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool is_routine = leads() && log.current() == view_.log.current() &&
@@ -212,13 +212,13 @@ class SqlGroup final : public Group, public sql::Group {
     view_.log = log;
     applied_term_ = applied_term;
     lock.unlock();
-    if (!is_routine) tell([](Listener& listener) { listener.view_changed(); });
+    if (!is_routine) notify_listener([](Listener& listener) { listener.view_changed(); });
   }
 
   const Environment environment_;
   SqlMachine machine_{[this](const sql::WalLog& log, Term term) { committed(log, term); }};
   CallbackWaiters waiters_;
-  Index announced_;  // the commit index at the last tick
+  Index announced_commit_index_;  // the commit index at the last tick
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
   std::atomic<bool> lease_was_used_{false};
@@ -231,7 +231,7 @@ class SqlGroup final : public Group, public sql::Group {
   std::uint64_t transfer_until_ms_ = 0;
   std::vector<NodeId> replicas_;
   std::vector<NodeId> candidates_;
-  std::deque<Uncopied> uncopied_;
+  std::deque<CopyWaiter> copy_waiters_;
 
   std::mutex listener_mutex_;
   Listener* listener_ = nullptr;
@@ -244,8 +244,8 @@ class SqlGroup final : public Group, public sql::Group {
 // Sends a new commit index to the followers. They replay only committed WAL, so the last commit of
 // a burst would otherwise wait for a heartbeat.
 inline void SqlGroup::tick() {
-  if (raft().is_leader() && announced_ != raft().commit_index()) {
-    announced_ = raft().commit_index();
+  if (raft().is_leader() && announced_commit_index_ != raft().commit_index()) {
+    announced_commit_index_ = raft().commit_index();
     for (const raft::PeerStatus& peer : raft().peers()) replica_->send_commit_index(peer.id);
   }
 }
@@ -263,23 +263,23 @@ inline void SqlGroup::observe(const raft::Configuration& roles,
 
 // Completes the calls of await_copies() whose entries a majority has. The primary counts regardless
 // of its Raft log, because it syncs its WAL before it sends it.
-inline void SqlGroup::release_copied() {
+inline void SqlGroup::complete_copy_waiters() {
   std::unique_lock lock(mutex_);
-  if (uncopied_.empty() || !raft().is_leader()) return;
-  for (auto at = uncopied_.rbegin(); at != uncopied_.rend() && at->index == Index{}; ++at) {
+  if (copy_waiters_.empty() || !raft().is_leader()) return;
+  for (auto at = copy_waiters_.rbegin(); at != copy_waiters_.rend() && at->index == Index{}; ++at) {
     at->index = raft().commit_index();
   }
   const std::vector<raft::PeerStatus> peers = raft().peers();
-  while (!uncopied_.empty()) {
-    const auto has_it = [&](const raft::PeerStatus& peer) {
+  while (!copy_waiters_.empty()) {
+    const auto has_entry = [&](const raft::PeerStatus& peer) {
       return std::ranges::count(replicas_, peer.id) != 0 &&
-             peer.match_index >= uncopied_.front().index;
+             peer.match_index >= copy_waiters_.front().index;
     };
     const auto copies =
-        std::ranges::count(view_.voters, view_.self) + std::ranges::count_if(peers, has_it);
+        std::ranges::count(view_.voters, view_.self) + std::ranges::count_if(peers, has_entry);
     if (static_cast<std::size_t>(copies) < raft::majority_of(view_.voters.size())) return;
-    const std::function<void()> done = std::move(uncopied_.front().done);
-    uncopied_.pop_front();
+    const std::function<void()> done = std::move(copy_waiters_.front().done);
+    copy_waiters_.pop_front();
     lock.unlock();
     done();
     lock.lock();
@@ -287,7 +287,7 @@ inline void SqlGroup::release_copied() {
 }
 
 // Copies the leader, term and lease from Raft for other threads. A sole voter's lease never ends.
-inline void SqlGroup::publish() {
+inline void SqlGroup::publish_view() {
   constexpr std::uint64_t kNever = ~std::uint64_t{0};
   const std::uint64_t now_ms = environment_.clock.now_ms();
   std::uint64_t until_ms = 0;
@@ -302,10 +302,10 @@ inline void SqlGroup::publish() {
   if (has_changed) {
     view_.transfer_to.reset();
     replicas_.clear();
-    uncopied_.clear();
+    copy_waiters_.clear();
   }
   lock.unlock();
-  if (has_changed) tell([](Listener& listener) { listener.view_changed(); });
+  if (has_changed) notify_listener([](Listener& listener) { listener.view_changed(); });
 }
 
 }  // namespace seshat

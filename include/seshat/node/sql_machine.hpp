@@ -44,10 +44,10 @@ class SqlMachine final : public StateMachine {
     sql::WalLog log = log_;
     const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
       HashedBatch hashed(batch);
-      const Result<bool> counts = apply_one(hashed, detail::payload(entry), log);
-      if (!counts) return counts.error();
+      const Result<bool> took_effect = apply_one(hashed, detail::payload(entry), log);
+      if (!took_effect) return took_effect.error();
       digests_.written(hashed.changes_hash());
-      return Outcome{Outcome::Kind::kInteger, *counts ? 1 : 0};
+      return Outcome{Outcome::Kind::kInteger, *took_effect ? 1 : 0};
     };
     auto outcomes =
         detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);

@@ -97,7 +97,7 @@ class StateCheck {
       Group& group = groups_[status.group];
       group.confirmed = std::max(group.confirmed, comparison.confirmed);
       if (!comparison.difference) continue;
-      note(status.group, *comparison.difference, now_ms);
+      record_difference(status.group, *comparison.difference, now_ms);
       if (!comparison.difference->is_outvoted) continue;
       return "group " + std::to_string(status.group.value) + ": with the log entries " +
              entries_of(comparison.difference->own) +
@@ -121,7 +121,7 @@ class StateCheck {
 
   struct Group {
     Index confirmed;
-    Index counted;  // the end of the last interval that was counted in differences_
+    Index last_counted_index;  // the end of the last interval that was counted in differences_
   };
 
   // Returns the recent digests of the other connected voters. Old reports are left out, because a
@@ -140,9 +140,9 @@ class StateCheck {
     }
     return reports;
   }
-  void note(GroupId group, const StateDifference& difference, std::uint64_t now_ms) {
-    if (difference.own.last <= groups_[group].counted) return;
-    groups_[group].counted = difference.own.last;
+  void record_difference(GroupId group, const StateDifference& difference, std::uint64_t now_ms) {
+    if (difference.own.last <= groups_[group].last_counted_index) return;
+    groups_[group].last_counted_index = difference.own.last;
     ++differences_;
     if (difference.is_outvoted || now_ms < next_warning_ms_) return;
     next_warning_ms_ = now_ms + kWarningIntervalMs;

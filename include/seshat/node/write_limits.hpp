@@ -44,7 +44,7 @@ class WriteLimits {
     const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
     if (reply_bytes > usual_reply_bytes)
-      reply_bytes = std::clamp(spare_bytes(), usual_reply_bytes, reply_bytes);
+      reply_bytes = std::clamp(max_oversize_bytes(), usual_reply_bytes, reply_bytes);
 
     using enum OperationType;
     const OperationType type = operation.type;
@@ -54,7 +54,7 @@ class WriteLimits {
     const std::size_t queued_bytes = TransactionQueue::size_of(operation.arguments);
     if (!is_request || queued_bytes <= usual_bytes) return true;
     const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
-    if (size_bytes <= spare_bytes()) return true;
+    if (size_bytes <= max_oversize_bytes()) return true;
     if (!is_transaction) return size_bytes <= usual_bytes;
     return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
            kv::is_proposable(operation, {kAnySize, kAnySize, usual_bytes, kAnySize,
@@ -64,7 +64,7 @@ class WriteLimits {
   // Writes the limits for steps and memory into the operation. The leader calls it. Every node
   // applies the entry, so the node with the least memory determines the memory limit.
   void stamp(Operation& operation) const {
-    if (is_plain(operation.type)) return;
+    if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
     // Release 1.0 allows no more steps than this, because only steps bound an entry's memory there.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
@@ -78,13 +78,13 @@ class WriteLimits {
     return cluster_.membership().cluster_version();
   }
   // Returns how large a request or its replies may be, if they exceed the usual limits.
-  [[nodiscard]] std::uint64_t spare_bytes() const {
+  [[nodiscard]] std::uint64_t max_oversize_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
   }
   [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
     std::uint64_t limit_bytes = write_memory_bytes();
     for (const auto& [node, addr] : cluster_.other_nodes()) {
-      const auto* heard = cluster_.peer_statuses().last_heard(node);
+      const auto* heard = cluster_.peer_statuses().last_status_report(node);
       const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
       if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
     }

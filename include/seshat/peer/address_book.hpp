@@ -78,13 +78,13 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     return all;
   }
   // Records that the right node has answered at `ip`.
-  void worked(const std::string& addr, const std::string& ip) {
+  void succeeded(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.last_good = ip;
     entry.has_failed = entry.has_tried_source = false;
     put_first(entry.candidates, ip);
-    drop_old(entry);
+    drop_stale_candidates(entry);
   }
   // Records a failed attempt. The address that was tried first moves to the end of the candidates,
   // because it may belong to another node now.
@@ -106,7 +106,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const Entry& entry = entries_[addr];
     if (!entry.error.empty())
       return "the DNS lookup of " + host_of(addr) + " fails: " + entry.error;
-    const bool is_slow = entry.is_looking && (entry.answer.empty() || Clock::now() > entry.look_at);
+    const bool is_slow =
+        entry.is_resolving && (entry.answer.empty() || Clock::now() > entry.next_lookup_at);
     return is_slow ? "the DNS lookup of " + host_of(addr) + " has no answer yet" : "";
   }
 
@@ -120,9 +121,9 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     std::string tried;       // the first candidate of the last attempt
     bool has_failed = false;
     bool has_tried_source = false;
-    bool is_looking = false;
-    Clock::time_point look_at;  // earliest time of the next lookup
-    std::string error;          // why the last lookup failed
+    bool is_resolving = false;
+    Clock::time_point next_lookup_at;  // earliest time of the next lookup
+    std::string error;                 // why the last lookup failed
   };
 
   [[nodiscard]] static std::string host_of(const std::string& addr) {
@@ -132,36 +133,36 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     std::erase(all, ip);
     all.insert(all.begin(), ip);
   }
-  static void drop_old(Entry& entry) {
+  static void drop_stale_candidates(Entry& entry) {
     std::erase_if(entry.candidates, [&](const std::string& ip) {
       return ip != entry.last_good && std::ranges::count(entry.answer, ip) == 0;
     });
   }
-  static void take_answer(Entry& entry, const Result<IpAddresses>& answer) {
-    entry.is_looking = false;
+  static void store_lookup_result(Entry& entry, const Result<IpAddresses>& answer) {
+    entry.is_resolving = false;
     entry.error = answer ? "" : answer.error().text;
     if (!answer || *answer == entry.answer) return;
     entry.answer = *answer;
     std::for_each(answer->rbegin(), answer->rend(),
                   [&](const std::string& ip) { put_first(entry.candidates, ip); });
     if (!entry.has_failed && !entry.last_good.empty()) put_first(entry.candidates, entry.last_good);
-    drop_old(entry);
+    drop_stale_candidates(entry);
   }
   void refresh(const std::string& addr, Entry& entry) {
     const std::string host = host_of(addr);
     if (config::detail::is_ipv4(host) || config::detail::looks_like_ipv6(host))
-      return take_answer(entry, IpAddresses{host});
-    if (entry.is_looking || Clock::now() < entry.look_at) return;
-    entry.is_looking = true;
-    entry.look_at = Clock::now() + std::chrono::seconds(1);
+      return store_lookup_result(entry, IpAddresses{host});
+    if (entry.is_resolving || Clock::now() < entry.next_lookup_at) return;
+    entry.is_resolving = true;
+    entry.next_lookup_at = Clock::now() + std::chrono::seconds(1);
     try {
       std::thread([self = shared_from_this(), &entry, host] {
         const Result<IpAddresses> answer = self->look_up_(host);
         const std::lock_guard lock(self->mutex_);
-        take_answer(entry, answer);
+        store_lookup_result(entry, answer);
       }).detach();
     } catch (const std::system_error& error) {
-      take_answer(entry, Error{error.what()});
+      store_lookup_result(entry, Error{error.what()});
     }
   }
 

@@ -11,7 +11,7 @@
 // Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call, or
 //             the channel ends.
 // Limits:     requests are small, at most kMaxCalls incoming calls run at once, and none longer
-//             than kLongestCallMs.
+//             than kMaxCallDurationMs.
 // Threads:    see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CALL_HPP
 #define SESHAT_PEER_CALL_HPP
@@ -58,28 +58,28 @@ class OutgoingCall final : public DialedCall, public Dialed {
                                  channel_arguments(kMaxCallSizeBytes, kMaxCallSizeBytes));
     context_.set_deadline(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(timeout_ms_));
-    ask(channel, kCallMethod, request_);
+    send_request(channel, kCallMethod, request_);
   }
   // Cancels the call if it has timed out. gRPC's own deadline usually comes first, but gRPC may
   // keep a call whose connection accepts no data.
   void tick() override {
     if (core_->now_ms() - began_at_ms_ > timeout_ms_ + 2 * core_->tick_ms) {
-      break_off("no answer within " + std::to_string(timeout_ms_) + " ms");
+      abort_call("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
   }
   // Cancels the call, and passes the error to done_ at once.
-  void break_off(std::string reason) override {
+  void abort_call(std::string reason) override {
     context_.TryCancel();
-    settle(failure(reason));
+    complete(failure(reason));
   }
 
  private:
   void on_done(const grpc::Status& status) override {
-    settle(result_of(status));
+    complete(result_of(status));
     core_->forget<Dialed>(core_->outgoing, this);
   }
-  void settle(Result<CallReply> result) {
-    core_->even_at_the_end([&] {
+  void complete(Result<CallReply> result) {
+    core_->run_completion([&] {
       CallDone done;
       {
         const std::lock_guard lock(mutex_);
@@ -92,7 +92,8 @@ class OutgoingCall final : public DialedCall, public Dialed {
     if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED) {
       return failure("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
-    if (!status.ok()) return failure(explained(status.error_message(), *core_->security.get()));
+    if (!status.ok())
+      return failure(with_explanation(status.error_message(), *core_->security.get()));
     Result<CallReply> reply = decoded(answer_, codec::decode_call_reply);
     if (!reply) return failure(reply.error().text);
     return reply;
@@ -129,14 +130,15 @@ class IncomingCall final : public AcceptedStream,
   // Starts to read the request.
   void start() { read(in_); }
   void tick() {
-    bool asked = false;
+    bool has_request = false;
     {
       const std::lock_guard lock(mutex_);
-      asked = asked_;
+      has_request = has_request_;
     }
-    const std::uint64_t longest_ms = asked ? kLongestCallMs : core_->options.rpc_timeout_ms;
+    const std::uint64_t longest_ms =
+        has_request ? kMaxCallDurationMs : core_->options.rpc_timeout_ms;
     if (core_->now_ms() - began_at_ms_ > longest_ms) {
-      end(asked ? "this node has no answer yet" : "the request took too long",
+      end(has_request ? "this node has no answer yet" : "the request took too long",
           grpc::StatusCode::DEADLINE_EXCEEDED);
     }
   }
@@ -149,18 +151,18 @@ class IncomingCall final : public AcceptedStream,
  private:
   void on_read(bool ok) override {
     if (!ok) return end("no request arrived", grpc::StatusCode::INVALID_ARGUMENT);
-    Result<CallRequest> asked = request();
+    Result<CallRequest> parsed = request();
     in_.Clear();
-    if (!asked) {
-      core_->log_fault("ended a call: " + asked.error().text, {}, from_);
-      return end(asked.error().text, grpc::StatusCode::INVALID_ARGUMENT);
+    if (!parsed) {
+      core_->log_fault("ended a call: " + parsed.error().text, {}, from_);
+      return end(parsed.error().text, grpc::StatusCode::INVALID_ARGUMENT);
     }
     {
       const std::lock_guard lock(mutex_);
-      asked_ = true;
+      has_request_ = true;
     }
-    core_->tell([&](PeerEvents& events, const Logger&) {
-      events.on_call(std::move(*asked), [weak = weak_from_this()](const CallReply& reply) {
+    core_->notify_owner([&](PeerEvents& events, const Logger&) {
+      events.on_call(std::move(*parsed), [weak = weak_from_this()](const CallReply& reply) {
         if (const auto self = weak.lock()) self->answer(reply);
       });
     });
@@ -189,7 +191,7 @@ class IncomingCall final : public AcceptedStream,
   grpc::ByteBuffer out_;  // used only by the thread that set finished_
 
   std::mutex mutex_;  // guards the members below
-  bool asked_ = false;
+  bool has_request_ = false;
   bool finished_ = false;
 };
 

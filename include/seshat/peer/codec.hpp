@@ -65,7 +65,7 @@ enum class MessageType : std::uint8_t {
 };
 
 // The scalar fields of all types of Raft messages.
-struct MessageNumbers {
+struct MessageScalars {
   MessageType type = MessageType::kUnknown;
   GroupId group;
   NodeId from;
@@ -92,7 +92,7 @@ struct MessageNumbers {
 // A Raft message in its wire layout. For encoding, it refers to its entries and configuration; for
 // decoding, it owns them.
 template <class Entries, class Configuration>
-struct FlatMessage : MessageNumbers {
+struct FlatMessage : MessageScalars {
   Entries entries = {};
   Configuration configuration = {};
 };
@@ -107,44 +107,44 @@ void describe(auto& field, Message& message) {
 
 namespace detail {
 
-// Calls `same` with each scalar member of `body`, preceded by the field of `flat` that holds it on
+// Calls `visit_pair` with each scalar member of `body`, preceded by the field of `flat` that holds it on
 // the wire. Returns the type of the message.
 template <class Body>
-MessageType pair([[maybe_unused]] auto same, MessageNumbers& flat, Body& body) {
+MessageType pair_fields([[maybe_unused]] auto visit_pair, MessageScalars& flat, Body& body) {
   if constexpr (Is<Body, raft::RequestVote>) {
-    same(flat.log_index, body.last_log_index);
-    same(flat.log_term, body.last_log_term);
-    same(flat.pre_vote, body.pre_vote);
-    same(flat.transfer, body.transfer);
+    visit_pair(flat.log_index, body.last_log_index);
+    visit_pair(flat.log_term, body.last_log_term);
+    visit_pair(flat.pre_vote, body.pre_vote);
+    visit_pair(flat.transfer, body.transfer);
     return MessageType::kRequestVote;
   } else if constexpr (Is<Body, raft::RequestVoteReply>) {
-    same(flat.success, body.granted);
-    same(flat.pre_vote, body.pre_vote);
+    visit_pair(flat.success, body.granted);
+    visit_pair(flat.pre_vote, body.pre_vote);
     return MessageType::kRequestVoteReply;
   } else if constexpr (Is<Body, raft::AppendEntries>) {
-    same(flat.log_index, body.prev_log_index);
-    same(flat.log_term, body.prev_log_term);
-    same(flat.commit_index, body.commit_index);
-    same(flat.round, body.round);
-    same(flat.compactable_index, body.compactable_index);
-    same(flat.asks_for_times, body.asks_for_times);
-    same(flat.catch_up_index, body.catch_up_index);
+    visit_pair(flat.log_index, body.prev_log_index);
+    visit_pair(flat.log_term, body.prev_log_term);
+    visit_pair(flat.commit_index, body.commit_index);
+    visit_pair(flat.round, body.round);
+    visit_pair(flat.compactable_index, body.compactable_index);
+    visit_pair(flat.asks_for_times, body.asks_for_times);
+    visit_pair(flat.catch_up_index, body.catch_up_index);
     return MessageType::kAppendEntries;
   } else if constexpr (Is<Body, raft::AppendEntriesReply>) {
-    same(flat.success, body.success);
-    same(flat.log_index, body.success ? body.match_index : body.rejected_index);
-    same(flat.log_term, body.conflict_term);
-    same(flat.round, body.round);
-    same(flat.withhold_ms, body.withhold_ms);
-    same(flat.conflict_index, body.conflict_index);
-    same(flat.held_us, body.times.held_us);
-    same(flat.sync_us, body.times.sync_us);
-    same(flat.is_empty, body.is_empty);
+    visit_pair(flat.success, body.success);
+    visit_pair(flat.log_index, body.success ? body.match_index : body.rejected_index);
+    visit_pair(flat.log_term, body.conflict_term);
+    visit_pair(flat.round, body.round);
+    visit_pair(flat.withhold_ms, body.withhold_ms);
+    visit_pair(flat.conflict_index, body.conflict_index);
+    visit_pair(flat.held_us, body.times.held_us);
+    visit_pair(flat.sync_us, body.times.sync_us);
+    visit_pair(flat.is_empty, body.is_empty);
     return MessageType::kAppendEntriesReply;
   } else if constexpr (Is<Body, raft::InstallSnapshot>) {
-    same(flat.log_index, body.snapshot.last_included_index);
-    same(flat.log_term, body.snapshot.last_included_term);
-    same(flat.configuration_index, body.snapshot.configuration_index);
+    visit_pair(flat.log_index, body.snapshot.last_included_index);
+    visit_pair(flat.log_term, body.snapshot.last_included_term);
+    visit_pair(flat.configuration_index, body.snapshot.configuration_index);
     return MessageType::kInstallSnapshot;
   }
   return MessageType::kTimeoutNow;
@@ -156,7 +156,7 @@ inline WrittenMessage flat(const PeerMessage& message) {
   WrittenMessage out;
   std::tie(out.group, out.from, out.to, out.term) = std::tie(message.group, from, to, term);
   const auto write = [](auto& field, const auto& member) { field = member; };
-  out.type = std::visit([&](const auto& each) { return pair(write, out, each); }, body);
+  out.type = std::visit([&](const auto& each) { return pair_fields(write, out, each); }, body);
   if (const auto* append = std::get_if<raft::AppendEntries>(&body)) out.entries = append->entries;
   if (const auto* install = std::get_if<raft::InstallSnapshot>(&body))
     out.configuration = &install->snapshot.configuration;
@@ -168,7 +168,7 @@ bool take_as(ReadMessage& in, PeerMessage& message) {
   auto& [from, to, term, any] = message.message;
   std::tie(message.group, from, to, term) = std::tie(in.group, in.from, in.to, in.term);
   Body& body = any.emplace<Body>();
-  pair([](const auto& field, auto& member) { member = field; }, in, body);
+  pair_fields([](const auto& field, auto& member) { member = field; }, in, body);
   if constexpr (Is<Body, raft::AppendEntries>) body.entries = std::move(in.entries);
   if constexpr (Is<Body, raft::InstallSnapshot>) body.snapshot.configuration = in.configuration;
   return true;
@@ -199,7 +199,7 @@ inline bool take_message(ReadMessage& in, PeerMessage& message) {
 // ---- Frames -------------------------------------------------------------------------------------
 
 template <class Out>
-WrittenMessage written(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
+WrittenMessage record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
   return detail::flat(message);
 }
 
@@ -215,12 +215,12 @@ inline bool read_into(std::vector<PeerMessage>& messages, std::string_view bytes
 
 // Encodes an optional field of a frame with nanopb. The next overload decodes it.
 template <class Message, class Out>
-void by_nanopb(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
+void nanopb_field(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
   if (record) field.encoded(number, protobuf::encode<Message>(*record));
 }
 
 template <class Message>
-void by_nanopb(FieldReader& field, std::uint32_t number, auto& record) {
+void nanopb_field(FieldReader& field, std::uint32_t number, auto& record) {
   field.encoded(number, number, [&](std::uint32_t, std::string_view bytes) {
     return protobuf::decode<Message>(bytes, record.emplace());
   });
@@ -228,10 +228,10 @@ void by_nanopb(FieldReader& field, std::uint32_t number, auto& record) {
 
 template <Is<Frame> Record>
 void describe(auto& field, Record& frame) {
-  by_nanopb<proto::Hello>(field, 1, frame.hello);
-  by_nanopb<proto::HelloReply>(field, 2, frame.hello_reply);
+  nanopb_field<proto::Hello>(field, 1, frame.hello);
+  nanopb_field<proto::HelloReply>(field, 2, frame.hello_reply);
   field(3, frame.messages);
-  by_nanopb<proto::NodeStatus>(field, 4, frame.status);
+  nanopb_field<proto::NodeStatus>(field, 4, frame.status);
   field(5, frame.forwarded, kMaxForwarded);
   field(6, frame.forwarded_replies, kMaxForwarded);
   field(7, frame.heard);
@@ -307,7 +307,7 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
       (reply.membership && !is_valid(*reply.membership))) {
     return detail::undecodable("CallReply", "it is incomplete or damaged");
   }
-  if (reply.status <= CallStatus::kUnderWay) return reply;
+  if (reply.status <= CallStatus::kInProgress) return reply;
   return detail::undecodable("CallReply", "its status is unknown");
 }
 
@@ -351,7 +351,7 @@ inline Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes) {
     return detail::undecodable("SnapshotFrame", "its offer is not an InstallSnapshot");
   }
   const auto fault =
-      detail::fault_of("SnapshotMetadata", offer.metadata.version, is_valid(offer.metadata));
+      detail::record_error("SnapshotMetadata", offer.metadata.version, is_valid(offer.metadata));
   if (fault) return *fault;
   return SnapshotFrame(std::move(offer));
 }

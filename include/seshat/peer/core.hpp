@@ -57,15 +57,16 @@ inline constexpr std::size_t kMaxPendingHandshakes =
 inline constexpr std::size_t kMaxCalls = 16;  // incoming calls in progress
 inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
 inline constexpr std::size_t kMaxCallSizeBytes = 1 << 20;  // a reply may contain the membership
-inline constexpr std::uint64_t kLongestCallMs = 60'000;
+inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
-inline constexpr std::size_t kSlowThreads = 2;
+inline constexpr std::size_t kDiskThreads = 2;
 inline constexpr int kConnectTimeoutMs = 1000;
 inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2 minutes
 inline constexpr int kKeepaliveTimeMs = 10'000;
 inline constexpr int kKeepaliveTimeoutMs = 5000;
 inline constexpr std::uint64_t kShutdownMs = 500;
-inline constexpr std::uint64_t kCalmTicks = 8;  // the timer's period, in ticks, while all is idle
+inline constexpr std::uint64_t kIdlePeriodTicks =
+    8;  // the timer's period, in ticks, while all is idle
 
 // ---- Frames in gRPC's buffers -------------------------------------------------------------------
 
@@ -125,12 +126,12 @@ class Dialed {
   virtual ~Dialed() = default;
   virtual void tick() = 0;
   // Cancels the stream or call. Any thread may call it. Only the first reason is kept.
-  virtual void break_off(std::string reason) = 0;
+  virtual void abort_call(std::string reason) = 0;
   // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
-  [[nodiscard]] virtual bool stands() const { return false; }
+  [[nodiscard]] virtual bool is_established() const { return false; }
   // Returns whether this is a stream to `peer` whose end has not been reported yet. Until then,
   // `peer` can't be dialed again.
-  [[nodiscard]] virtual bool occupies(NodeId /*peer*/) const { return false; }
+  [[nodiscard]] virtual bool blocks_dial_to(NodeId /*peer*/) const { return false; }
 };
 
 // A peer at one address. A new address makes a new Peer.
@@ -156,7 +157,7 @@ struct Peer {
 // Records which stream uses a SnapshotWriter.
 struct WriterUse {
   std::weak_ptr<IncomingSnapshotStream> holder;
-  bool spent = false;  // the writer has finished or failed, and can't be used again
+  bool is_closed = false;  // the writer has finished or failed, and can't be used again
 };
 
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
@@ -164,7 +165,7 @@ using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 // The state that all streams and calls share. It outlives Peers while the owner still holds an
 // `answer` callback or gRPC holds a call.
 struct Core : std::enable_shared_from_this<Core> {
-  Core(PeerOptions given, PeerEvents& told, const Logger& logger);
+  Core(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
   const PeerOptions options;  // options.security is only the initial value of `security`
   CurrentSecurity security;
@@ -197,10 +198,10 @@ struct Core : std::enable_shared_from_this<Core> {
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> sending;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> receiving;
   std::map<std::weak_ptr<SnapshotWriter>, WriterUse, std::owner_less<>> writers;
-  std::shared_ptr<WorkPool> slow;        // threads for disk I/O; null: stopped
-  std::map<NodeId, Incoming*> accepted;  // the newest stream of each peer
+  std::shared_ptr<WorkPool> disk_threads;  // threads for disk I/O; null: stopped
+  std::map<NodeId, Incoming*> accepted;    // the newest stream of each peer
   std::optional<std::uint64_t> fault_logged_at_ms;
-  std::uint64_t faults_withheld = 0;
+  std::uint64_t suppressed_faults = 0;
   std::map<std::string, std::uint64_t> repeated_faults_at_ms;
 
   [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
@@ -222,30 +223,30 @@ struct Core : std::enable_shared_from_this<Core> {
   [[nodiscard]] std::uint64_t now_ms() { return clock_.now_ms(); }
   void wake_timer() {
     const std::lock_guard lock(mutex);
-    want_timer();
+    wake_timer_locked();
   }
   // Wakes the timer thread. The caller holds `mutex`.
-  void want_timer() {
+  void wake_timer_locked() {
     timer_wanted = true;
     changed.notify_all();
   }
   // Keeps an outgoing stream or call alive until forget(). Returns false if the channel is
   // stopping.
-  [[nodiscard]] bool keep(const std::shared_ptr<Dialed>& begun);
+  [[nodiscard]] bool register_outgoing(const std::shared_ptr<Dialed>& call);
   // Removes `ended` from the map `kept`, which destroys it. Call it when gRPC has released the
   // call.
   template <class Stream>
   void forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
   // Runs `work` on a thread that may block on the disk. Returns false if the channel is stopping.
-  [[nodiscard]] bool post_slow(WorkPool::Work work) {
+  [[nodiscard]] bool post_disk_work(WorkPool::Work work) {
     const std::lock_guard lock(mutex);
-    if (!slow) return false;
-    slow->post(std::move(work));
+    if (!disk_threads) return false;
+    disk_threads->post(std::move(work));
     return true;
   }
   // Releases `object` on a disk thread, because its destructor may block.
-  void destroy_slowly(std::shared_ptr<void> object) {
-    static_cast<void>(post_slow([kept = std::move(object)] {}));
+  void destroy_on_disk_thread(std::shared_ptr<void> object) {
+    static_cast<void>(post_disk_work([kept = std::move(object)] {}));
   }
   // Returns how long a stream may deliver nothing, while its peer is known to be alive.
   [[nodiscard]] std::uint64_t max_stall_ms() const { return 5 * options.liveness_timeout_ms; }
@@ -260,7 +261,7 @@ struct Core : std::enable_shared_from_this<Core> {
   // at most once a minute.
   void log_repeated_fault(std::string_view what, const std::string& from);
   // Removes messages from `frame` that are not from the peer `from` to this node.
-  void drop_foreign(NodeId from, Frame& frame) {
+  void drop_misaddressed(NodeId from, Frame& frame) {
     const std::size_t dropped = std::erase_if(frame.messages, [&](const PeerMessage& message) {
       return message.message.from != from || message.message.to != options.self;
     });
@@ -271,25 +272,25 @@ struct Core : std::enable_shared_from_this<Core> {
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
-  // Calls told(events, log), unless the channel is stopping.
-  template <class Told>
-  void tell(Told told);
+  // Calls notify(events, log), unless the channel is stopping.
+  template <class Notify>
+  void notify_owner(Notify notify);
   // Calls work(), which reports the result of a call or transfer, even while the channel is
   // stopping. Shutdown waits for it to return.
   template <class Work>
-  void even_at_the_end(Work work);
+  void run_completion(Work work);
   [[nodiscard]] bool stopping() const { return stopping_; }
-  // Marks the channel as stopping, so that tell() does nothing, and waits for running callbacks.
-  void stop_telling();
-  // Waits until no callback to the owner is running. Call it only after stop_telling().
-  void wait_told() {
+  // Marks the channel as stopping, so that notify_owner() does nothing, and waits for running callbacks.
+  void stop_notifying();
+  // Waits until no callback to the owner is running. Call it only after stop_notifying().
+  void wait_for_notifications() {
     std::unique_lock lock(mutex);
-    changed.wait(lock, [&] { return telling_ == 0; });
+    changed.wait(lock, [&] { return running_notifications_ == 0; });
   }
 
  private:
-  void told_one() {
-    if (--telling_ > 0 || !stopping_) return;
+  void end_notification() {
+    if (--running_notifications_ > 0 || !stopping_) return;
     const std::lock_guard lock(mutex);
     changed.notify_all();
   }
@@ -298,7 +299,7 @@ struct Core : std::enable_shared_from_this<Core> {
   PeerEvents& events_;
   const Logger log_;
   std::atomic<bool> stopping_ = false;
-  std::atomic<int> telling_ = 0;
+  std::atomic<int> running_notifications_ = 0;
 };
 
 template <class Stream>
@@ -311,36 +312,36 @@ std::vector<std::shared_ptr<Stream>> Core::streams(
   return copies;
 }
 
-template <class Told>
-void Core::tell(Told told) {
-  ++telling_;
-  if (!stopping_) told(events_, log_);
-  told_one();
+template <class Notify>
+void Core::notify_owner(Notify notify) {
+  ++running_notifications_;
+  if (!stopping_) notify(events_, log_);
+  end_notification();
 }
 
 template <class Work>
-void Core::even_at_the_end(Work work) {
-  ++telling_;
+void Core::run_completion(Work work) {
+  ++running_notifications_;
   work();
-  told_one();
+  end_notification();
 }
 
-inline Core::Core(PeerOptions given, PeerEvents& told, const Logger& logger)
-    : options(std::move(given)),
+inline Core::Core(PeerOptions peer_options, PeerEvents& events, const Logger& logger)
+    : options(std::move(peer_options)),
       security(options.security),
       tick_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
       keepalive_ms(options.liveness_timeout_ms / 2 - tick_ms),
       peers(std::make_shared<const PeerMap>()),
-      slow(std::make_shared<WorkPool>()),
-      clock_(kCalmTicks * tick_ms),
-      events_(told),
+      disk_threads(std::make_shared<WorkPool>()),
+      clock_(kIdlePeriodTicks * tick_ms),
+      events_(events),
       log_(logger) {}
 
-inline bool Core::keep(const std::shared_ptr<Dialed>& begun) {
+inline bool Core::register_outgoing(const std::shared_ptr<Dialed>& call) {
   const std::lock_guard lock(mutex);
   if (stopping()) return false;
-  outgoing.emplace(begun.get(), begun);
-  want_timer();
+  outgoing.emplace(call.get(), call);
+  wake_timer_locked();
   return true;
 }
 
@@ -352,48 +353,49 @@ void Core::forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ende
   const auto place = kept.find(ended);
   last = std::move(place->second);
   kept.erase(place);
-  want_timer();
+  wake_timer_locked();
 }
 
-inline void Core::stop_telling() {
+inline void Core::stop_notifying() {
   {
     const std::lock_guard lock(mutex);
     stopping_ = true;
     changed.notify_all();
   }
-  wait_told();
+  wait_for_notifications();
 }
 
 inline void Core::log_fault(std::string_view what, NodeId peer, std::string_view from) {
   std::uint64_t withheld = 0;
   {
     const std::lock_guard lock(mutex);
-    const std::uint64_t told_ms = now_ms();
-    if (fault_logged_at_ms && told_ms < *fault_logged_at_ms + 1000) {
-      ++faults_withheld;
+    const std::uint64_t time_ms = now_ms();
+    if (fault_logged_at_ms && time_ms < *fault_logged_at_ms + 1000) {
+      ++suppressed_faults;
       return;
     }
-    fault_logged_at_ms = told_ms;
-    withheld = std::exchange(faults_withheld, 0);
+    fault_logged_at_ms = time_ms;
+    withheld = std::exchange(suppressed_faults, 0);
   }
-  tell([&](PeerEvents&, const Logger& log) {
+  notify_owner([&](PeerEvents&, const Logger& log) {
     log.warn(what, {{"peer", peer}, {"from", from}, {"withheld", withheld}});
   });
 }
 
 inline void Core::log_repeated_fault(std::string_view what, const std::string& from) {
-  constexpr std::uint64_t kAgainMs = 60'000;
+  constexpr std::uint64_t kRepeatIntervalMs = 60'000;
   constexpr std::size_t kMaxKept = 64;
   const std::string host = from.substr(0, from.rfind(':'));  // without the port
   {
     const std::lock_guard lock(mutex);
-    auto& told = repeated_faults_at_ms;
-    const std::uint64_t told_ms = now_ms();
-    std::erase_if(told, [&](const auto& each) { return told_ms >= each.second + kAgainMs; });
-    if (told.size() >= kMaxKept) return;
-    if (!told.emplace(host + " " + std::string(what), told_ms).second) return;
+    auto& logged_at_ms = repeated_faults_at_ms;
+    const std::uint64_t time_ms = now_ms();
+    std::erase_if(logged_at_ms,
+                  [&](const auto& each) { return time_ms >= each.second + kRepeatIntervalMs; });
+    if (logged_at_ms.size() >= kMaxKept) return;
+    if (!logged_at_ms.emplace(host + " " + std::string(what), time_ms).second) return;
   }
-  tell([&](PeerEvents&, const Logger& log) {
+  notify_owner([&](PeerEvents&, const Logger& log) {
     from.empty() ? log.warn(what) : log.warn(what, {{"from", from}});
   });
 }

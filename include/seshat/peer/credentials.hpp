@@ -77,7 +77,7 @@ using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
                                                       const PeerSecurity& security);
 
 // Returns gRPC's reason for a failed connection, with advice added if it points to a TLS problem.
-[[nodiscard]] std::string explained(const std::string& reason, const PeerSecurity& security);
+[[nodiscard]] std::string with_explanation(const std::string& reason, const PeerSecurity& security);
 
 // Starts to collect gRPC's log lines about handshakes and errors, instead of writing them to
 // stderr. A listener learns about failed handshakes only this way. Does nothing if GRPC_VERBOSITY
@@ -164,8 +164,8 @@ inline void add_secret(grpc::ClientContext& context, const PeerSecurity& securit
 
 inline std::optional<std::string> why_rejected(const Metadata& metadata,
                                                const PeerSecurity& security) {
-  const auto said = metadata.find(kSecretName);
-  if (said == metadata.end()) {
+  const auto sent_secret = metadata.find(kSecretName);
+  if (sent_secret == metadata.end()) {
     if (security.secrets.empty()) return std::nullopt;
     return "the calling node sent no secret, but this cluster has one: set cluster.secret or "
            "cluster.secret_file there";
@@ -174,10 +174,10 @@ inline std::optional<std::string> why_rejected(const Metadata& metadata,
     return "the calling node sent a secret, but the called node has none: set cluster.secret or "
            "cluster.secret_file on every node";
   }
-  const std::string_view given(said->second.data(), said->second.size());
+  const std::string_view given(sent_secret->second.data(), sent_secret->second.size());
   bool is_known = false;
   for (const std::string& secret : security.secrets) {
-    is_known = same_secret(given, secret) || is_known;  // no early exit, for constant time
+    is_known = constant_time_equals(given, secret) || is_known;  // no early exit, for constant time
   }
   if (is_known) return std::nullopt;
   return "the calling node sent a wrong secret: cluster.secret or cluster.secret_file must be the "
@@ -187,8 +187,8 @@ inline std::optional<std::string> why_rejected(const Metadata& metadata,
 // ---- Explanations -------------------------------------------------------------------------------
 
 struct Explanation {
-  std::string_view sign;  // a part of gRPC's text, in lower case
-  std::string_view words;
+  std::string_view pattern;  // a part of gRPC's text, in lower case
+  std::string_view advice;
 };
 
 inline constexpr auto kExplanations = std::to_array<Explanation>({
@@ -217,14 +217,14 @@ inline std::string normalised(std::string_view text) {
 inline std::string_view explanation_of(std::string_view text) {
   const std::string normal = normalised(text);
   for (const Explanation& each : kExplanations) {
-    if (normal.find(each.sign) != std::string::npos) return each.words;
+    if (normal.find(each.pattern) != std::string::npos) return each.advice;
   }
   return {};
 }
 
-inline std::string explained(const std::string& reason, const PeerSecurity& security) {
-  if (const std::string_view words = explanation_of(reason); !words.empty()) {
-    return std::string(words) + " (" + reason + ")";
+inline std::string with_explanation(const std::string& reason, const PeerSecurity& security) {
+  if (const std::string_view advice = explanation_of(reason); !advice.empty()) {
+    return std::string(advice) + " (" + reason + ")";
   }
   // A node that rejects a certificate or requires TLS often just closes the connection.
   const bool hung_up = reason.find("Socket closed") != std::string::npos ||
@@ -238,18 +238,18 @@ inline std::string explained(const std::string& reason, const PeerSecurity& secu
 struct GrpcLog {
   static constexpr std::size_t kMax = 16;
   std::mutex mutex;
-  std::set<GrpcLogLine> words;
+  std::set<GrpcLogLine> lines;
 };
 
 // Returns the process-wide collection of gRPC's log lines. It is never destroyed, because gRPC's
 // threads may log until the process ends.
 inline GrpcLog& grpc_log() {
-  static GrpcLog& words = *new GrpcLog;
-  return words;
+  static GrpcLog& lines = *new GrpcLog;
+  return lines;
 }
 
 // Returns the text between `name` and the next double quote, or "" if `name` does not occur.
-inline std::string quoted_behind(std::string_view text, std::string_view name) {
+inline std::string quoted_after(std::string_view text, std::string_view name) {
   const std::size_t found = text.find(name);
   if (found == std::string_view::npos) return {};
   const std::string_view rest = text.substr(found + name.size());
@@ -267,24 +267,24 @@ inline GrpcLogLine handshake_line(std::string_view text) {
   }
   if (why.empty()) why = text.substr(0, text.find(" {"));
   return {"refused a node: the TLS handshake failed: " + why,
-          quoted_behind(text, "target_address:\"")};
+          quoted_after(text, "target_address:\"")};
 }
 
 #ifdef SESHAT_GRPC_HAS_LOG_FUNCTION
 
-inline void collect_grpc_line(gpr_log_func_args* said) {
-  const std::string_view file = said->file;
-  const std::string_view text = said->message;
-  const bool is_listeners = file.ends_with("chttp2_server.cc");
-  const bool is_handshake = is_listeners && text.starts_with("Handshaking failed");
+inline void collect_grpc_line(gpr_log_func_args* record) {
+  const std::string_view file = record->file;
+  const std::string_view text = record->message;
+  const bool is_from_listener = file.ends_with("chttp2_server.cc");
+  const bool is_handshake = is_from_listener && text.starts_with("Handshaking failed");
   // The TLS layer's line is redundant: the listener logs the failure, or the dialer's call fails.
-  const bool is_doubled = file.ends_with("ssl_transport_security.cc");
-  if (!is_handshake && (said->severity != GPR_LOG_SEVERITY_ERROR || is_doubled)) return;
-  GrpcLogLine word =
+  const bool is_redundant = file.ends_with("ssl_transport_security.cc");
+  if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
+  GrpcLogLine line =
       is_handshake ? handshake_line(text) : GrpcLogLine{"gRPC says: " + std::string(text), ""};
   GrpcLog& kept = grpc_log();
   const std::lock_guard lock(kept.mutex);
-  if (kept.words.size() < GrpcLog::kMax) kept.words.insert(std::move(word));
+  if (kept.lines.size() < GrpcLog::kMax) kept.lines.insert(std::move(line));
 }
 
 inline void collect_grpc_log(const PeerSecurity& security) {
@@ -303,9 +303,9 @@ inline void collect_grpc_log(const PeerSecurity&) {}
 inline std::vector<GrpcLogLine> take_grpc_log() {
   GrpcLog& kept = grpc_log();
   const std::lock_guard lock(kept.mutex);
-  std::vector<GrpcLogLine> words(kept.words.begin(), kept.words.end());
-  kept.words.clear();
-  return words;
+  std::vector<GrpcLogLine> lines(kept.lines.begin(), kept.lines.end());
+  kept.lines.clear();
+  return lines;
 }
 
 }  // namespace seshat::peer_detail

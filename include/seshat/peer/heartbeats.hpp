@@ -54,14 +54,14 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
     out_ = to_buffer(encoded(*frame));
     write(out_);
   }
-  void break_off(std::string /*reason*/) override {
+  void abort_call(std::string /*reason*/) override {
     {
       const std::lock_guard lock(peer_->mutex);
       has_ended_ = true;
     }
     context_.TryCancel();
   }
-  [[nodiscard]] bool stands() const override {
+  [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_->mutex);
     return !has_ended_;
   }
@@ -69,7 +69,7 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
  private:
   // Handles the end of the call. The peer sends nothing, so a read completes only then.
   void on_read(bool /*ok*/) override {
-    break_off({});
+    abort_call({});
     std::unique_lock lock(peer_->mutex);
     is_lost_ = true;
     if (is_writing_) return;

@@ -38,7 +38,7 @@ class IncomingStream : public AcceptedStream {
       }
     }
     on_ending();
-    give_back();
+    release_claim();
   }
 
  protected:
@@ -57,7 +57,7 @@ class IncomingStream : public AcceptedStream {
     ++claims_;
     return true;
   }
-  void give_back() {
+  void release_claim() {
     grpc::Status status;
     {
       const std::lock_guard lock(mutex_);
@@ -72,7 +72,7 @@ class IncomingStream : public AcceptedStream {
     if (!claim()) return;
     context().TryCancel();
     end(std::move(reason), grpc::StatusCode::CANCELLED);
-    give_back();
+    release_claim();
   }
 
   const std::shared_ptr<Core> core_;
@@ -88,7 +88,7 @@ class IncomingStream : public AcceptedStream {
   std::string reason_;
   grpc::StatusCode code_ = grpc::StatusCode::OK;
   std::uint64_t began_at_ms_;
-  std::uint64_t heard_at_ms_ = 0;
+  std::uint64_t received_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
 };
 

@@ -69,7 +69,7 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
 
 // Puts a reassembled value into the only message of `frame`. Returns false unless the frame has
 // exactly one message, with a place for a value.
-[[nodiscard]] inline bool give_body(Frame& frame, std::string body) {
+[[nodiscard]] inline bool attach_body(Frame& frame, std::string body) {
   const bool alone = frame.messages.size() + frame.forwarded.size() +
                          frame.forwarded_replies.size() + frame.encoded.size() +
                          frame.published.size() ==
@@ -92,9 +92,10 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
 }
 
 // Reassembles the large values that arrive in pieces on one incoming stream.
-class Assembly {
+class FrameAssembler {
  public:
-  explicit Assembly(std::size_t max_body_size_bytes) : max_body_size_bytes_(max_body_size_bytes) {}
+  explicit FrameAssembler(std::size_t max_body_size_bytes)
+      : max_body_size_bytes_(max_body_size_bytes) {}
 
   // Returns a complete frame: `frame` itself, or an earlier one whose last piece is in `frame`.
   // Returns nullopt if more pieces must follow.
@@ -106,10 +107,10 @@ class Assembly {
   std::string body_;
 };
 
-inline Result<std::optional<Frame>> Assembly::take(Frame frame) {
+inline Result<std::optional<Frame>> FrameAssembler::take(Frame frame) {
   if (frame.body_size_bytes != 0) {
     const bool fits = !waiting_ && frame.body_size_bytes <= max_body_size_bytes_;
-    if (!fits || !give_body(frame, {})) return Error{"a frame with a body that it can't have"};
+    if (!fits || !attach_body(frame, {})) return Error{"a frame with a body that it can't have"};
     body_.reserve(frame.body_size_bytes);  // uses memory only as it is filled
     waiting_ = std::move(frame);
     return std::optional<Frame>{};
@@ -120,10 +121,10 @@ inline Result<std::optional<Frame>> Assembly::take(Frame frame) {
   }
   body_ += frame.piece;
   if (body_.size() < waiting_->body_size_bytes) return std::optional<Frame>{};
-  std::optional<Frame> whole = std::exchange(waiting_, std::nullopt);
-  whole->body_size_bytes = 0;
-  static_cast<void>(give_body(*whole, std::exchange(body_, {})));
-  return whole;
+  std::optional<Frame> complete = std::exchange(waiting_, std::nullopt);
+  complete->body_size_bytes = 0;
+  static_cast<void>(attach_body(*complete, std::exchange(body_, {})));
+  return complete;
 }
 
 }  // namespace seshat::peer_detail
@@ -254,18 +255,18 @@ class PeerLink {
   PeerLink(PeerQueueLimits limits, std::uint64_t seed) : limits_(limits), random_(seed) {}
 
   // ---- the queue
-  enum class Pushed : std::uint8_t { kQueued, kLost, kTooLarge };
-  Pushed push(PeerMessage message);
+  enum class PushResult : std::uint8_t { kQueued, kLost, kTooLarge };
+  PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
-  Pushed push(Forwarded forwarded) {
-    if (lanes_[0].items.size() >= limits_.max_forwarded) return Pushed::kLost;
+  PushResult push(Forwarded forwarded) {
+    if (lanes_[0].items.size() >= limits_.max_forwarded) return PushResult::kLost;
     return std::visit(
         [this](auto& item) {
           return push(lanes_[0], limits_.max_forwarded_size_bytes, std::move(item));
         },
         forwarded);
   }
-  Pushed push(EncodedMessage message) {
+  PushResult push(EncodedMessage message) {
     const std::size_t lane = lane_of(message.kind);
     return push(lanes_.at(lane), limits_.max_encoded_size_bytes.at(lane - 1), std::move(message));
   }
@@ -273,11 +274,11 @@ class PeerLink {
     return lanes_.at(lane_of(kind)).size_bytes;
   }
   // Queues a published message. It is lost if the peer is down or too slow.
-  Pushed push(Published published) {
+  PushResult push(Published published) {
     const bool is_full = lanes_.back().items.size() >= limits_.max_published;
-    const Pushed pushed =
+    const PushResult pushed =
         push(lanes_.back(), is_full ? 0 : limits_.max_published_size_bytes, std::move(published));
-    if (stats_.up && pushed != Pushed::kQueued) ++stats_.dropped_published;
+    if (stats_.up && pushed != PushResult::kQueued) ++stats_.dropped_published;
     return pushed;
   }
   // Returns the next frame to send, with the status if that is due, or nullopt if there is nothing
@@ -288,9 +289,9 @@ class PeerLink {
   void set_status(const NodeStatus& status) {
     status_ = status;
     ++status_number_;
-    speak_ = true;
+    is_status_due_ = true;
   }
-  void sign_of_life() { speak_ = true; }
+  void request_keepalive() { is_status_due_ = true; }
   // Called on each tick while the owner may be busy: queues the latest heartbeat of each group
   // again if no newer one came in time. To Raft it is a duplicate message.
   void repeat_heartbeats(std::uint64_t now_ms);
@@ -335,12 +336,12 @@ class PeerLink {
   // Delays the next attempt by the maximum: the peer refused, or was disconnected on purpose.
   void hold_off(std::uint64_t now_ms) { dial_at_ms_ = now_ms + kMaxDialDelayMs; }
   // Records a failed dial. Returns whether to log it: once in each outage, and only after
-  // `patience_ms`, because nodes that start together miss each other at first.
+  // `grace_period_ms`, because nodes that start together miss each other at first.
   // The delay counts from the start of the attempt, so a slow failure is retried at once.
-  [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t patience_ms) {
+  [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
     dial_at_ms_ = dialed_at_ms_ + next_delay_ms();
     ++failures_;
-    if (now_ms < down_at_ms_ + patience_ms) return false;
+    if (now_ms < down_at_ms_ + grace_period_ms) return false;
     return !std::exchange(unreachable_logged_, true);
   }
   // Records that the peer refused the stream. Returns whether to log it: only if the reason is new.
@@ -350,7 +351,7 @@ class PeerLink {
   }
 
   // Records that something arrived from the peer. A later frame reports that to the peer.
-  void note_received() { heard_ = true; }
+  void note_received() { has_unreported_receipt_ = true; }
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
  private:
@@ -363,7 +364,7 @@ class PeerLink {
     std::size_t size_bytes = 0;
   };
   static constexpr std::size_t kLanes = 9;
-  static constexpr std::size_t kEntries = kLanes;  // the lane number that represents queue_
+  static constexpr std::size_t kEntriesLane = kLanes;  // the lane number that represents queue_
   struct Heartbeat {
     PeerMessage message;
     std::optional<std::uint64_t> since_ms = {};  // when repeat_heartbeats() first saw it
@@ -374,10 +375,9 @@ class PeerLink {
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   static constexpr std::uint64_t kCopyIntervalMs = 40;
   // How long is_loaded() lasts after the last data.
-  static constexpr std::uint64_t kLoadedMs = 3000;
+  static constexpr std::uint64_t kLoadedDurationMs = 3000;
   // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
-  static constexpr std::uint64_t kLongestTurnMs =
-      5000;
+  static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
   [[nodiscard]] std::size_t share_bytes() const {
     return std::min(limits_.frame_size_bytes, window_ ? window_->size_bytes() : SIZE_MAX) / 4;
@@ -387,7 +387,7 @@ class PeerLink {
                              ? limits_.max_message_size_bytes
                              : limits_.usual_message_size_bytes);
   }
-  [[nodiscard]] bool goes_in_pieces(const Queued& queued) const;
+  [[nodiscard]] bool needs_splitting(const Queued& queued) const;
   [[nodiscard]] static std::size_t lane_of(MessageKind kind) {
     return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
   }
@@ -397,21 +397,21 @@ class PeerLink {
     if (auto* published = std::get_if<Published>(&item)) return published->body;
     return std::get<EncodedMessage>(item).bytes;
   }
-  Pushed push(Lane& lane, std::size_t max_size_bytes, Item item);
+  PushResult push(Lane& lane, std::size_t max_size_bytes, Item item);
   static void move_first(Lane& lane, Frame& frame);
-  // Returns whether the next message of `lane`, which may be kEntries, must be sent in pieces.
+  // Returns whether the next message of `lane`, which may be kEntriesLane, must be sent in pieces.
   [[nodiscard]] bool has_large(std::size_t lane) const {
-    if (lane == kEntries) return !queue_.empty() && goes_in_pieces(queue_.front());
+    if (lane == kEntriesLane) return !queue_.empty() && needs_splitting(queue_.front());
     return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > share_bytes();
   }
   // Returns whether the next message of `lane` can be sent now in one frame. It can't while a large
   // value of the same lane is being sent.
   [[nodiscard]] bool has_small(std::size_t lane) const {
-    const bool is_empty = lane == kEntries ? queue_.empty() : lanes_[lane].items.empty();
+    const bool is_empty = lane == kEntriesLane ? queue_.empty() : lanes_[lane].items.empty();
     return !is_empty && !(body_ && body_lane_ == lane) && !has_large(lane);
   }
   [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
-    return (body_ && body_lane_ == kEntries) || queue_.has(message.group);
+    return (body_ && body_lane_ == kEntriesLane) || queue_.has(message.group);
   }
   // Returns `heartbeat` with prev_log_index 0, which matches every log. A heartbeat that overtakes
   // entries would otherwise fail the follower's consistency check.
@@ -425,7 +425,7 @@ class PeerLink {
     stats_.queued_messages = urgent_.size() + queue_.size();
     stats_.queued_size_bytes = queue_.size_bytes();
   }
-  void copy(const PeerMessage& message);
+  void copy_urgent(const PeerMessage& message);
   [[nodiscard]] Frame take_large(std::size_t& size_bytes) {
     if (!body_) return begin_body();
     Frame frame;
@@ -441,7 +441,7 @@ class PeerLink {
   // Moves queued AppendEntries into `frame`, up to share_bytes(), and returns their size.
   [[nodiscard]] std::size_t take_entries(Frame& frame) {
     std::size_t size_bytes = 0;
-    while (has_small(kEntries) &&
+    while (has_small(kEntriesLane) &&
            (size_bytes == 0 || size_bytes + queue_.front().size_bytes <= share_bytes())) {
       size_bytes += queue_.front().size_bytes;
       frame.messages.push_back(queue_.pop());
@@ -476,11 +476,12 @@ class PeerLink {
   // A large value that is being sent in pieces; the message it belongs to was sent before.
   std::shared_ptr<const std::string> body_;
   std::size_t body_sent_bytes_ = 0;
-  std::size_t body_lane_ = kEntries;
+  std::size_t body_lane_ = kEntriesLane;
   bool small_goes_next_ = true;
   std::optional<NodeStatus> status_;
-  bool speak_ = false;
-  bool heard_ = false;  // something arrived from the peer, and no frame has reported it yet
+  bool is_status_due_ = false;
+  bool has_unreported_receipt_ =
+      false;  // something arrived from the peer, and no frame has reported it yet
   std::uint64_t status_number_ = 0;
 
   std::optional<peer_detail::SendWindow> window_;
@@ -509,7 +510,7 @@ class PeerLink {
 
 // ---- The queue ----------------------------------------------------------------------------------
 
-inline PeerLink::Pushed PeerLink::push(PeerMessage message) {
+inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const std::size_t size_bytes = peer_detail::message_size_bytes(message.message);
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
   const bool urgent = append == nullptr || append->entries.empty();
@@ -519,20 +520,20 @@ inline PeerLink::Pushed PeerLink::push(PeerMessage message) {
                                  stats_.queued_size_bytes >= limits_.max_size_bytes;
   if (!stats_.up || too_large || full) {
     ++stats_.dropped_messages;
-    return too_large ? Pushed::kTooLarge : Pushed::kLost;
+    return too_large ? PushResult::kTooLarge : PushResult::kLost;
   }
   if (append != nullptr && urgent) {
     Heartbeat& last = heartbeats_[message.group] = {without_log_check(message)};
-    copy(last.message);
+    copy_urgent(last.message);
     urgent_.push_back(overtakes_entries(message) ? last.message : std::move(message));
   } else if (urgent) {
-    copy(message);
+    copy_urgent(message);
     urgent_.push_back(std::move(message));
   } else {
     queue_.push({std::move(message), size_bytes});
   }
   count_queued();
-  return Pushed::kQueued;
+  return PushResult::kQueued;
 }
 
 inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
@@ -540,28 +541,28 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   for (auto& [group, heartbeat] : heartbeats_) {
     if (!heartbeat.since_ms) heartbeat.since_ms = heartbeat.sent_at_ms = now_ms;
     const bool overdue = now_ms - heartbeat.sent_at_ms >= kHeartbeatOverdueMs;
-    if (!overdue || now_ms - *heartbeat.since_ms > kLongestTurnMs) continue;
+    if (!overdue || now_ms - *heartbeat.since_ms > kMaxHeartbeatRepeatMs) continue;
     heartbeat.sent_at_ms = now_ms;
     urgent_.push_back(heartbeat.message);
-    copy(heartbeat.message);
+    copy_urgent(heartbeat.message);
   }
   count_queued();
 }
 
-inline PeerLink::Pushed PeerLink::push(Lane& lane, std::size_t max_size_bytes, Item item) {
+inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_bytes, Item item) {
   const auto* reply = std::get_if<ForwardedReply>(&item);
   const std::size_t size_bytes =
       value_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
-  if (is_too_large(size_bytes)) return Pushed::kTooLarge;
-  if (!stats_.up || lane.size_bytes >= max_size_bytes) return Pushed::kLost;
+  if (is_too_large(size_bytes)) return PushResult::kTooLarge;
+  if (!stats_.up || lane.size_bytes >= max_size_bytes) return PushResult::kLost;
   lane.items.emplace_back(std::move(item), size_bytes);
   lane.size_bytes += size_bytes;
-  return Pushed::kQueued;
+  return PushResult::kQueued;
 }
 
 // ---- The next frame -----------------------------------------------------------------------------
 
-inline bool PeerLink::goes_in_pieces(const Queued& queued) const {
+inline bool PeerLink::needs_splitting(const Queued& queued) const {
   if (queued.size_bytes <= share_bytes()) return false;
   return peer_detail::body_of(queued.message.message) != nullptr;
 }
@@ -573,12 +574,12 @@ inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
   if (has_room) queue_.fit_front(share_bytes());
   bool large = has_room && body_ != nullptr;
   bool small = false;
-  for (std::size_t lane = 0; has_room && lane <= kEntries; ++lane) {
+  for (std::size_t lane = 0; has_room && lane <= kEntriesLane; ++lane) {
     large = large || has_large(lane);
     small = small || has_small(lane);
   }
   if (window_ && (large || small)) is_loaded_ = has_sent_data_ = true;
-  small = small || !urgent_.empty() || speak_;
+  small = small || !urgent_.empty() || is_status_due_;
   if (!large && !small) return std::nullopt;
   small_goes_next_ = small && (!large || small_goes_next_);
   std::optional<Frame> frame = std::exchange(small_goes_next_, !small_goes_next_)
@@ -592,10 +593,10 @@ inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
 inline Frame PeerLink::take_small(std::size_t& size_bytes, bool is_only_urgent) {
   Frame frame;
   take_urgent(frame, size_bytes);
-  if (std::exchange(speak_, false)) {
+  if (std::exchange(is_status_due_, false)) {
     frame.status = status_;
     if (window_) frame.status_number = status_number_;
-    frame.heard = std::exchange(heard_, false);
+    frame.heard = std::exchange(has_unreported_receipt_, false);
   }
   if (is_only_urgent) return frame;
   for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_share(lane, frame);
@@ -610,7 +611,7 @@ inline Frame PeerLink::begin_body() {
   do {
     body_lane_ = (body_lane_ + 1) % (kLanes + 1);  // round robin over the lanes
   } while (!has_large(body_lane_));
-  if (body_lane_ != kEntries) {
+  if (body_lane_ != kEntriesLane) {
     Lane& lane = lanes_[body_lane_];
     body_ =
         std::make_shared<const std::string>(std::exchange(value_of(lane.items.front().first), {}));
@@ -652,14 +653,14 @@ inline void PeerLink::tick(std::uint64_t now_ms) {
   if (!window_) return;
   window_->tick(now_ms);
   if (std::exchange(has_sent_data_, false) || window_->awaits_delivery()) loaded_at_ms_ = now_ms;
-  if (now_ms < loaded_at_ms_ + kLoadedMs) return;
+  if (now_ms < loaded_at_ms_ + kLoadedDurationMs) return;
   is_loaded_ = false;
   copies_.clear();
 }
 
 // Keeps a copy of an urgent message for the heartbeat connection, while the stream is loaded. A
 // rejection of AppendEntries is not copied: a duplicate would make the leader resend its entries.
-inline void PeerLink::copy(const PeerMessage& message) {
+inline void PeerLink::copy_urgent(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
   if (!is_loaded_ || (reply != nullptr && !reply->success)) return;
   const auto older = std::ranges::find_if(copies_, [&](const PeerMessage& each) {
@@ -688,7 +689,7 @@ inline void PeerLink::up(std::uint64_t now_ms, std::uint32_t protocol_version) {
   up_at_ms_ = now_ms;
   unreachable_logged_ = false;
   refusal_logged_.clear();
-  speak_ = status_.has_value();
+  is_status_due_ = status_.has_value();
 }
 
 inline void PeerLink::down(std::uint64_t now_ms) {

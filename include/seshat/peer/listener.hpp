@@ -46,14 +46,14 @@ namespace seshat::peer_detail {
 
 // A stream that a peer has opened to this node. Its states:
 //
-//   kSilent ── Hello ──> kAsking ── answer() ──> kAccepted or kRefused
+//   kAwaitingHello ── Hello ──> kAwaitingOwner ── answer() ──> kAccepted or kRefused
 //
 // A refused stream ends when its reply is sent. Every stream ends with finish(), then on_done().
 class Incoming final : public IncomingStream, public std::enable_shared_from_this<Incoming> {
  public:
   Incoming(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)),
-        assembly_(core_->options.limits.max_message_size_bytes) {}
+        assembler_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
   [[nodiscard]] std::uint64_t token() const { return token_; }
@@ -63,19 +63,19 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     {
       const std::lock_guard lock(mutex_);
       if (state_ != State::kAccepted || ending_) return false;
-      heard_copies_at_ms_ = core_->now_ms();
+      copies_received_at_ms_ = core_->now_ms();
     }
     deliver(std::move(copies));
     return true;
   }
   // Returns whether the stream was accepted and is not ending.
-  [[nodiscard]] bool stands() {
+  [[nodiscard]] bool is_established() {
     const std::lock_guard lock(mutex_);
     return state_ == State::kAccepted && !ending_;
   }
 
  private:
-  enum class State : std::uint8_t { kSilent, kAsking, kAccepted, kRefused };
+  enum class State : std::uint8_t { kAwaitingHello, kAwaitingOwner, kAccepted, kRefused };
 
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_read(bool ok) override {
@@ -86,7 +86,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     }
     if (!claim()) return;
     start();
-    give_back();
+    release_claim();
   }
   void on_written(bool ok) override;
   void on_done() override;
@@ -108,7 +108,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   }
   // Returns whether this node has recently told the peer, on its outgoing stream, that it receives
   // this stream. If so, this stream needs no keepalive frame.
-  [[nodiscard]] bool is_heard_of() {
+  [[nodiscard]] bool is_receipt_confirmed() {
     NodeId from;
     {
       const std::lock_guard lock(mutex_);
@@ -116,17 +116,17 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     }
     const std::shared_ptr<Peer> peer = core_->peer(from);
     const std::shared_ptr<Outgoing> ours = peer ? peer->current() : nullptr;
-    return ours && ours->said_heard();
+    return ours && ours->has_confirmed_receipt();
   }
   void answer(HelloReply reply);
-  void enter();
+  void register_accepted();
   // Writes `frame`. The caller has claimed the stream and set writing_; on_written() undoes both.
   void send(const Frame& frame) {
     out_ = to_buffer(encoded(frame));
     write(out_);
   }
 
-  Assembly assembly_;  // used by read callbacks only
+  FrameAssembler assembler_;  // used by read callbacks only
   // The state of the outgoing link to the same peer; null if this node does not dial it. It is
   // looked up again when the set of peers changes. Used by read callbacks only.
   std::shared_ptr<Peer> dialed_;
@@ -135,16 +135,16 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   const std::uint64_t token_ = system_random() | 1;
 
   // Guarded by mutex_
-  State state_ = State::kSilent;
+  State state_ = State::kAwaitingHello;
   NodeId peer_;
   std::uint64_t incarnation_ = 0;
-  std::uint64_t heard_copies_at_ms_ = 0;
+  std::uint64_t copies_received_at_ms_ = 0;
   std::uint64_t to_confirm_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
 
 inline void Incoming::tick() {
   const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
-  const bool heard_of = is_heard_of();
+  const bool is_confirmed = is_receipt_confirmed();
   const char* broken = nullptr;
   {
     const std::lock_guard lock(mutex_);
@@ -152,13 +152,14 @@ inline void Incoming::tick() {
     const bool accepted = state_ == State::kAccepted;
     if (!accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
       broken = "its handshake took too long";
-    } else if (accepted && now_ms - heard_at_ms_ > core_->max_stall_ms()) {
+    } else if (accepted && now_ms - received_at_ms_ > core_->max_stall_ms()) {
       broken = "its heartbeats arrive, but its data does not";
-    } else if (accepted && now_ms - std::max(heard_at_ms_, heard_copies_at_ms_) > liveness_ms) {
+    } else if (accepted &&
+               now_ms - std::max(received_at_ms_, copies_received_at_ms_) > liveness_ms) {
       broken = "it sent nothing within the liveness timeout";
     } else if (writing_ && now_ms - wrote_at_ms_ > liveness_ms) {
       broken = "a write did not complete within the liveness timeout";
-    } else if (!accepted || ending_ || writing_ || heard_of ||
+    } else if (!accepted || ending_ || writing_ || is_confirmed ||
                now_ms - wrote_at_ms_ < core_->keepalive_ms) {
       return;
     } else {
@@ -177,7 +178,7 @@ inline void Incoming::on_written(bool) {  // a failed write also fails the read
     if (state_ == State::kRefused) ending_ = true;
   }
   confirm(0);
-  give_back();
+  release_claim();
 }
 
 inline void Incoming::confirm(std::uint64_t sent_bytes) {
@@ -198,33 +199,35 @@ inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) 
   State state{};
   {
     const std::lock_guard lock(mutex_);
-    heard_at_ms_ = core_->now_ms();
+    received_at_ms_ = core_->now_ms();
     state = state_;
     if (ending_) return std::nullopt;  // a newer stream may have delivered later frames
   }
-  if (state == State::kAsking || state == State::kRefused) return "a frame before it was accepted";
-  if (state == State::kSilent && in.Length() > kMaxHelloSizeBytes) return "a frame before Hello";
+  if (state == State::kAwaitingOwner || state == State::kRefused)
+    return "a frame before it was accepted";
+  if (state == State::kAwaitingHello && in.Length() > kMaxHelloSizeBytes)
+    return "a frame before Hello";
   Result<Frame> frame = to_frame(in);
   if (!frame) return frame.error().text;
-  if (state == State::kSilent) return receive_hello(std::move(*frame));
+  if (state == State::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
   note_received();
   if (frame->heard && dialed_) {
-    if (const std::shared_ptr<Outgoing> ours = dialed_->current()) ours->is_heard();
+    if (const std::shared_ptr<Outgoing> ours = dialed_->current()) ours->note_receipt_confirmed();
   }
   if (frame->sent_bytes != 0) confirm(frame->sent_bytes);
-  Result<std::optional<Frame>> whole = assembly_.take(std::move(*frame));
-  if (!whole) return whole.error().text;
-  if (*whole) deliver(**std::move(whole));  // otherwise more pieces follow
+  Result<std::optional<Frame>> complete = assembler_.take(std::move(*frame));
+  if (!complete) return complete.error().text;
+  if (*complete) deliver(**std::move(complete));  // otherwise more pieces follow
   return std::nullopt;
 }
 
 inline void Incoming::deliver(Frame frame) {
   if (frame.status_number < status_number_) frame.status.reset();
   status_number_ = std::max(status_number_, frame.status_number);
-  core_->drop_foreign(peer_, frame);
+  core_->drop_misaddressed(peer_, frame);
   if (!has_content(frame)) return;
-  core_->tell([&](PeerEvents& events, const Logger&) {
+  core_->notify_owner([&](PeerEvents& events, const Logger&) {
     events.on_frame(peer_, incarnation_, std::move(frame));
   });
 }
@@ -235,7 +238,7 @@ inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
   if (!only_hello) return "a frame before Hello";
   {
     const std::lock_guard lock(mutex_);
-    state_ = State::kAsking;
+    state_ = State::kAwaitingOwner;
     peer_ = frame.hello->node_id;
     incarnation_ = frame.hello->incarnation;
   }
@@ -244,7 +247,7 @@ inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
     answer({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
   }
-  core_->tell([&](PeerEvents& events, const Logger&) {
+  core_->notify_owner([&](PeerEvents& events, const Logger&) {
     events.on_hello(std::move(*frame.hello), [weak = weak_from_this()](HelloReply reply) {
       if (const auto self = weak.lock()) self->answer(std::move(reply));
     });
@@ -255,13 +258,13 @@ inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
 inline void Incoming::answer(HelloReply reply) {
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kAsking || ending_) return;
+    if (state_ != State::kAwaitingOwner || ending_) return;
     state_ = reply.accepted ? State::kAccepted : State::kRefused;
-    heard_at_ms_ = wrote_at_ms_ = core_->now_ms();
+    received_at_ms_ = wrote_at_ms_ = core_->now_ms();
     writing_ = true;
     ++claims_;
   }
-  if (reply.accepted) enter();
+  if (reply.accepted) register_accepted();
   if (reply.self.node_id == NodeId{}) reply.self = core_->current_hello().value_or(Hello{});
   Frame frame;
   if (reply.accepted) frame.stream_token = token_;
@@ -272,7 +275,7 @@ inline void Incoming::answer(HelloReply reply) {
 // Registers this stream as the peer's accepted one, and ends an older one. Also dials the peer now,
 // because it is reachable. Two processes with copies of the same data directory replace each
 // other's streams again and again.
-inline void Incoming::enter() {
+inline void Incoming::register_accepted() {
   std::shared_ptr<Incoming> older;
   {
     const std::lock_guard lock(core_->mutex);
@@ -304,7 +307,7 @@ inline void Incoming::on_done() {
     if (was_up) core_->accepted.erase(place);
   }
   if (was_up) {
-    core_->tell([&](PeerEvents& events, const Logger& log) {
+    core_->notify_owner([&](PeerEvents& events, const Logger& log) {
       log.debug("a stream from a peer ended", {{"peer", peer_}, {"reason", reason_}});
       events.on_peer_down(peer_, reason_);
     });
@@ -341,7 +344,7 @@ class IncomingHeartbeats final : public IncomingStream {
       return end("there is no such stream", grpc::StatusCode::NOT_FOUND);
     if (!claim()) return;
     start();
-    give_back();
+    release_claim();
   }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->forget(core_->heartbeats, this); }
@@ -376,9 +379,9 @@ class Listener final {
   [[nodiscard]] int port() const { return port_.number(); }
 
  private:
-  struct Room {
-    std::size_t most;
-    const char* full;  // the error text when the limit is reached
+  struct StreamLimit {
+    std::size_t max_streams;
+    const char* error_text;  // the error text when the limit is reached
   };
 
   void build_server();
@@ -386,11 +389,11 @@ class Listener final {
   // Asks gRPC for the next incoming call. The caller must have called CallbackQueue::enter() for
   // it; the call leaves the queue when it ends.
   void accept() {
-    next_ = std::make_unique<ServerCall>([this](bool ok) { take_next(ok); });
+    next_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
     grpc::ServerCompletionQueue* queue = core_->callbacks->queue();
-    service_.RequestCall(&next_->context, &next_->stream, queue, queue, next_->come.tag());
+    service_.RequestCall(&next_->context, &next_->stream, queue, queue, next_->arrived.tag());
   }
-  void take_next(bool ok);
+  void dispatch_call(bool ok);
   void end_accepting() {
     core_->callbacks->leave();
     const std::lock_guard lock(core_->mutex);
@@ -399,7 +402,7 @@ class Listener final {
   }
   template <class Stream>
   void take(std::unique_ptr<ServerCall> arrival, std::map<Stream*, std::shared_ptr<Stream>>& kept,
-            Room room);
+            StreamLimit limit);
   void reject(std::unique_ptr<ServerCall> arrival, const grpc::Status& why) {
     new RejectedCall(core_->callbacks, std::move(arrival), why);  // deletes itself
   }
@@ -467,7 +470,7 @@ inline void Listener::build_server() {
 }
 
 inline void Listener::start_port() {
-  const auto hand_over = [this](int listener, int connection) {
+  const auto on_accepted = [this](int listener, int connection) {
     grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
     parameters.listener_fd = listener;
     parameters.fd = connection;
@@ -476,7 +479,7 @@ inline void Listener::start_port() {
   const auto report = [this](std::string_view what, const std::string& from) {
     core_->log_repeated_fault(what, from);
   };
-  port_.start({core_->options.max_connections, kKeepaliveTimeoutMs, hand_over, report});
+  port_.start({core_->options.max_connections, kKeepaliveTimeoutMs, on_accepted, report});
 }
 
 inline void Listener::stop() {
@@ -488,7 +491,7 @@ inline void Listener::stop() {
   core_->changed.wait(lock, [&] { return !core_->accepting; });
 }
 
-inline void Listener::take_next(bool ok) {
+inline void Listener::dispatch_call(bool ok) {
   std::unique_ptr<ServerCall> arrival = std::move(next_);
   if (!ok) return end_accepting();
   core_->callbacks->enter();
@@ -517,19 +520,19 @@ inline void Listener::take_next(bool ok) {
 
 template <class Stream>
 void Listener::take(std::unique_ptr<ServerCall> arrival,
-                    std::map<Stream*, std::shared_ptr<Stream>>& kept, Room room) {
+                    std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit) {
   std::shared_ptr<Stream> stream;
   const char* refusal = nullptr;
   {
     const std::lock_guard lock(core_->mutex);
     if (core_->stopping()) {
       refusal = "the node is stopping";
-    } else if (kept.size() >= room.most) {
-      refusal = room.full;
+    } else if (kept.size() >= limit.max_streams) {
+      refusal = limit.error_text;
     } else {
       stream = std::make_shared<Stream>(core_, std::move(arrival));
       kept.emplace(stream.get(), stream);
-      core_->want_timer();
+      core_->wake_timer_locked();
     }
   }
   if (!stream) return reject(std::move(arrival), {grpc::StatusCode::UNAVAILABLE, refusal});

@@ -47,10 +47,10 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a forwarded request or reply; flush() sends it. Unlike Raft messages, lost ones are not
   // repeated. kLost: the stream is down or its queue is full. kTooLarge: it exceeds the size limit.
   // After on_peer_down, queued items may be lost.
-  virtual PeerLink::Pushed forward(NodeId to, Forwarded forwarded) = 0;
+  virtual PeerLink::PushResult forward(NodeId to, Forwarded forwarded) = 0;
   // Queues an encoded message, with the same results as forward(). Messages of one kind keep their
   // order.
-  virtual PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) = 0;
+  virtual PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) = 0;
   // Sends an encoded message without waiting for flush(). Any thread may call it.
   virtual void send_now(NodeId to, EncodedMessage message) {
     send_encoded(to, std::move(message));

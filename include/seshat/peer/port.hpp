@@ -50,7 +50,7 @@ class PeerPort {
     std::size_t max_connections = 0;
     int max_unacknowledged_ms = 0;  // the kernel ends a connection whose data waits longer
     // Takes ownership of an accepted, non-blocking socket.
-    std::function<void(int listener, int connection)> hand_over;
+    std::function<void(int listener, int connection)> on_accepted;
     // Reports a problem, and the address that it concerns.
     std::function<void(std::string_view what, const std::string& from)> report;
   };
@@ -83,7 +83,7 @@ class PeerPort {
     int fd;
     ino_t inode;  // reveals whether `fd` was closed or reused
     HostPort from;
-    Clock::time_point due;  // when it is disconnected, unless it has authenticated
+    Clock::time_point auth_deadline;  // when it is disconnected, unless it has authenticated
     bool is_disconnected = false;
   };
 
@@ -172,7 +172,7 @@ inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
     connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeoutMs};
     unauthenticated_.add(last_id_, from.host);
   }
-  options_.hand_over(listener, fd);
+  options_.on_accepted(listener, fd);
   end_overdue();
 }
 
@@ -180,9 +180,9 @@ inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
 // port is full, so that a flood is accepted as fast as gRPC closes connections, and the kernel's
 // queue stays short.
 inline bool PeerPort::make_room() {
-  const std::size_t most = options_.max_connections;
+  const std::size_t limit = options_.max_connections;
   std::unique_lock lock(mutex_);
-  if (connections_.size() < most - most / 4) return true;
+  if (connections_.size() < limit - limit / 4) return true;
   std::size_t open = 0;
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
@@ -191,9 +191,9 @@ inline bool PeerPort::make_room() {
     if (!is_closed && !connection.is_disconnected) ++open;
     return is_closed;
   });
-  const bool has_room = connections_.size() < most;
+  const bool has_room = connections_.size() < limit;
   const std::optional<UnauthenticatedConnections::Id> oldest = unauthenticated_.next_to_close();
-  if (open < most - most / 4 || !oldest) return has_room;
+  if (open < limit - limit / 4 || !oldest) return has_room;
   const HostPort from = connections_.at(*oldest).from;
   disconnect(*oldest);
   lock.unlock();
@@ -207,8 +207,8 @@ inline void PeerPort::end_overdue() {
   const Clock::time_point now = Clock::now();
   for (const auto& [id, connection] : connections_) {
     if (!unauthenticated_.contains(id)) continue;
-    if (connection.due > now) {
-      timer_->expires_at(connection.due);
+    if (connection.auth_deadline > now) {
+      timer_->expires_at(connection.auth_deadline);
       return timer_->async_wait([this](asio::error_code aborted) {
         if (!aborted) end_overdue();
       });

@@ -50,17 +50,17 @@ class Callback {
   // Returns the completion queue tag for an operation. gRPC synchronizes the start of an operation
   // with its completion, but ThreadSanitizer can't see that; the atomic counter makes it visible.
   [[nodiscard]] void* tag() {
-    turns_.fetch_add(1, std::memory_order_release);
+    sync_counter_.fetch_add(1, std::memory_order_release);
     return this;
   }
   void operator()(bool ok) const {
-    static_cast<void>(turns_.load(std::memory_order_acquire));
+    static_cast<void>(sync_counter_.load(std::memory_order_acquire));
     call_(ok);
   }
 
  private:
   const std::function<void(bool)> call_;
-  std::atomic<std::uint64_t> turns_ = 0;
+  std::atomic<std::uint64_t> sync_counter_ = 0;
 };
 
 class CallbackQueue {
@@ -75,14 +75,14 @@ class CallbackQueue {
   // Calls start(), which must start an operation whose callback is `done`. Returns true if the
   // operation completed within that call, as a small write usually does. `done` is then not called,
   // which saves waking the peers' thread.
-  [[nodiscard]] bool ends_at_once(const Callback& done, const std::function<void()>& start);
+  [[nodiscard]] bool completes_inline(const Callback& done, const std::function<void()>& start);
   // Schedules callback(ok) on the peers' thread. Its gRPC call must be between enter() and leave().
   void post(Callback& callback, bool ok);
   // Registers a gRPC call before its first operation; leave() follows its last one. After close(),
   // only a call that is still registered may register another one.
-  void enter() { in_.fetch_add(1); }
+  void enter() { active_calls_.fetch_add(1); }
   void leave() {
-    if (in_.fetch_sub(1) == 1) queue_->Shutdown();
+    if (active_calls_.fetch_sub(1) == 1) queue_->Shutdown();
   }
   void close() { leave(); }
 
@@ -90,7 +90,7 @@ class CallbackQueue {
   void run_posted();
 
   const std::unique_ptr<grpc::ServerCompletionQueue> queue_;
-  std::atomic<int> in_ = 1;  // calls in progress, plus one until close()
+  std::atomic<int> active_calls_ = 1;  // calls in progress, plus one until close()
   Callback on_alarm_{[this](bool) { run_posted(); }};
 
   std::mutex posted_mutex_;  // guards the members below
@@ -111,20 +111,20 @@ class Reactor {
   explicit Reactor(std::shared_ptr<CallbackQueue> callbacks) : callbacks_(std::move(callbacks)) {}
   virtual ~Reactor() = default;
 
-  // Adds a reference; each operation in progress holds one. The last release() calls over().
-  void hold() { open_.fetch_add(1); }
+  // Adds a reference; each operation in progress holds one. The last release() calls on_released().
+  void hold() { references_.fetch_add(1); }
   void release() {
-    if (open_.fetch_sub(1) != 1) return;
+    if (references_.fetch_sub(1) != 1) return;
     const std::shared_ptr<CallbackQueue> callbacks = callbacks_;
-    over();  // this object may be destroyed now
+    on_released();  // this object may be destroyed now
     callbacks->leave();
   }
-  virtual void over() = 0;  // the last call; the object may be destroyed in it
+  virtual void on_released() = 0;  // the last call; the object may be destroyed in it
 
   const std::shared_ptr<CallbackQueue> callbacks_;
 
  private:
-  std::atomic<int> open_ = 0;
+  std::atomic<int> references_ = 0;
 };
 
 // Either end of a stream.
@@ -175,7 +175,7 @@ class DialedStream : public StreamReactor {
       write(out);
       return false;
     }
-    if (!callbacks_->ends_at_once(write_done_, [this, &out] { write(out); })) return false;
+    if (!callbacks_->completes_inline(write_done_, [this, &out] { write(out); })) return false;
     release();
     return true;
   }
@@ -188,7 +188,7 @@ class DialedStream : public StreamReactor {
   grpc::ClientContext context_;
 
  private:
-  void over() override { on_done(status_); }
+  void on_released() override { on_done(status_); }
 
   // Orders one read after another. The first read sets a flag in the context after Callback::tag(),
   // so ThreadSanitizer would not see that order otherwise.
@@ -205,14 +205,14 @@ class DialedCall : public Reactor {
 
   virtual void on_done(const grpc::Status& status) = 0;
 
-  void ask(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
-           const grpc::ByteBuffer& request);
+  void send_request(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
+                    const grpc::ByteBuffer& request);
 
   grpc::ClientContext context_;
   grpc::ByteBuffer answer_;  // valid in on_done if the status is OK
 
  private:
-  void over() override { on_done(status_); }
+  void on_released() override { on_done(status_); }
 
   std::unique_ptr<grpc::ClientAsyncResponseReader<grpc::ByteBuffer>> call_;
   grpc::Status status_;
@@ -223,14 +223,14 @@ class AcceptedStream;
 
 // An incoming call, or the place where gRPC will put the next one.
 struct ServerCall {
-  explicit ServerCall(std::function<void(bool ok)> on_come) : come(std::move(on_come)) {
+  explicit ServerCall(std::function<void(bool ok)> on_arrived) : arrived(std::move(on_arrived)) {
     context.AsyncNotifyWhenDone(ended.tag());
   }
 
   grpc::GenericServerContext context;
   grpc::GenericServerAsyncReaderWriter stream{&context};
   AcceptedStream* reactor = nullptr;  // set before the call can end
-  Callback come;
+  Callback arrived;
   Callback ended{[this](bool) { on_ended(); }};
 
  private:
@@ -269,7 +269,7 @@ class AcceptedStream : public StreamReactor {
     if (arrival_->context.IsCancelled()) on_cancelled();
     release();
   }
-  void over() override { on_done(); }
+  void on_released() override { on_done(); }
 
   const std::unique_ptr<ServerCall> arrival_;
   Callback finish_done_{[this](bool) { release(); }};
@@ -289,7 +289,8 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
 }
 
 // This imitates grpc::CompletionQueue::DoThenAsyncNext(), but takes no events of other threads.
-inline bool CallbackQueue::ends_at_once(const Callback& done, const std::function<void()>& start) {
+inline bool CallbackQueue::completes_inline(const Callback& done,
+                                            const std::function<void()>& start) {
   grpc_completion_queue_thread_local_cache_init(queue_->cq());
   start();
   void* tag = nullptr;
@@ -336,8 +337,8 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
   call_->Finish(&status_, finish_done_.tag());
 }
 
-inline void DialedCall::ask(const std::shared_ptr<grpc::Channel>& channel,
-                            const std::string& method, const grpc::ByteBuffer& request) {
+inline void DialedCall::send_request(const std::shared_ptr<grpc::Channel>& channel,
+                                     const std::string& method, const grpc::ByteBuffer& request) {
   callbacks_->enter();
   hold();  // until Finish completes
   call_ =

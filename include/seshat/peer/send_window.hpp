@@ -27,8 +27,10 @@ class SendWindow {
   explicit SendWindow(std::size_t min_size_bytes) : min_size_bytes_(min_size_bytes) {}
 
   [[nodiscard]] std::size_t size_bytes() const { return std::max(min_size_bytes_, recent_bytes_); }
-  [[nodiscard]] bool is_full() const { return marked_bytes_ - delivered_bytes_ >= size_bytes(); }
-  [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < marked_bytes_; }
+  [[nodiscard]] bool is_full() const {
+    return ack_requested_bytes_ - delivered_bytes_ >= size_bytes();
+  }
+  [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < ack_requested_bytes_; }
   // Returns for how long bytes have been in flight without any delivery.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return now_ms - waiting_since_ms_.value_or(now_ms);
@@ -38,12 +40,12 @@ class SendWindow {
   // the peer must acknowledge. Otherwise it returns 0.
   [[nodiscard]] std::uint64_t sent(std::size_t size_bytes, std::size_t interval_bytes) {
     sent_bytes_ += size_bytes;
-    if (sent_bytes_ - marked_bytes_ < interval_bytes) return 0;
-    return marked_bytes_ = sent_bytes_;
+    if (sent_bytes_ - ack_requested_bytes_ < interval_bytes) return 0;
+    return ack_requested_bytes_ = sent_bytes_;
   }
   // Records the peer's acknowledgement. Ignores a total that is old, or was never sent.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
-    if (total_bytes <= delivered_bytes_ || total_bytes > marked_bytes_) return;
+    if (total_bytes <= delivered_bytes_ || total_bytes > ack_requested_bytes_) return;
     recent_.push_back({now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
     recent_bytes_ += recent_.back().size_bytes;
     waiting_since_ms_.reset();
@@ -67,7 +69,7 @@ class SendWindow {
 
   std::size_t min_size_bytes_;
   std::uint64_t sent_bytes_ = 0;
-  std::uint64_t marked_bytes_ = 0;  // the last total that the peer was asked to acknowledge
+  std::uint64_t ack_requested_bytes_ = 0;  // the last total that the peer was asked to acknowledge
   std::uint64_t delivered_bytes_ = 0;
   std::deque<Delivery> recent_;  // deliveries within the last kPeriodMs
   std::size_t recent_bytes_ = 0;

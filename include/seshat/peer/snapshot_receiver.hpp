@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
-//   kSilent       until the offer arrives
-//   kAsking       until the owner answers; it may refuse, or have the snapshot already
+//   kAwaitingOffer       until the offer arrives
+//   kAwaitingOwner       until the owner answers; it may refuse, or have the snapshot already
 //   kWaiting             until no other stream uses the writer
-//   kTaking           until the last chunk is written
+//   kReceiving           until the last chunk is written
 //   kFinishing           until the writer has finished
 //   kComplete            the owner's reply ends the stream; it may also break in any earlier state
 //
@@ -54,7 +54,7 @@ class IncomingSnapshotStream final : public IncomingStream,
 
   void tick();
   // Ends this stream because a newer one needs its writer. The owner is not notified.
-  void hand_over();
+  void end_as_replaced();
 
  private:
   void on_read(bool ok) override {
@@ -62,76 +62,83 @@ class IncomingSnapshotStream final : public IncomingStream,
     bool offered = false;
     {
       const std::lock_guard lock(mutex_);
-      heard_at_ms_ = core_->now_ms();
-      offered = state_ != State::kSilent;
+      received_at_ms_ = core_->now_ms();
+      offered = state_ != State::kAwaitingOffer;
     }
     const auto fault = offered ? receive_chunk() : receive_offer();
-    if (fault) break_rule(*fault);
+    if (fault) refuse_violation(*fault);
   }
   void on_written(bool ok) override;
   void on_cancelled() override { end("the sender has disconnected", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->forget(core_->receiving, this); }
-  enum class State : std::uint8_t { kSilent, kAsking, kWaiting, kTaking, kFinishing, kComplete };
+  enum class State : std::uint8_t {
+    kAwaitingOffer,
+    kAwaitingOwner,
+    kWaiting,
+    kReceiving,
+    kFinishing,
+    kComplete
+  };
 
-  void on_ending() override { let_go(); }
-  void break_rule(const std::string& fault) {
+  void on_ending() override { release_writer_if_ending(); }
+  void refuse_violation(const std::string& fault) {
     core_->log_fault("ended a snapshot's stream: " + fault, {}, from_);
     refuse(fault);
   }
 
   [[nodiscard]] std::optional<std::string> receive_offer();
   void answer(SnapshotAnswer answer) {
-    const bool go_on = answer.reply.status == SnapshotReply::Status::kGoOn;
+    const bool is_accepted = answer.reply.status == SnapshotReply::Status::kContinue;
     {
       const std::lock_guard lock(mutex_);
-      if (state_ != State::kAsking) return;
-      state_ = go_on && answer.writer ? State::kWaiting : State::kComplete;
-      if (go_on) writer_ = answer.writer;
+      if (state_ != State::kAwaitingOwner) return;
+      state_ = is_accepted && answer.writer ? State::kWaiting : State::kComplete;
+      if (is_accepted) writer_ = answer.writer;
     }
-    if (!go_on) return reply(std::move(answer.reply));
+    if (!is_accepted) return reply(std::move(answer.reply));
     if (!answer.writer) return refuse("it can't store the snapshot");
     answer.writer = nullptr;
-    let_go();  // in case the stream has ended in the meantime
+    release_writer_if_ending();  // in case the stream has ended in the meantime
     begin();
   }
   void begin();
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
-  // kBusy: another stream still uses the writer. kSpent: the writer has finished or failed.
-  enum class Taken : std::uint8_t { kTaken, kBusy, kSpent };
+  // kBusy: another stream still uses the writer. kClosed: the writer has finished or failed.
+  enum class AcquireResult : std::uint8_t { kAcquired, kBusy, kClosed };
   // Tries to become the only stream that uses `writer`. If another stream uses it, ends that one.
-  [[nodiscard]] Taken take(const std::shared_ptr<SnapshotWriter>& writer);
+  [[nodiscard]] AcquireResult acquire_writer(const std::shared_ptr<SnapshotWriter>& writer);
   // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
   [[nodiscard]] bool release(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
     const auto use = core_->writers.find(writer);
     if (use == core_->writers.end()) return true;
     if (use->second.holder.lock().get() == this) use->second.holder.reset();
-    return !use->second.spent;
+    return !use->second.is_closed;
   }
   // Marks `writer` as unusable, because it has finished or failed.
-  void spend(const std::shared_ptr<SnapshotWriter>& writer) {
+  void mark_writer_closed(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    core_->writers[writer].spent = true;
+    core_->writers[writer].is_closed = true;
   }
 
   // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread; the
-  // caller has claimed the stream and set working_.
-  void take_in(const SnapshotChunk& chunk) {
+  // caller has claimed the stream and set is_using_writer_.
+  void store_chunk(const SnapshotChunk& chunk) {
     const bool written = write_rows(chunk);
     if (written && chunk.last) finish();
-    stop_working();
-    if (written && !chunk.last) go_on(chunk.number);
-    give_back();
+    stop_using_writer();
+    if (written && !chunk.last) acknowledge_chunk(chunk.number);
+    release_claim();
   }
   [[nodiscard]] bool write_rows(const SnapshotChunk& chunk);
-  void go_on(std::uint64_t number) {
+  void acknowledge_chunk(std::uint64_t number) {
     {
       const std::lock_guard lock(mutex_);
       if (ending_) return;
-      received_ = number;
+      received_chunks_ = number;
     }
-    reply({SnapshotReply::Status::kGoOn, "", "", {}, number});
+    reply({SnapshotReply::Status::kContinue, "", "", {}, number});
     start();
   }
   void finish();
@@ -141,29 +148,29 @@ class IncomingSnapshotStream final : public IncomingStream,
       const std::lock_guard lock(mutex_);
       writer = std::move(writer_);
     }
-    spend(writer);
-    core_->tell([&](PeerEvents& events, const Logger&) {
+    mark_writer_closed(writer);
+    core_->notify_owner([&](PeerEvents& events, const Logger&) {
       events.on_snapshot_failed(group_, std::move(writer), reason);
     });
     refuse("it could not store the snapshot: " + reason);
   }
-  void stop_working() {
+  void stop_using_writer() {
     {
       const std::lock_guard lock(mutex_);
-      working_ = false;
-      heard_at_ms_ = core_->now_ms();  // the stream was not read in the meantime
+      is_using_writer_ = false;
+      received_at_ms_ = core_->now_ms();  // the stream was not read in the meantime
     }
-    let_go();
+    release_writer_if_ending();
   }
 
-  void let_go();
-  // Sends a reply to the sender. Any status but kGoOn ends the stream.
+  void release_writer_if_ending();
+  // Sends a reply to the sender. Any status but kContinue ends the stream.
   void reply(SnapshotReply reply) {
     {
       const std::lock_guard lock(mutex_);
-      if (last_reply_) return;
-      last_reply_ = reply.status != SnapshotReply::Status::kGoOn;
-      if (last_reply_) reason_ = reply.reason;
+      if (has_final_reply_) return;
+      has_final_reply_ = reply.status != SnapshotReply::Status::kContinue;
+      if (has_final_reply_) reason_ = reply.reason;
       reply_ = std::move(reply);
     }
     write_next();
@@ -188,17 +195,18 @@ class IncomingSnapshotStream final : public IncomingStream,
     write(out_);
   }
 
-  std::string rows_;  // bytes of partial chunks; used only by the thread that has set working_
+  std::string
+      rows_;  // bytes of partial chunks; used only by the thread that has set is_using_writer_
 
   // Guarded by mutex_
-  State state_ = State::kSilent;
+  State state_ = State::kAwaitingOffer;
   GroupId group_;
   std::shared_ptr<SnapshotWriter> writer_;  // null once the outcome was reported to the owner
-  bool working_ = false;                    // a thread is using the writer
-  bool handed_over_ = false;
-  std::uint64_t received_ = 0;  // number of chunks
+  bool is_using_writer_ = false;            // a thread is using the writer
+  bool is_replaced_ = false;
+  std::uint64_t received_chunks_ = 0;  // number of chunks
   std::optional<SnapshotReply> reply_;
-  bool last_reply_ = false;  // reply_, or the reply being written, is the final one
+  bool has_final_reply_ = false;  // reply_, or the reply being written, is the final one
 };
 
 // Returns what is wrong with `rows`, or nullopt. `last_key` is the key of the preceding row.
@@ -216,10 +224,10 @@ class IncomingSnapshotStream final : public IncomingStream,
 
 // ---- The stream ---------------------------------------------------------------------------------
 
-inline void IncomingSnapshotStream::hand_over() {
+inline void IncomingSnapshotStream::end_as_replaced() {
   {
     const std::lock_guard lock(mutex_);
-    handed_over_ = true;
+    is_replaced_ = true;
   }
   end("it was replaced by a newer stream", grpc::StatusCode::ABORTED);
 }
@@ -232,18 +240,18 @@ inline void IncomingSnapshotStream::tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (ending_) return;
-    const bool taking = state_ >= State::kTaking;
-    const bool reading = state_ == State::kTaking && !working_;
+    const bool is_receiving = state_ >= State::kReceiving;
+    const bool reading = state_ == State::kReceiving && !is_using_writer_;
     waiting = state_ == State::kWaiting;
-    if (!taking && !last_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
+    if (!is_receiving && !has_final_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
       broken = "its offer took too long";
-    } else if (reading && now_ms - heard_at_ms_ > core_->max_chunk_silence_ms()) {
+    } else if (reading && now_ms - received_at_ms_ > core_->max_chunk_silence_ms()) {
       broken = "nothing was heard from it in time";
     } else if (writing_ && now_ms - wrote_at_ms_ > options.liveness_timeout_ms) {
       broken = "a write did not complete within the liveness timeout";
-    } else if (taking && !writing_ && !reply_ && !last_reply_ &&
+    } else if (is_receiving && !writing_ && !reply_ && !has_final_reply_ &&
                now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
-      reply_ = SnapshotReply{SnapshotReply::Status::kGoOn, "", "", {}, received_};
+      reply_ = SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunks_};
     }
   }
   if (broken != nullptr) return cancel(broken);
@@ -256,11 +264,11 @@ inline void IncomingSnapshotStream::on_written(bool) {  // on_cancelled() handle
   {
     const std::lock_guard lock(mutex_);
     writing_ = false;
-    if (last_reply_ && !reply_) ending_ = true;
+    if (has_final_reply_ && !reply_) ending_ = true;
   }
   write_next();
-  let_go();
-  give_back();
+  release_writer_if_ending();
+  release_claim();
 }
 
 // ---- The offer ----------------------------------------------------------------------------------
@@ -277,10 +285,10 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
   if (message.group != offer->metadata.group) return "an offer for two groups";
   {
     const std::lock_guard lock(mutex_);
-    state_ = State::kAsking;
+    state_ = State::kAwaitingOwner;
     group_ = message.group;
   }
-  core_->tell([&](PeerEvents& events, const Logger&) {
+  core_->notify_owner([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_offer(std::move(*offer), [weak = weak_from_this()](SnapshotAnswer answer) {
       if (const auto self = weak.lock()) self->answer(std::move(answer));
     });
@@ -296,9 +304,9 @@ inline void IncomingSnapshotStream::begin() {
     if (state_ != State::kWaiting || ending_) return;
     writer = writer_;
   }
-  const Taken taken = take(writer);
-  if (taken == Taken::kBusy) return;  // tick() tries again
-  if (taken == Taken::kSpent) {
+  const AcquireResult acquired = acquire_writer(writer);
+  if (acquired == AcquireResult::kBusy) return;  // tick() tries again
+  if (acquired == AcquireResult::kClosed) {
     return end("the snapshot has already arrived: try again", grpc::StatusCode::UNAVAILABLE);
   }
   bool late = false;
@@ -307,39 +315,39 @@ inline void IncomingSnapshotStream::begin() {
     if (state_ != State::kWaiting) return;
     late = ending_;
     if (!late) {
-      state_ = State::kTaking;
-      working_ = true;
+      state_ = State::kReceiving;
+      is_using_writer_ = true;
       ++claims_;
     }
   }
   if (late) return static_cast<void>(release(writer));
   SnapshotReply first;
-  first.status = SnapshotReply::Status::kGoOn;
+  first.status = SnapshotReply::Status::kContinue;
   first.after_key = writer->last_key();
   first.takes_partial_chunks = true;
   writer = nullptr;
-  stop_working();
+  stop_using_writer();
   reply(std::move(first));
   start();
-  give_back();
+  release_claim();
 }
 
 // ---- One stream for a writer --------------------------------------------------------------------
 
-inline IncomingSnapshotStream::Taken IncomingSnapshotStream::take(
+inline IncomingSnapshotStream::AcquireResult IncomingSnapshotStream::acquire_writer(
     const std::shared_ptr<SnapshotWriter>& writer) {
   std::shared_ptr<IncomingSnapshotStream> holder;
   {
     const std::lock_guard lock(core_->mutex);
     std::erase_if(core_->writers, [](const auto& each) { return each.first.expired(); });
     WriterUse& use = core_->writers[writer];
-    if (use.spent) return Taken::kSpent;
+    if (use.is_closed) return AcquireResult::kClosed;
     holder = use.holder.lock();
     if (!holder) use.holder = weak_from_this();
   }
-  if (!holder || holder.get() == this) return Taken::kTaken;
-  holder->hand_over();
-  return Taken::kBusy;
+  if (!holder || holder.get() == this) return AcquireResult::kAcquired;
+  holder->end_as_replaced();
+  return AcquireResult::kBusy;
 }
 
 // ---- Chunks -------------------------------------------------------------------------------------
@@ -352,21 +360,21 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
   if (chunk == nullptr) return "a second offer";
   {
     const std::lock_guard lock(mutex_);
-    if (chunk->number != received_ + 1) return "a chunk out of order";
-    if (ending_ || last_reply_) return std::nullopt;
-    working_ = true;
+    if (chunk->number != received_chunks_ + 1) return "a chunk out of order";
+    if (ending_ || has_final_reply_) return std::nullopt;
+    is_using_writer_ = true;
     ++claims_;
   }
-  const bool posted = core_->post_slow(
-      [self = shared_from_this(), chunk = std::move(*chunk)] { self->take_in(chunk); });
+  const bool posted = core_->post_disk_work(
+      [self = shared_from_this(), chunk = std::move(*chunk)] { self->store_chunk(chunk); });
   if (posted) return std::nullopt;
-  stop_working();
-  give_back();
+  stop_using_writer();
+  release_claim();
   return std::nullopt;
 }
 
 inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
-  SnapshotWriter& writer = *writer_;  // no other thread uses it while working_ is set
+  SnapshotWriter& writer = *writer_;  // no other thread uses it while is_using_writer_ is set
   rows_ += chunk.rows;
   std::optional<std::string> fault;
   if (fnv1a(chunk.rows) != chunk.checksum) fault = "a chunk has a wrong checksum";
@@ -374,7 +382,7 @@ inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   if (!fault && chunk.is_partial && !chunk.last) return true;
   if (!fault) fault = fault_of(rows_, writer.last_key());
   if (fault) {
-    break_rule(*fault);
+    refuse_violation(*fault);
     return false;
   }
   if (rows_.empty()) return true;
@@ -391,17 +399,17 @@ inline void IncomingSnapshotStream::finish() {
     const std::lock_guard lock(mutex_);
     if (ending_) return;
     state_ = State::kFinishing;
-    ++received_;
+    ++received_chunks_;
     writer = writer_;
   }
   if (Result<void> done = writer->finish(); !done) return fail(done.error().text);
-  spend(writer);
+  mark_writer_closed(writer);
   {
     const std::lock_guard lock(mutex_);
     state_ = State::kComplete;
     writer_ = nullptr;
   }
-  core_->tell([&](PeerEvents& events, const Logger&) {
+  core_->notify_owner([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_received(group_, std::move(writer),
                                 [weak = weak_from_this()](SnapshotReply last) {
                                   if (const auto self = weak.lock()) self->reply(std::move(last));
@@ -410,19 +418,19 @@ inline void IncomingSnapshotStream::finish() {
 }
 
 // Releases the writer once the stream is ending and no thread uses the writer.
-inline void IncomingSnapshotStream::let_go() {
+inline void IncomingSnapshotStream::release_writer_if_ending() {
   std::shared_ptr<SnapshotWriter> writer;
-  bool told = false;
+  bool should_notify = false;
   std::string reason;
   {
     const std::lock_guard lock(mutex_);
-    if (!ending_ || working_ || !writer_) return;
+    if (!ending_ || is_using_writer_ || !writer_) return;
     writer = std::move(writer_);
-    told = !handed_over_;
+    should_notify = !is_replaced_;
     reason = reason_;
   }
-  if (!release(writer) || !told) return core_->destroy_slowly(std::move(writer));
-  core_->tell([&](PeerEvents& events, const Logger&) {
+  if (!release(writer) || !should_notify) return core_->destroy_on_disk_thread(std::move(writer));
+  core_->notify_owner([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_broken(group_, std::move(writer), reason);
   });
 }

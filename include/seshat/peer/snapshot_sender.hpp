@@ -3,9 +3,9 @@
 //
 //   OutgoingSnapshot: the transfer            SnapshotStream: one attempt
 //         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
-//                                               <─ kGoOn after_key ─────────
+//                                               <─ kContinue after_key ─────────
 //         read_more() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow MB
-//                                               <─ kGoOn received_chunk ────   unacknowledged
+//                                               <─ kContinue received_chunk ────   unacknowledged
 //         done <─────────────────────────────   <─ kInstalled, kRefused ────
 //
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues
@@ -66,21 +66,21 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   }
 
   void tick();  // dials if it is time, and gives up if there is no progress
-  void give_up(const std::string& reason) { settle(failure(reason)); }
+  void give_up(const std::string& reason) { report_end(failure(reason)); }
 
   // ---- called by SnapshotStream
-  void note_answer(const std::string& after_key);
+  void note_resume_key(const std::string& after_key);
   void note_progress() {
     const std::lock_guard lock(mutex_);
-    moved_at_ms_ = core_->now_ms();
+    progress_at_ms_ = core_->now_ms();
     failures_ = 0;
   }
   void count_sent(std::size_t size_bytes) {
     const std::lock_guard lock(mutex_);
     progress_.sent_bytes += size_bytes;
   }
-  void settle(Result<Index> result);
-  void lose(const SnapshotStream& stream, const std::string& reason, bool hopeless);
+  void report_end(Result<Index> result);
+  void on_stream_lost(const SnapshotStream& stream, const std::string& reason, bool is_permanent);
   // Reads the next rows on a disk thread, if the window and the rate limit allow it.
   void read_more();
 
@@ -91,17 +91,18 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     std::shared_ptr<SnapshotReader> reader;
     const std::lock_guard lock(mutex_);
     reading_ = false;
-    if (settled_) reader = std::move(reader_);
+    if (is_end_reported_) reader = std::move(reader_);
   }
   // Refills the token bucket of the rate limit. It holds up to two ticks' worth of bytes, so that
   // the average rate is reached.
-  void earn() {
+  void refill_budget() {
     const std::uint64_t rate = options_.max_bytes_per_second;
     const std::uint64_t now_ms = core_->now_ms();
-    const std::uint64_t most = std::max<std::uint64_t>(rate * 2 * core_->tick_ms / 1000, 1);
-    budget_bytes_ += static_cast<std::int64_t>(rate * (now_ms - earned_at_ms_) / 1000);
-    budget_bytes_ = std::min(budget_bytes_, static_cast<std::int64_t>(most));
-    earned_at_ms_ = now_ms;
+    const std::uint64_t max_budget_bytes =
+        std::max<std::uint64_t>(rate * 2 * core_->tick_ms / 1000, 1);
+    budget_bytes_ += static_cast<std::int64_t>(rate * (now_ms - refilled_at_ms_) / 1000);
+    budget_bytes_ = std::min(budget_bytes_, static_cast<std::int64_t>(max_budget_bytes));
+    refilled_at_ms_ = now_ms;
   }
   [[nodiscard]] Error failure(const std::string& reason) const {
     return {"sending a snapshot to the node at " + addr_ + " failed: " + reason};
@@ -116,16 +117,16 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   mutable std::mutex mutex_;  // guards the rest; a stream's mutex may be locked under it
   SnapshotDone done_;         // empty after it was called
   std::shared_ptr<SnapshotReader> reader_;
-  bool settled_ = false;
+  bool is_end_reported_ = false;
   bool reading_ = false;
   std::shared_ptr<SnapshotStream> stream_;  // the current attempt
   std::uint64_t dial_at_ms_ = 0;
   std::uint64_t failures_ = 0;  // failed attempts since the last progress
-  std::uint64_t moved_at_ms_;
+  std::uint64_t progress_at_ms_;
   std::string furthest_key_;  // the furthest position that the receiver asked to continue from
-  std::string last_loss_ = "nothing was heard from it";
+  std::string last_failure_ = "nothing was heard from it";
   std::int64_t budget_bytes_;  // bytes that the rate limit allows now
-  std::uint64_t earned_at_ms_;
+  std::uint64_t refilled_at_ms_;
   SnapshotProgress progress_;
 };
 
@@ -140,42 +141,44 @@ class SnapshotStream final : public DialedStream, public Dialed {
 
   void start(const std::string& addr, std::string offer);
   void tick() override;
-  void break_off(std::string reason) override;
+  void abort_call(std::string reason) override;
 
   // Returns the key after which the next rows must be read, or nullopt if none are needed now.
-  [[nodiscard]] std::optional<std::string> wanted_after() const {
+  [[nodiscard]] std::optional<std::string> next_read_position() const {
     const std::lock_guard lock(mutex_);
     const bool wanted = answered_ && !ended_at_ms_ && !all_queued_ &&
-                        under_way() <= (kWindow - 1) * parts_per_read();
+                        chunks_in_flight() <= (kWindow - 1) * parts_per_read();
     return wanted ? std::optional(position_) : std::nullopt;
   }
   void push(SnapshotRows rows);
 
  private:
   void on_read(bool ok) override {
-    if (!ok) return lose();
+    if (!ok) return on_stream_lost();
     Result<SnapshotReply> reply = decoded(in_, codec::decode_snapshot_reply);
-    reply ? take(*reply) : break_off(reply.error().text);
+    reply ? handle_reply(*reply) : abort_call(reply.error().text);
     read(in_);  // fails at once if the stream was canceled
   }
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override {
     const std::string& reason = status.error_message();
-    settle(reason.empty() ? "it ended the stream" : reason, false);
+    report_end(reason.empty() ? "it ended the stream" : reason, false);
     core_->forget<Dialed>(core_->outgoing, this);
   }
   void write_next();
-  void take(const SnapshotReply& reply) {
-    if (reply.status == SnapshotReply::Status::kInstalled) return transfer_->settle(reply.index);
+  void handle_reply(const SnapshotReply& reply) {
+    if (reply.status == SnapshotReply::Status::kInstalled)
+      return transfer_->report_end(reply.index);
     if (reply.status == SnapshotReply::Status::kRefused) {
       return transfer_->give_up(reply.reason.empty() ? "it gave no reason" : reply.reason);
     }
-    if (!go_on(reply)) return break_off("it acknowledged a chunk that was not sent");
+    if (!handle_acknowledgement(reply))
+      return abort_call("it acknowledged a chunk that was not sent");
     write_next();
     transfer_->read_more();
   }
-  [[nodiscard]] bool go_on(const SnapshotReply& reply);
-  void lose() {
+  [[nodiscard]] bool handle_acknowledgement(const SnapshotReply& reply);
+  void on_stream_lost() {
     bool idle = false;
     {
       const std::lock_guard lock(mutex_);
@@ -187,20 +190,22 @@ class SnapshotStream final : public DialedStream, public Dialed {
     if (idle) release();
   }
   // Reports the end of this attempt to the transfer, which may then retry. Later calls do nothing.
-  void settle(const std::string& reason, bool hopeless) {
+  void report_end(const std::string& reason, bool is_permanent) {
     std::string first;
     {
       const std::lock_guard lock(mutex_);
-      if (std::exchange(settled_, true)) return;
+      if (std::exchange(is_end_reported_, true)) return;
       first = reason_.empty() ? reason : reason_;
       queue_.clear();
     }
-    transfer_->lose(*this, first, hopeless);
+    transfer_->on_stream_lost(*this, first, is_permanent);
   }
   [[nodiscard]] std::size_t parts_per_read() const {
     return splits_rows_ ? kSnapshotChunkSizeBytes / kPartSizeBytes : 1;
   }
-  [[nodiscard]] std::size_t under_way() const { return queue_.size() + sent_ - received_; }
+  [[nodiscard]] std::size_t chunks_in_flight() const {
+    return queue_.size() + sent_chunks_ - acknowledged_chunks_;
+  }
 
   const std::shared_ptr<Core> core_;
   const std::shared_ptr<OutgoingSnapshot> transfer_;
@@ -212,17 +217,17 @@ class SnapshotStream final : public DialedStream, public Dialed {
   bool answered_ = false;
   bool writing_ = true;  // true at first, because start() writes the offer
   bool lost_ = false;
-  bool settled_ = false;
+  bool is_end_reported_ = false;
   std::string reason_;
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
-  std::uint64_t heard_at_ms_ = 0;
+  std::uint64_t received_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
-  std::string position_;             // the last key in the queue
-  bool all_queued_ = false;          // the last rows are queued or sent
-  std::deque<SnapshotChunk> queue_;  // unsent chunks; write_next() numbers them
-  std::uint64_t sent_ = 0;           // number of chunks
-  std::uint64_t received_ = 0;       // number of acknowledged chunks
+  std::string position_;                   // the last key in the queue
+  bool all_queued_ = false;                // the last rows are queued or sent
+  std::deque<SnapshotChunk> queue_;        // unsent chunks; write_next() numbers them
+  std::uint64_t sent_chunks_ = 0;          // number of chunks
+  std::uint64_t acknowledged_chunks_ = 0;  // number of acknowledged chunks
 };
 
 // ---- A transfer ---------------------------------------------------------------------------------
@@ -246,21 +251,21 @@ inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<Core> core, std::strin
       chunk_size_bytes_(chunk_size_bytes(options)),
       done_(std::move(done)),
       reader_(std::move(reader)),
-      moved_at_ms_(core_->now_ms()),
+      progress_at_ms_(core_->now_ms()),
       budget_bytes_(static_cast<std::int64_t>(chunk_size_bytes_)),
-      earned_at_ms_(core_->now_ms()) {}
+      refilled_at_ms_(core_->now_ms()) {}
 
 inline void OutgoingSnapshot::tick() {
-  std::shared_ptr<SnapshotStream> begun;
+  std::shared_ptr<SnapshotStream> new_stream;
   std::optional<std::string> stuck;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
-    if (settled_) return;
-    earn();
-    if (now_ms - moved_at_ms_ > options_.progress_timeout_ms) stuck = last_loss_;
+    if (is_end_reported_) return;
+    refill_budget();
+    if (now_ms - progress_at_ms_ > options_.progress_timeout_ms) stuck = last_failure_;
     if (!stuck && !stream_ && now_ms >= dial_at_ms_) {
-      begun = stream_ = std::make_shared<SnapshotStream>(core_, shared_from_this());
+      new_stream = stream_ = std::make_shared<SnapshotStream>(core_, shared_from_this());
       ++progress_.connections;
     }
   }
@@ -268,7 +273,7 @@ inline void OutgoingSnapshot::tick() {
     const std::string limit = std::to_string(options_.progress_timeout_ms) + " ms";
     return give_up("no progress within " + limit + ": " + *stuck);
   }
-  if (begun && core_->keep(begun)) begun->start(addr_, offer_);
+  if (new_stream && core_->register_outgoing(new_stream)) new_stream->start(addr_, offer_);
   read_more();
 }
 
@@ -277,14 +282,14 @@ inline void OutgoingSnapshot::read_more() {
   std::optional<std::string> after_key;
   {
     const std::lock_guard lock(mutex_);
-    if (settled_ || reading_ || !stream_) return;
+    if (is_end_reported_ || reading_ || !stream_) return;
     if (options_.max_bytes_per_second != 0 && budget_bytes_ <= 0) return;
-    after_key = stream_->wanted_after();
+    after_key = stream_->next_read_position();
     if (!after_key) return;
     reading_ = true;
     stream = stream_;
   }
-  const bool posted = core_->post_slow(
+  const bool posted = core_->post_disk_work(
       [self = shared_from_this(), stream, key = *after_key] { self->read(stream, key); });
   if (!posted) end_reading();
 }
@@ -308,16 +313,16 @@ inline void OutgoingSnapshot::read(const std::shared_ptr<SnapshotStream>& stream
   rows ? read_more() : give_up("its rows can't be read: " + rows.error().text);
 }
 
-inline void OutgoingSnapshot::note_answer(const std::string& after_key) {
+inline void OutgoingSnapshot::note_resume_key(const std::string& after_key) {
   const std::lock_guard lock(mutex_);
   if (after_key <= furthest_key_) return;
   furthest_key_ = after_key;
-  moved_at_ms_ = core_->now_ms();
+  progress_at_ms_ = core_->now_ms();
   failures_ = 0;
 }
 
-inline void OutgoingSnapshot::lose(const SnapshotStream& stream, const std::string& reason,
-                                   bool hopeless) {
+inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
+                                             const std::string& reason, bool is_permanent) {
   {
     const std::lock_guard lock(mutex_);
     if (stream_.get() != &stream) return;
@@ -325,28 +330,28 @@ inline void OutgoingSnapshot::lose(const SnapshotStream& stream, const std::stri
                                      << std::min<std::uint64_t>(failures_, 10);
     dial_at_ms_ = core_->now_ms() + std::min(PeerLink::kMaxDialDelayMs, doubled_ms);
     ++failures_;
-    last_loss_ = reason;
+    last_failure_ = reason;
     stream_ = nullptr;
   }
-  if (hopeless) give_up(reason);
+  if (is_permanent) give_up(reason);
 }
 
-inline void OutgoingSnapshot::settle(Result<Index> result) {
+inline void OutgoingSnapshot::report_end(Result<Index> result) {
   std::shared_ptr<SnapshotStream> stream;
   std::shared_ptr<SnapshotReader> reader;
-  core_->even_at_the_end([&] {
+  core_->run_completion([&] {
     SnapshotDone done;
     {
       const std::lock_guard lock(mutex_);
-      if (std::exchange(settled_, true)) return;
+      if (std::exchange(is_end_reported_, true)) return;
       done = std::exchange(done_, nullptr);
       stream = std::move(stream_);
       if (!reading_) reader = std::move(reader_);
     }
     if (done) done(std::move(result));
   });
-  if (stream) stream->break_off("its transfer has ended");
-  if (reader) core_->destroy_slowly(std::move(reader));
+  if (stream) stream->abort_call("its transfer has ended");
+  if (reader) core_->destroy_on_disk_thread(std::move(reader));
   const std::lock_guard lock(core_->mutex);
   core_->sending.erase(this);
 }
@@ -358,7 +363,7 @@ inline void SnapshotStream::start(const std::string& addr, std::string offer) {
       *core_, addr, core_->addresses->candidates(addr), context_,
       channel_arguments(kMaxSnapshotReplySizeBytes, max_chunk_size_bytes(core_->options.limits)));
   out_ = to_buffer(std::move(offer));
-  hold();  // for writes from other threads; released by lose() or on_written()
+  hold();  // for writes from other threads; released by on_stream_lost() or on_written()
   begin(channel, kSnapshotMethod, out_, in_);
 }
 
@@ -373,18 +378,18 @@ inline void SnapshotStream::tick() {
     } else if (!answered_) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (late) broken = "no answer to the offer";
-    } else if (now_ms - heard_at_ms_ > core_->options.liveness_timeout_ms) {
+    } else if (now_ms - received_at_ms_ > core_->options.liveness_timeout_ms) {
       broken = "it sent nothing within the liveness timeout";
-    } else if (!writing_ && !all_queued_ && under_way() == 0 &&
+    } else if (!writing_ && !all_queued_ && chunks_in_flight() == 0 &&
                now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
       queue_.push_back({0, "", kFnv1aStart, false});
     }
   }
-  if (overdue) return settle("it broke", false);
-  broken != nullptr ? break_off(broken) : write_next();
+  if (overdue) return report_end("it broke", false);
+  broken != nullptr ? abort_call(broken) : write_next();
 }
 
-inline void SnapshotStream::break_off(std::string reason) {
+inline void SnapshotStream::abort_call(std::string reason) {
   {
     const std::lock_guard lock(mutex_);
     if (reason_.empty()) reason_ = std::move(reason);
@@ -418,7 +423,7 @@ inline void SnapshotStream::write_next() {
     if (ended_at_ms_ || writing_ || queue_.empty()) return;
     chunk = std::move(queue_.front());
     queue_.pop_front();
-    chunk.number = ++sent_;
+    chunk.number = ++sent_chunks_;
     writing_ = true;
     wrote_at_ms_ = core_->now_ms();
   }
@@ -438,24 +443,25 @@ inline void SnapshotStream::on_written(bool) {  // a failed write also fails the
   last ? release() : write_next();
 }
 
-// Handles a kGoOn reply. Returns false if it acknowledges a chunk that was not sent.
-inline bool SnapshotStream::go_on(const SnapshotReply& reply) {
+// Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
+inline bool SnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
   bool first = false;
-  bool moved = false;
+  bool has_progressed = false;
   {
     const std::lock_guard lock(mutex_);
-    heard_at_ms_ = core_->now_ms();
-    if (reply.received_chunk > sent_) return false;
+    received_at_ms_ = core_->now_ms();
+    if (reply.received_chunk > sent_chunks_) return false;
     first = !std::exchange(answered_, true);
     if (first) position_ = reply.after_key;
     if (first) splits_rows_ = reply.takes_partial_chunks;
     // Installing the complete snapshot may take long; any message from the receiver counts as
     // progress then.
-    moved = reply.received_chunk > received_ || (all_queued_ && under_way() == 0);
-    received_ = std::max(received_, reply.received_chunk);
+    has_progressed =
+        reply.received_chunk > acknowledged_chunks_ || (all_queued_ && chunks_in_flight() == 0);
+    acknowledged_chunks_ = std::max(acknowledged_chunks_, reply.received_chunk);
   }
-  if (first) transfer_->note_answer(reply.after_key);
-  if (moved) transfer_->note_progress();
+  if (first) transfer_->note_resume_key(reply.after_key);
+  if (has_progressed) transfer_->note_progress();
   return true;
 }
 

@@ -44,7 +44,7 @@ namespace peer_detail {
 //   start ──> dialing ── accepted ──> up ──┐
 //                └── refused, silent ──────┴──> a read fails ──> on_done: the end is reported
 //
-// A read is always in progress, and its failure reveals the end of the stream. break_off() only
+// A read is always in progress, and its failure reveals the end of the stream. abort_call() only
 // cancels the call. gRPC may keep a canceled call for a long time if the connection accepts no
 // data. After two ticks, the end is therefore reported without waiting for gRPC.
 class Outgoing final : public DialedStream, public Dialed {
@@ -60,26 +60,26 @@ class Outgoing final : public DialedStream, public Dialed {
   // Writes the queued frames, unless a write is in progress. Any thread may call it.
   void write_next();
   void tick() override;
-  void break_off(std::string reason) override;
+  void abort_call(std::string reason) override;
   // Cancels the stream, and delays the next dial by a second.
-  void send_away(std::string reason);
+  void abort_and_back_off(std::string reason);
   // Records that the peer has confirmed, on its own stream, that it receives this stream.
-  void is_heard() {
+  void note_receipt_confirmed() {
     const std::lock_guard lock(peer_.mutex);
-    heard_at_ms_ = core_->now_ms();
+    received_at_ms_ = core_->now_ms();
   }
   // Returns whether this node has recently confirmed, on this stream, that it receives the peer's
   // stream. Returns false while this stream is loaded.
-  [[nodiscard]] bool said_heard() const {
+  [[nodiscard]] bool has_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_loaded() && said_heard_at_ms_ &&
-           core_->now_ms() - *said_heard_at_ms_ < core_->keepalive_ms;
+    return !peer_.link.is_loaded() && confirmed_receipt_at_ms_ &&
+           core_->now_ms() - *confirmed_receipt_at_ms_ < core_->keepalive_ms;
   }
-  [[nodiscard]] bool stands() const override {
+  [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
     return state_ == State::kUp && !ended_at_ms_;
   }
-  [[nodiscard]] bool occupies(NodeId peer) const override {
+  [[nodiscard]] bool blocks_dial_to(NodeId peer) const override {
     return peer_.id == peer && peer_.current().get() == this;
   }
 
@@ -88,32 +88,32 @@ class Outgoing final : public DialedStream, public Dialed {
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override;
 
-  // kRefused: the peer refused the Hello. kTurnedAway: its listener rejected the secret.
-  enum class State : std::uint8_t { kDialing, kUp, kRefused, kTurnedAway };
+  // kRefused: the peer refused the Hello. kUnauthenticated: its listener rejected the secret.
+  enum class State : std::uint8_t { kDialing, kUp, kRefused, kUnauthenticated };
 
   void on_reply(const HelloReply& reply, std::uint64_t stream_token);
   void keep_heartbeats_connected();
-  void lose() {
+  void on_stream_lost() {
     bool idle = false;
     {
       const std::lock_guard lock(peer_.mutex);
       lost_ = true;
       if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
-      if (state_ == State::kUp && !settled_) peer_.link.down(core_->now_ms());
+      if (state_ == State::kUp && !is_end_reported_) peer_.link.down(core_->now_ms());
       idle = !writing_;
     }
     core_->wake_timer();
     context_.TryCancel();  // ends a write that is still in progress
     if (idle) release();
   }
-  void settle(const std::string& reason);
+  void report_end(const std::string& reason);
   // Schedules the next dial after this stream has ended. Returns whether to log the end. The caller
   // holds the peer's mutex.
-  [[nodiscard]] bool account() {
+  [[nodiscard]] bool schedule_redial() {
     const std::uint64_t now_ms = core_->now_ms();
     bool log_it = true;
     if (state_ == State::kUp && !lost_) peer_.link.down(now_ms);
-    if (state_ == State::kRefused || state_ == State::kTurnedAway) {
+    if (state_ == State::kRefused || state_ == State::kUnauthenticated) {
       log_it = peer_.link.refused(now_ms, reason_);
     }
     if (state_ == State::kDialing) {
@@ -133,15 +133,15 @@ class Outgoing final : public DialedStream, public Dialed {
   State state_ = State::kDialing;
   bool writing_ = true;  // true at first, because start() writes the Hello
   bool lost_ = false;
-  bool settled_ = false;
+  bool is_end_reported_ = false;
   bool hold_off_ = false;
   std::string reason_;  // why the stream ended; the first reason is kept
   HelloReply refusal_;  // the reply for on_peer_refused; reason_ replaces its reason
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
-  std::uint64_t heard_at_ms_ = 0;
+  std::uint64_t received_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
-  std::optional<std::uint64_t> said_heard_at_ms_;
+  std::optional<std::uint64_t> confirmed_receipt_at_ms_;
   std::uint64_t stream_token_ = 0;  // 0: the peer accepts no heartbeat connection
   std::weak_ptr<OutgoingHeartbeats> heartbeats_;
   std::uint64_t dial_heartbeats_at_ms_ = 0;
@@ -155,7 +155,7 @@ inline void Outgoing::start(const Hello& hello, const IpAddresses& candidates) {
   frame.hello = hello;
   frame.hello->to = peer_.id;
   out_ = to_buffer(encoded(frame));
-  hold();  // for writes from other threads; released by lose() or on_written()
+  hold();  // for writes from other threads; released by on_stream_lost() or on_written()
   begin(channel, kMethod, out_, in_);
 }
 
@@ -168,7 +168,7 @@ inline void Outgoing::keep_heartbeats_connected() {
   const auto heartbeats = std::make_shared<OutgoingHeartbeats>(core_, kept_peer_);
   heartbeats_ = heartbeats;
   lock.unlock();
-  if (core_->keep(heartbeats)) heartbeats->start(stream_token_);
+  if (core_->register_outgoing(heartbeats)) heartbeats->start(stream_token_);
 }
 
 inline void Outgoing::write_next() {
@@ -184,15 +184,15 @@ inline void Outgoing::write_next() {
     if (!frame) return;
     writing_ = true;
     wrote_at_ms_ = core_->now_ms();
-    if (frame->heard) said_heard_at_ms_ = wrote_at_ms_;
+    if (frame->heard) confirmed_receipt_at_ms_ = wrote_at_ms_;
     lock.unlock();
     out_ = to_buffer(encoded(*frame, size_bytes));
     if (!write_at_once(out_)) return;
     lock.lock();
     // After a few frames, let the peers' thread continue: other threads may keep the queue filled,
     // and the calling thread has other work.
-    constexpr int kMostFrames = 4;
-    writing_ = lost_ || ++frames == kMostFrames;
+    constexpr int kMaxFramesPerCall = 4;
+    writing_ = lost_ || ++frames == kMaxFramesPerCall;
     if (!writing_) continue;
     lock.unlock();
     return report_written();
@@ -222,24 +222,24 @@ inline void Outgoing::tick() {
     } else if (state_ != State::kUp) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (late) broken = "no answer to the handshake";
-    } else if (now_ms - heard_at_ms_ > liveness_ms) {
+    } else if (now_ms - received_at_ms_ > liveness_ms) {
       broken = "it sent nothing within the liveness timeout";
     } else if (std::max(writing_ ? now_ms - wrote_at_ms_ : 0, peer_.link.stalled_ms(now_ms)) >
                core_->max_stall_ms()) {
       broken = "it answers, but no data has reached it for a long time";
     } else if (now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
-      peer_.link.sign_of_life();
+      peer_.link.request_keepalive();
     }
     peer_.link.tick(now_ms);
     if (core_->options.repeats_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
-  if (overdue) return settle("it broke");
-  if (broken != nullptr) return break_off(broken);
+  if (overdue) return report_end("it broke");
+  if (broken != nullptr) return abort_call(broken);
   keep_heartbeats_connected();
   write_next();
 }
 
-inline void Outgoing::break_off(std::string reason) {
+inline void Outgoing::abort_call(std::string reason) {
   {
     const std::lock_guard lock(peer_.mutex);
     if (reason_.empty()) reason_ = std::move(reason);
@@ -249,28 +249,28 @@ inline void Outgoing::break_off(std::string reason) {
   context_.TryCancel();
 }
 
-inline void Outgoing::send_away(std::string reason) {
+inline void Outgoing::abort_and_back_off(std::string reason) {
   {
     const std::lock_guard lock(peer_.mutex);
     hold_off_ = true;
   }
-  break_off(std::move(reason));
+  abort_call(std::move(reason));
 }
 
 inline void Outgoing::on_read(bool ok) {
-  if (!ok) return lose();
+  if (!ok) return on_stream_lost();
   State state{};
   {
     const std::lock_guard lock(peer_.mutex);
-    heard_at_ms_ = core_->now_ms();
+    received_at_ms_ = core_->now_ms();
     state = state_;
   }
   const Result<Frame> frame = to_frame(in_);
   if (!frame) {
-    break_off(frame.error().text);
+    abort_call(frame.error().text);
   } else if ((state == State::kDialing) != frame->hello_reply.has_value()) {
-    break_off(frame->hello_reply ? "it answered the handshake twice"
-                                 : "its first message is not an answer to the handshake");
+    abort_call(frame->hello_reply ? "it answered the handshake twice"
+                                  : "its first message is not an answer to the handshake");
   } else if (frame->hello_reply) {
     on_reply(*frame->hello_reply, frame->stream_token);
   } else if (frame->delivered_bytes != 0) {
@@ -286,7 +286,7 @@ inline void Outgoing::on_read(bool ok) {
 inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
   const std::string ip = host_port_of(context_.peer()).host;
   if (reply.self.node_id != peer_.id && !core_->addresses->is_listed(peer_.addr, ip))
-    return break_off("another node answers at " + ip);
+    return abort_call("another node answers at " + ip);
   std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
     const std::string id = std::to_string(peer_.id.value);
@@ -312,8 +312,8 @@ inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_tok
     }
   }
   if (!refusal.empty()) return context_.TryCancel();
-  core_->addresses->worked(peer_.addr, ip);
-  core_->tell([&](PeerEvents& events, const Logger& log) {
+  core_->addresses->succeeded(peer_.addr, ip);
+  core_->notify_owner([&](PeerEvents& events, const Logger& log) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
     events.on_peer_up(peer_.id, reply.self);
   });
@@ -325,15 +325,15 @@ inline void Outgoing::on_done(const grpc::Status& status) {
   bool dialing = false;
   {
     const std::lock_guard lock(peer_.mutex);
-    dialing = state_ == State::kDialing && !settled_;
-    const bool turned_away = status.error_code() == grpc::StatusCode::UNAUTHENTICATED;
-    if (dialing && turned_away) state_ = State::kTurnedAway;
+    dialing = state_ == State::kDialing && !is_end_reported_;
+    const bool is_unauthenticated = status.error_code() == grpc::StatusCode::UNAUTHENTICATED;
+    if (dialing && is_unauthenticated) state_ = State::kUnauthenticated;
   }
   const std::string& reason = status.error_message();
   if (reason.empty()) {
-    settle("it ended the stream");
+    report_end("it ended the stream");
   } else {
-    settle(dialing ? explained(reason, *core_->security.get()) : reason);
+    report_end(dialing ? with_explanation(reason, *core_->security.get()) : reason);
   }
   core_->forget<Dialed>(core_->outgoing, this);
 }
@@ -342,22 +342,22 @@ inline void Outgoing::on_done(const grpc::Status& status) {
 inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
 
 // Reports how the stream ended, and allows the next dial. Later calls do nothing.
-inline void Outgoing::settle(const std::string& reason) {
+inline void Outgoing::report_end(const std::string& reason) {
   State state{};
   bool log_it = false;
   std::shared_ptr<OutgoingHeartbeats> heartbeats;
   {
     const std::lock_guard lock(peer_.mutex);
-    if (std::exchange(settled_, true)) return;
+    if (std::exchange(is_end_reported_, true)) return;
     if (reason_.empty()) reason_ = reason;
     state = state_;
-    log_it = account();
+    log_it = schedule_redial();
     heartbeats = heartbeats_.lock();
   }
-  if (heartbeats) heartbeats->break_off(reason);
+  if (heartbeats) heartbeats->abort_call(reason);
   if (state != State::kUp) core_->addresses->failed(peer_.addr);
   const std::string dns = state == State::kDialing ? core_->addresses->problem(peer_.addr) : "";
-  core_->tell([&](PeerEvents& events, const Logger& log) {
+  core_->notify_owner([&](PeerEvents& events, const Logger& log) {
     const char* what = state == State::kUp ? "peer is down"
                        : state == State::kDialing
                            ? "can't reach peer; still trying"

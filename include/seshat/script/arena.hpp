@@ -67,16 +67,16 @@ class Arena {
   // Limits the sum of the arena's memory and the memory that is counted with hold().
   void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
-  // Counts memory that a script needs outside of the arena, until let_go(). Returns false, and
+  // Counts memory that a script needs outside of the arena, until release_held(). Returns false, and
   // counts nothing, if there is no room.
   [[nodiscard]] bool hold(std::size_t bytes) {
     if (!has_room(bytes)) return false;
     held_bytes_ += bytes;
     return true;
   }
-  void let_go(std::size_t bytes) { held_bytes_ -= bytes; }
+  void release_held(std::size_t bytes) { held_bytes_ -= bytes; }
   // Returns the memory of a large run to the system. Call restore() before the next use.
-  void give_back() {
+  void return_to_system() {
     if (std::exchange(peak_bytes_, 0) <= kKeptBytes) return;
     (void)madvise(base_ + kKeptBytes, kMaxBytes - kKeptBytes, MADV_DONTNEED);
   }
@@ -95,9 +95,10 @@ class Arena {
   // Blocks up to kMaxSmall are cut from chunks, and have one free list per size class. Larger
   // blocks are multiples of kPage, and share one free list that is sorted by address.
   static constexpr std::size_t kUnit = 16;
-  static constexpr std::size_t kLinear = 32;  // the size classes 16, 32, ... 512
+  static constexpr std::size_t kLinearClasses = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmall = 32 << 10;
-  static constexpr std::size_t kSizes = kLinear + 4 * 6;  // plus four classes per doubling
+  static constexpr std::size_t kSizeClasses =
+      kLinearClasses + 4 * 6;  // plus four classes per doubling
   static constexpr std::size_t kChunk = 64 << 10;
   static constexpr std::size_t kPage = 4096;
   // After a run that used more than this, the memory is returned to the system.
@@ -109,7 +110,7 @@ class Arena {
     Offset chunk_end = 0;  // the end of the current chunk
     Offset large = 0;      // the first free large block
     Offset interpreter_end = 0;
-    std::array<Offset, kSizes> small{};
+    std::array<Offset, kSizeClasses> small{};
   };
 
   struct FreeBlock {
@@ -119,17 +120,17 @@ class Arena {
 
   [[nodiscard]] static std::size_t small_index(std::size_t size) {
     const std::size_t units = (std::max<std::size_t>(size, 1) + kUnit - 1) / kUnit;
-    if (units <= kLinear) return units - 1;
+    if (units <= kLinearClasses) return units - 1;
     // There are four size classes between 2^k units and the next power of two.
     const auto k = static_cast<std::size_t>(std::bit_width(units - 1)) - 1;
     const std::size_t step = (units - 1 - (std::size_t{1} << k)) >> (k - 2);
-    return kLinear + 4 * (k - 5) + step;
+    return kLinearClasses + 4 * (k - 5) + step;
   }
 
   [[nodiscard]] static std::size_t small_size(std::size_t index) {
-    if (index < kLinear) return (index + 1) * kUnit;
-    const std::size_t k = 5 + (index - kLinear) / 4;
-    const std::size_t step = (index - kLinear) % 4;
+    if (index < kLinearClasses) return (index + 1) * kUnit;
+    const std::size_t k = 5 + (index - kLinearClasses) / 4;
+    const std::size_t step = (index - kLinearClasses) % 4;
     return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kUnit;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
@@ -147,12 +148,12 @@ class Arena {
   [[nodiscard]] bool has_room(std::size_t size) const {
     return size <= limit_bytes_ && head().end + held_bytes_ <= limit_bytes_ - size;
   }
-  [[nodiscard]] Offset take(std::size_t size) {
+  [[nodiscard]] Offset allocate(std::size_t size) {
     if (size > kMaxBytes) return 0;
-    return size <= kMaxSmall ? take_small(size) : take_large(real_size(size));
+    return size <= kMaxSmall ? allocate_small(size) : allocate_large(real_size(size));
   }
 
-  [[nodiscard]] Offset take_small(std::size_t size) {
+  [[nodiscard]] Offset allocate_small(std::size_t size) {
     const std::size_t index = small_index(size);
     Offset& free = head().small[index];
     if (free != 0) {
@@ -162,7 +163,7 @@ class Arena {
     }
     const std::size_t needed = small_size(index);
     if (head().chunk_end - head().chunk < needed) {
-      const Offset chunk = take_large(kChunk);  // the rest of the old chunk is wasted
+      const Offset chunk = allocate_large(kChunk);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
       head().chunk = chunk;
       head().chunk_end = static_cast<Offset>(chunk + kChunk);
@@ -174,7 +175,7 @@ class Arena {
 
   // Allocates a large block: the first free one that fits, or new memory. Returns 0 if there is no
   // room. A linear search suffices, because there are few large blocks.
-  [[nodiscard]] Offset take_large(std::size_t size) {
+  [[nodiscard]] Offset allocate_large(std::size_t size) {
     Offset* link = &head().large;
     while (*link != 0 && at(*link).size < size) link = &at(*link).next;
     if (*link != 0) {
@@ -251,17 +252,17 @@ namespace arena_detail {
 // first attempt lets the system choose; later ones pass the multiples below that address as hints.
 inline char* map_addresses() {
   constexpr std::uintptr_t kAlignment = std::uintptr_t{1} << 32;
-  constexpr int kMostAttempts = 1000;
+  constexpr int kMaxAttempts = 1000;
   char* hint = nullptr;
-  for (int attempt = 0; attempt < kMostAttempts; ++attempt) {
+  for (int attempt = 0; attempt < kMaxAttempts; ++attempt) {
     void* const mapped = mmap(hint, Arena::kMaxBytes, PROT_READ | PROT_WRITE,
                               MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (mapped == MAP_FAILED) return nullptr;
     char* const first = static_cast<char*>(mapped);
-    const std::uintptr_t over = reinterpret_cast<std::uintptr_t>(first) % kAlignment;
-    if (over == 0) return first;
+    const std::uintptr_t misalignment = reinterpret_cast<std::uintptr_t>(first) % kAlignment;
+    if (misalignment == 0) return first;
     munmap(mapped, Arena::kMaxBytes);
-    hint = attempt == 0 ? first - over : hint - kAlignment;
+    hint = attempt == 0 ? first - misalignment : hint - kAlignment;
   }
   return nullptr;
 }
@@ -316,7 +317,7 @@ inline void* Arena::resize(void* block, std::size_t old_size, std::size_t size) 
     return nullptr;
   }
   if (block != nullptr && real_size(old_size) == real_size(size)) return block;
-  const Offset taken = take(size);
+  const Offset taken = allocate(size);
   if (taken == 0) return block != nullptr && size <= old_size ? block : nullptr;
   char* const moved = base_ + taken;
   if (block != nullptr) {
@@ -343,7 +344,7 @@ inline Arena::Image Arena::save() const {
 }
 
 inline void Arena::restore(const Image& image) {
-  give_back();
+  return_to_system();
   std::memcpy(base_, image.interpreter.data(), image.interpreter.size());
   std::memcpy(base_ + kScriptStart, image.script.data(), image.script.size());
   peak_bytes_ = head().end;

@@ -126,10 +126,10 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
   if (rest.empty()) return nullptr;
-  const vm::Chains chains = vm::chains_of_compiler(lua);
-  if (chains.longest == vm::Chains::kMaxLength) stop(lua, Stop::kSteps);
-  const std::size_t taken = std::min(rest.size(), std::max(kSmallestPiece, chains.places / 4));
-  charge(lua, chains.places / kPlacesPerStep + kStepsPerSourceByte * taken +
+  const vm::ChainStats chains = vm::chains_of_compiler(lua);
+  if (chains.longest == vm::ChainStats::kMaxLength) stop(lua, Stop::kSteps);
+  const std::size_t taken = std::min(rest.size(), std::max(kSmallestPiece, chains.buckets / 4));
+  charge(lua, chains.buckets / kPlacesPerStep + kStepsPerSourceByte * taken +
                   taken / kBytesPerName * steps_of_collisions(chains.longest));
   const char* const piece = rest.data();
   rest.remove_prefix(taken);
@@ -151,7 +151,7 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
 }
 
 // Compiles a text and pushes the function, or the error message. Returns a status of Lua. Call
-// stop_again() after it.
+// rethrow_if_stopped() after it.
 //
 // Lua never sees the original operators, not even to check the syntax. It would compute constants
 // with them, and the addresses of later objects depend on how many of these are equal.
@@ -171,7 +171,7 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   return status;
 }
 
-inline int loaded(lua_State* lua, int status) {
+inline int push_load_result(lua_State* lua, int status) {
   stop_or_charge(lua, status != 0);
   if (status == 0) return 1;
   lua_pushnil(lua);
@@ -181,7 +181,7 @@ inline int loaded(lua_State* lua, int status) {
 
 inline int load_text(lua_State* lua) {
   const std::string_view text = text_argument(lua, 1);
-  return loaded(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
+  return push_load_result(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
 // Implements load(): calls a function for pieces of source until it returns nil or "".
@@ -199,7 +199,7 @@ inline int load_pieces(lua_State* lua) {
     text.append(piece);
     lua_pop(lua, 1);
   }
-  return loaded(lua, compile(lua, text.bytes(), name));
+  return push_load_result(lua, compile(lua, text.bytes(), name));
 }
 
 // ---- Tables and lists ---------------------------------------------------------------------------
@@ -226,7 +226,7 @@ inline int next(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   lua_settop(lua, 2);
   const void* const table = lua_topointer(lua, 1);
-  const bool is_small = vm::places_of(*static_cast<const vm::Table*>(table)) <= kSmall;
+  const bool is_small = vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kSmall;
   Traversals& traversals = Runtime::of(lua).traversals;
   if (!is_small && (lua_isnil(lua, 2) || !traversals.ended_at(table, identity_of(lua, 2)))) {
     begin_traversal(lua, 1);
@@ -244,7 +244,7 @@ inline int raw_get(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   luaL_checkany(lua, 2);
   lua_settop(lua, 2);
-  count_key(lua, 1, 2);
+  charge_lookup(lua, 1, 2);
   lua_rawget(lua, 1);
   return 1;
 }
@@ -269,7 +269,7 @@ inline int pairs(lua_State* lua) {
 inline int next_item(lua_State* lua) {
   const int index = static_cast<int>(integer_argument(lua, 2) + 1);
   luaL_checktype(lua, 1, LUA_TTABLE);
-  count_items(lua, 1, index, index);
+  charge_item_lookups(lua, 1, index, index);
   lua_pushinteger(lua, index);
   lua_rawgeti(lua, 1, index);
   return lua_isnil(lua, -1) ? 0 : 2;
@@ -293,7 +293,7 @@ inline int unpack(lua_State* lua) {
   const auto count = static_cast<int>(fits ? last - first + 1 : 0);
   if (!fits || lua_checkstack(lua, count) == 0) raise(lua, "too many results to unpack");
   charge(lua, static_cast<std::uint64_t>(count));
-  count_items(lua, 1, first, last);
+  charge_item_lookups(lua, 1, first, last);
   for (std::int64_t i = first; i <= last; ++i) lua_rawgeti(lua, 1, static_cast<int>(i));
   return count;
 }
@@ -372,9 +372,9 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   charge(lua, 32 + static_cast<std::uint64_t>(arguments));
   lua_xmove(lua, thread, arguments);
   lua_setlevel(lua, thread);
-  runtime.run_thread(thread);
+  runtime.set_current_thread(thread);
   const int status = lua_resume(thread, arguments);
-  runtime.run_thread(lua);
+  runtime.set_current_thread(lua);
   stop_or_charge(lua, status != 0 && status != LUA_YIELD);
   if (status != 0 && status != LUA_YIELD) {
     lua_xmove(thread, lua, 1);
@@ -395,8 +395,7 @@ inline int create(lua_State* lua) {
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
   // Draw a new hook interval, or the hook would sample the same instruction in every coroutine.
-  Runtime::of(lua).set_interval(
-      thread);
+  Runtime::of(lua).set_interval(thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);
   return 1;

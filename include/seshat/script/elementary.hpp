@@ -41,9 +41,9 @@ inline Wide normalized(double high, double low) {
 inline Wide operator-(Wide a) { return {-a.high, -a.low}; }
 inline Wide operator+(Wide a, Wide b) {
   const Wide sum = exact_sum(a.high, b.high);
-  const Wide rest = exact_sum(a.low, b.low);
-  const Wide both = normalized(sum.high, sum.low + rest.high);
-  return normalized(both.high, both.low + rest.low);
+  const Wide low_sum = exact_sum(a.low, b.low);
+  const Wide both = normalized(sum.high, sum.low + low_sum.high);
+  return normalized(both.high, both.low + low_sum.low);
 }
 inline Wide operator-(Wide a, Wide b) { return a + -b; }
 inline Wide operator*(Wide a, Wide b) {
@@ -53,12 +53,12 @@ inline Wide operator*(Wide a, Wide b) {
 }
 inline Wide operator/(Wide a, Wide b) {
   const Wide first{a.high / b.high, 0};
-  Wide rest = a - first * b;
-  const Wide second{rest.high / b.high, 0};
-  rest = rest - second * b;
-  return first + second + Wide{rest.high / b.high, 0};
+  Wide remainder = a - first * b;
+  const Wide second{remainder.high / b.high, 0};
+  remainder = remainder - second * b;
+  return first + second + Wide{remainder.high / b.high, 0};
 }
-inline Wide root(Wide a) {
+inline Wide wide_sqrt(Wide a) {
   if (a.high <= 0) return {};
   const Wide first{std::sqrt(a.high), 0};
   return first + Wide{(a - first * first).high / (2 * first.high), 0};
@@ -67,7 +67,7 @@ inline Wide root(Wide a) {
 inline constexpr Wide kLog2{6.931471805599452862e-01, 2.319046813846299558e-17};
 inline constexpr Wide kLog10{2.302585092994045901e+00, -2.170756223382249351e-16};
 inline constexpr Wide kHalfPi{1.570796326794896558e+00, 6.123233995736766036e-17};
-inline constexpr double kHalfPiRest = -1.497384904859169777e-33;
+inline constexpr double kHalfPiTail = -1.497384904859169777e-33;
 inline constexpr double kNan = std::numeric_limits<double>::quiet_NaN();
 inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 
@@ -121,11 +121,11 @@ inline Wide wide_log(double x) {
 
 // Evaluates first[0] + first[1] x + ... + tail[0] x^n + ... The terms of `tail` must be so small
 // that their rounding errors do not matter.
-template <std::size_t kFirst, std::size_t kRest>
+template <std::size_t kFirst, std::size_t kTail>
 Wide polynomial(Wide x, const std::array<Wide, kFirst>& first,
-                const std::array<double, kRest>& rest) {
+                const std::array<double, kTail>& tail) {
   double small = 0;
-  for (std::size_t i = kRest; i-- > 0;) small = small * x.high + rest[i];
+  for (std::size_t i = kTail; i-- > 0;) small = small * x.high + tail[i];
   Wide sum{small, 0};
   for (std::size_t i = kFirst; i-- > 0;) sum = sum * x + first[i];
   return sum;
@@ -137,8 +137,8 @@ constexpr std::array<double, kCount> alternating_factorials(int begin) {
   std::array<double, kCount> terms{};
   double term = 1;
   for (int i = 2; i <= begin; ++i) term /= i;
-  for (double& one : terms) {
-    one = term;
+  for (double& coefficient : terms) {
+    coefficient = term;
     term /= -(begin + 1.0) * (begin + 2.0);
     begin += 2;
   }
@@ -150,17 +150,17 @@ inline Wide sin_near_0(Wide x) {
   static constexpr std::array kFirst = {Wide{-0.16666666666666666, -9.25185853854297e-18},
                                         Wide{0.008333333333333333, 1.1564823173178714e-19},
                                         Wide{-0.0001984126984126984, -1.7209558293420705e-22}};
-  static constexpr std::array kRest = alternating_factorials<8>(9);
+  static constexpr std::array kTail = alternating_factorials<8>(9);
   const Wide square = x * x;
-  return x + x * square * polynomial(square, kFirst, kRest);
+  return x + x * square * polynomial(square, kFirst, kTail);
 }
 inline Wide cos_near_0(Wide x) {
   static constexpr std::array kFirst = {Wide{-0.5, 0},
                                         Wide{0.041666666666666664, 2.3129646346357427e-18},
                                         Wide{-0.001388888888888889, 5.300543954373577e-20}};
-  static constexpr std::array kRest = alternating_factorials<8>(8);
+  static constexpr std::array kTail = alternating_factorials<8>(8);
   const Wide square = x * x;
-  return Wide{1, 0} + square * polynomial(square, kFirst, kRest);
+  return Wide{1, 0} + square * polynomial(square, kFirst, kTail);
 }
 
 // Returns the coefficients of the series asin x = x + x^3 / 6 + 3 x^5 / 40 + ..., starting at the
@@ -168,10 +168,10 @@ inline Wide cos_near_0(Wide x) {
 template <std::size_t kCount>
 constexpr std::array<double, kCount> arcsine_factors(int begin, double factor) {
   std::array<double, kCount> factors{};
-  for (double& one : factors) {
+  for (double& coefficient : factors) {
     const double odd = 2.0 * begin - 1;
     factor *= odd * odd / ((odd + 1) * (odd + 2));
-    one = factor;
+    coefficient = factor;
     ++begin;
   }
   return factors;
@@ -184,29 +184,30 @@ inline Wide asin_near_0(Wide x, Wide square) {
                                         Wide{0.044642857142857144, -9.912705577010326e-19},
                                         Wide{0.030381944444444444, 3.854941057726238e-19},
                                         Wide{0.022372159090909092, -9.462128050782583e-19}};
-  static constexpr std::array kRest = arcsine_factors<28>(6, 0.022372159090909092);
-  return x + x * square * polynomial(square, kFirst, kRest);
+  static constexpr std::array kTail = arcsine_factors<28>(6, 0.022372159090909092);
+  return x + x * square * polynomial(square, kFirst, kTail);
 }
 
 // An angle, split into a number of right angles and a remainder between -pi/4 and pi/4.
 struct Angle {
-  Wide rest;
+  Wide remainder;
   int quarters = 0;
 };
-inline Angle reduced(double x) {
+inline Angle reduce_angle(double x) {
   constexpr double kExactBelow = 1e15;
   if (std::abs(x) > kExactBelow) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
   // Subtract k * pi / 2 as exact products with each part of pi / 2, the largest first.
   const double first = k * kHalfPi.high;
   const double second = k * kHalfPi.low;
-  Wide rest = Wide{x - first, 0} - Wide{std::fma(k, kHalfPi.high, -first), 0};
-  rest = rest - Wide{second, 0} - Wide{std::fma(k, kHalfPi.low, -second), 0};
-  return {rest - Wide{k * kHalfPiRest, 0}, static_cast<int>(std::fmod(k, 4) + 4) % 4};
+  Wide remainder = Wide{x - first, 0} - Wide{std::fma(k, kHalfPi.high, -first), 0};
+  remainder = remainder - Wide{second, 0} - Wide{std::fma(k, kHalfPi.low, -second), 0};
+  return {remainder - Wide{k * kHalfPiTail, 0}, static_cast<int>(std::fmod(k, 4) + 4) % 4};
 }
 
 inline Wide wide_sin(const Angle& angle) {
-  const Wide result = angle.quarters % 2 == 0 ? sin_near_0(angle.rest) : cos_near_0(angle.rest);
+  const Wide result =
+      angle.quarters % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
   return angle.quarters < 2 ? result : -result;
 }
 inline Wide wide_cos(Angle angle) {
@@ -219,7 +220,7 @@ inline Wide wide_cos(Angle angle) {
 inline Wide wide_atan(Wide x) {
   constexpr int kHalvings = 3;
   const Wide one{1, 0};
-  for (int i = 0; i < kHalvings; ++i) x = x / (one + root(one + x * x));
+  for (int i = 0; i < kHalvings; ++i) x = x / (one + wide_sqrt(one + x * x));
   Wide sum = odd_series(x, -(x * x), 35);
   for (int i = 0; i < kHalvings; ++i) sum = sum + sum;
   return sum;
@@ -246,15 +247,16 @@ inline Wide angle_of(Wide x, Wide y) {
 [[nodiscard]] inline double pow(double x, double y) {
   if (y == 0 || x == 1) return 1;
   if (std::isnan(x) || std::isnan(y)) return kNan;
-  const double size = std::fabs(x);
-  if (std::isinf(y)) return size == 1 ? 1 : (size > 1) == (y > 0) ? kInfinity : 0;
+  const double magnitude = std::fabs(x);
+  if (std::isinf(y)) return magnitude == 1 ? 1 : (magnitude > 1) == (y > 0) ? kInfinity : 0;
   const bool is_odd = std::fabs(std::fmod(y, 2)) == 1;
   const double sign = std::signbit(x) && is_odd ? -1 : 1;
-  if (size == 0 || std::isinf(size)) return (size == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
+  if (magnitude == 0 || std::isinf(magnitude))
+    return (magnitude == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
   if (x < 0 && std::trunc(y) != y) return kNan;
-  const Wide exponent = wide_log(size) * Wide{y, 0};
+  const Wide exponent = wide_log(magnitude) * Wide{y, 0};
   if (std::isnan(exponent.high) || exponent.high > kOverflow || exponent.high < kUnderflow) {
-    return (size > 1) == (y > 0) ? sign * kInfinity : sign * 0.0;
+    return (magnitude > 1) == (y > 0) ? sign * kInfinity : sign * 0.0;
   }
   return sign * wide_exp(exponent).rounded();
 }
@@ -266,17 +268,17 @@ inline Wide angle_of(Wide x, Wide y) {
 
 [[nodiscard]] inline double sin(double x) {
   if (!std::isfinite(x)) return kNan;
-  return x == 0 ? x : wide_sin(reduced(x)).rounded();
+  return x == 0 ? x : wide_sin(reduce_angle(x)).rounded();
 }
 
 [[nodiscard]] inline double cos(double x) {
-  return std::isfinite(x) ? wide_cos(reduced(x)).rounded() : kNan;
+  return std::isfinite(x) ? wide_cos(reduce_angle(x)).rounded() : kNan;
 }
 
 [[nodiscard]] inline double tan(double x) {
   if (!std::isfinite(x)) return kNan;
   if (x == 0) return x;
-  const Angle angle = reduced(x);
+  const Angle angle = reduce_angle(x);
   return (wide_sin(angle) / wide_cos(angle)).rounded();
 }
 
@@ -293,9 +295,9 @@ inline Wide angle_of(Wide x, Wide y) {
   x = std::abs(x);
   y = std::abs(y);
   if (std::isinf(x) || std::isinf(y)) {
-    const bool are_both = x == y;
-    x = are_both || std::isinf(x) ? 1 : 0;
-    y = are_both || x == 0 ? 1 : 0;
+    const bool are_both_infinite = x == y;
+    x = are_both_infinite || std::isinf(x) ? 1 : 0;
+    y = are_both_infinite || x == 0 ? 1 : 0;
   }
   Wide angle;
   if (y != 0) {
@@ -310,22 +312,22 @@ inline Wide angle_of(Wide x, Wide y) {
 [[nodiscard]] inline double asin(double x) {
   if (std::isnan(x) || std::abs(x) > 1) return kNan;
   if (x == 0) return x;
-  const double side = std::abs(x);
-  if (side <= 0.5) {
-    const Wide wide{side, 0};
+  const double magnitude = std::abs(x);
+  if (magnitude <= 0.5) {
+    const Wide wide{magnitude, 0};
     return std::copysign(asin_near_0(wide, wide * wide).rounded(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
-  const Wide square = exact_sum(1, -side) * Wide{0.5, 0};
-  const Wide half = asin_near_0(root(square), square);
+  const Wide square = exact_sum(1, -magnitude) * Wide{0.5, 0};
+  const Wide half = asin_near_0(wide_sqrt(square), square);
   return std::copysign((kHalfPi - half - half).rounded(), x);
 }
 
 [[nodiscard]] inline double acos(double x) {
   if (std::isnan(x) || std::abs(x) > 1) return kNan;
   const Wide one{1, 0};
-  const Wide side{std::abs(x), 0};
-  const Wide angle = angle_of(side, root((one - side) * (one + side)));
+  const Wide magnitude{std::abs(x), 0};
+  const Wide angle = angle_of(magnitude, wide_sqrt((one - magnitude) * (one + magnitude)));
   return (x < 0 ? kHalfPi + kHalfPi - angle : angle).rounded();
 }
 

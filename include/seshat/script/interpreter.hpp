@@ -99,16 +99,16 @@ class Interpreter {
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
     const bool compiles = prepare(script, false, reply) != nullptr;
-    runtime_.arena.give_back();
+    runtime_.arena.return_to_system();
     return compiles;
   }
-  // The cost and result of compiling in the last run(), compile() or load(). Only `was_needed`
+  // The cost and result of compiling in the last run(), compile() or load(). Only `was_cache_miss`
   // differs between nodes.
   struct Compilation {
     std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
     bool succeeded = false;
-    bool is_kept = false;     // the next run need not compile again
-    bool was_needed = false;  // false if an earlier call had cached the result
+    bool is_cached = false;       // the next run need not compile again
+    bool was_cache_miss = false;  // false if an earlier call had cached the result
   };
   [[nodiscard]] const Compilation& compilation() const { return compilation_; }
 
@@ -125,17 +125,17 @@ class Interpreter {
 
   // Returns whether the compiled script is cached, so that run() does not need its body.
   [[nodiscard]] bool has_compiled(std::string_view sha1) const {
-    return compiled_.contains(id_of({sha1, {}}));
+    return compiled_.contains(cache_key({sha1, {}}));
   }
 
   // Remembers which scripts and functions write, so that callers do not try to run them as reads.
   // This is forgotten when the compiled script is evicted.
   void note_write(const Script& script) {
-    const auto known = compiled_.find(id_of(script));
+    const auto known = compiled_.find(cache_key(script));
     if (known != compiled_.end()) known->second.writers.emplace(script.function.value_or(""));
   }
   [[nodiscard]] bool is_known_to_write(const Script& script) const {
-    const auto known = compiled_.find(id_of(script));
+    const auto known = compiled_.find(cache_key(script));
     return known != compiled_.end() && known->second.writers.contains(script.function.value_or(""));
   }
 
@@ -150,17 +150,17 @@ class Interpreter {
   };
 
   // Returns the cache key. It includes the kind: a script and a library may have the same body.
-  [[nodiscard]] std::string id_of(const Script& script) const {
+  [[nodiscard]] std::string cache_key(const Script& script) const {
     return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
         script.sha1);
   }
   // Returns how many of the `given` steps were used.
-  [[nodiscard]] std::uint64_t steps_of(std::int64_t given) const {
+  [[nodiscard]] std::uint64_t steps_used_from(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
   // Creates a Lua state for the current version, and returns an image of its memory.
   [[nodiscard]] Arena::Image open();
-  void collect();
+  void collect_garbage();
   // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
   // registry. The result is valid until the next call. On failure, appends an error and returns
   // null.
@@ -168,7 +168,7 @@ class Interpreter {
   [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
   [[nodiscard]] bool load_functions(resp::Writer& reply);
   // Caches an image of the current memory under `id`. Returns false if the image is too large.
-  bool remember(const std::string& id);
+  bool add_to_cache(const std::string& id);
 
   static constexpr std::size_t kMaxCompiled = 64;
   // The largest cached image. A larger script is compiled for each run; a larger library is
@@ -177,7 +177,7 @@ class Interpreter {
   static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // total size of all cached images
   // The memory limit while compiling. It is independent of Limits, because some nodes compile the
   // script of a log entry while others have it cached.
-  static constexpr std::size_t kBytesToCompile = 16 << 20;
+  static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kStepsToCompile = 10'000'000;
   static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
   static constexpr std::int64_t kStepsToLoad = 2'000'000;  // low: loading may run on the event loop
@@ -189,7 +189,7 @@ class Interpreter {
   lua_State* lua_ = nullptr;
   std::string_view problem_;
   // The memory image without any script, for each cluster version. lua_ is valid in all of them.
-  std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> empty_;
+  std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> initial_images_;
   std::map<std::string, Compiled, std::less<>> compiled_;
   std::size_t compiled_bytes_ = 0;
   std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;  // run() derives it from its memory limit
@@ -208,7 +208,7 @@ namespace interpreter_detail {
 // The index of the compiled script in Lua's registry.
 inline constexpr int kScriptSlot = 1;
 
-inline int miss_global(lua_State* lua) {
+inline int raise_unknown_global(lua_State* lua) {
   const char* const name = lua_isstring(lua, 2) != 0 ? lua_tostring(lua, 2) : luaL_typename(lua, 2);
   return luaL_error(lua, "Script attempted to access nonexistent global variable '%s'", name);
 }
@@ -259,7 +259,8 @@ inline void push_list(lua_State* lua, std::span<const std::string_view> texts) {
   }
 }
 
-inline void set_list(lua_State* lua, const char* name, std::span<const std::string_view> texts) {
+inline void set_global_list(lua_State* lua, const char* name,
+                            std::span<const std::string_view> texts) {
   push_contents(lua, LUA_GLOBALSINDEX);
   lua_pushstring(lua, name);
   push_list(lua, texts);
@@ -302,7 +303,7 @@ inline int open_libraries(lua_State* lua) {
   disable_weak_tables(lua);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   lua_newtable(lua);
-  add_functions(lua, {{"__index", &miss_global}});
+  add_functions(lua, {{"__index", &raise_unknown_global}});
   lua_setmetatable(lua, -2);
   protect_globals(lua);
   open_operators(lua);
@@ -322,15 +323,15 @@ inline int load_protected(lua_State* lua) {
   allow_registering(lua, 1, true);
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptSlot);
   const int status = lua_pcall(lua, 0, 0, 0);
-  stop_again(lua);
+  rethrow_if_stopped(lua);
   if (status == 0) {
     allow_registering(lua, 1, false);
     return 0;
   }
-  const bool is_raised = lua_istable(lua, -1);  // the redis.* functions raise tables
+  const bool is_redis_error = lua_istable(lua, -1);  // the redis.* functions raise tables
   base_library::take_error_text(lua);
   const bool is_text = lua_isstring(lua, -1) != 0;
-  problem = is_text ? (is_raised ? "" : "ERR ") + std::string(text_at(lua, -1)) : "ERR error";
+  problem = is_text ? (is_redis_error ? "" : "ERR ") + std::string(text_at(lua, -1)) : "ERR error";
   return 0;
 }
 
@@ -344,8 +345,8 @@ inline int run_protected(lua_State* lua) {
   const Run& run = *static_cast<const Run*>(lua_touserdata(lua, 1));
   const Script& script = run.script;
   if (!script.function) {
-    set_list(lua, "KEYS", script.keys);
-    set_list(lua, "ARGV", script.args);
+    set_global_list(lua, "KEYS", script.keys);
+    set_global_list(lua, "ARGV", script.args);
   }
   lua_settop(lua, 0);
   lua_pushcfunction(lua, &describe_error);
@@ -357,7 +358,7 @@ inline int run_protected(lua_State* lua) {
     lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptSlot);
   }
   const int status = lua_pcall(lua, script.function ? 2 : 0, 1, 1);
-  stop_again(lua);
+  rethrow_if_stopped(lua);
   if (status == 0) {
     append_reply(lua, run.reply, std::min(run.limits.max_reply_bytes, run.limits.memory_bytes));
   } else {
@@ -374,9 +375,9 @@ inline Interpreter::Interpreter() {
     return;
   }
   runtime_.hook = &count_instructions;
-  for (std::size_t version = 0; version < empty_.size(); ++version) {
+  for (std::size_t version = 0; version < initial_images_.size(); ++version) {
     set_version(static_cast<ClusterVersion>(version));
-    empty_[version] = open();
+    initial_images_[version] = open();
   }
   if (problem_.empty() && !string_table::is_linked(lua_))
     problem_ = "this program must link the static library of Lua, after Seshat";
@@ -387,18 +388,18 @@ inline Arena::Image Interpreter::open() {
   lua_ = lua_newstate(&Runtime::allocate, &runtime_);
   const bool is_open =
       lua_ != nullptr && lua_cpcall(lua_, &interpreter_detail::open_libraries, nullptr) == 0;
-  if (!is_open || !knows_this_lua(lua_)) {
+  if (!is_open || !is_supported_lua(lua_)) {
     problem_ = "this program was built with an unknown version of Lua; it needs 5.1.5";
     return {};
   }
-  collect();
+  collect_garbage();
   if (!runtime_.arena.begin_scripts()) problem_ = "the interpreter needs too much memory";
   return runtime_.arena.save();
 }
 
 // Runs a full garbage collection. The next one begins when ten times as much memory is in use,
 // which few scripts reach.
-inline void Interpreter::collect() {
+inline void Interpreter::collect_garbage() {
   constexpr int kFirstPause = 1000;
   constexpr int kPause = 200;  // Lua's default
   lua_gc(lua_, LUA_GCSETPAUSE, kFirstPause);
@@ -410,7 +411,7 @@ inline void Interpreter::collect() {
 
 inline const Interpreter::Library* Interpreter::prepare(const Script& script, bool is_urgent,
                                                         resp::Writer& reply) {
-  const std::string id = id_of(script);
+  const std::string id = cache_key(script);
   const auto known = compiled_.find(id);
   if (known != compiled_.end()) {
     known->second.used_at = ++runs_;
@@ -419,8 +420,8 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
     return &known->second.library;
   }
   library_ = {};
-  runtime_.arena.restore(empty_[static_cast<std::size_t>(runtime_.version)]);
-  runtime_.arena.set_limit(kBytesToCompile);
+  runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.version)]);
+  runtime_.arena.set_limit(kCompileMemoryBytes);
   bool succeeded = compile_body(script, is_urgent ? kUrgentStepsToCompile : kStepsToCompile, reply);
   library_.has_large_text = runtime_.has_large_text();
   if (succeeded && script.function) {
@@ -429,13 +430,13 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
   }
   compilation_ = {library_.steps, false, false, true};
   if (!succeeded) return nullptr;
-  collect();
+  collect_garbage();
   if (script.function && runtime_.arena.used_bytes() > kMaxImageBytes) {
     reply.error("ERR Error registering functions: ERR the library needs too much memory");
     return nullptr;
   }
   compilation_.succeeded = true;
-  compilation_.is_kept = remember(id);
+  compilation_.is_cached = add_to_cache(id);
   return &library_;
 }
 
@@ -450,17 +451,17 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
   } source{script.body, script.function ? kLibraryName : kScriptName};
   const auto compile_source = [](lua_State* lua) {
     Source& to_compile = *static_cast<Source*>(lua_touserdata(lua, 1));
-    const std::size_t least_steps = to_compile.body.size() * base_library::kStepsPerSourceByte;
-    if (std::cmp_greater(least_steps, Runtime::of(lua).steps_left())) stop(lua, Stop::kSteps);
+    const std::size_t min_steps = to_compile.body.size() * base_library::kStepsPerSourceByte;
+    if (std::cmp_greater(min_steps, Runtime::of(lua).steps_left())) stop(lua, Stop::kSteps);
     to_compile.status = base_library::compile(lua, to_compile.body, to_compile.name);
-    stop_again(lua);
+    rethrow_if_stopped(lua);
     lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptSlot);
     return 0;
   };
   const bool is_stopped = lua_cpcall(lua_, compile_source, &source) != 0;
   lua_settop(lua_, 0);
   runtime_.end();
-  library_.steps = kStepsToSave + steps_of(steps);
+  library_.steps = kStepsToSave + steps_used_from(steps);
   if (!is_stopped && source.status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptSlot);
   const std::string_view why = is_stopped ? "it is too large" : text_at(lua_, -1);
@@ -470,7 +471,7 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
   return false;
 }
 
-inline bool Interpreter::remember(const std::string& id) {
+inline bool Interpreter::add_to_cache(const std::string& id) {
   Compiled compiled{runtime_.arena.save(), ++runs_, library_};
   const std::size_t size_bytes = compiled.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
@@ -498,16 +499,16 @@ inline const Interpreter::Library* Interpreter::load(std::string_view sha1, std:
 inline bool Interpreter::load_functions(resp::Writer& reply) {
   std::string problem;
   runtime_.commands = nullptr;
-  runtime_.registered = &library_.functions;
+  runtime_.registered_functions = &library_.functions;
   runtime_.begin(lua_, kStepsToLoad, 0);
   const bool is_stopped = lua_cpcall(lua_, &interpreter_detail::load_protected, &problem) != 0;
   lua_settop(lua_, 0);
   runtime_.end();
-  runtime_.registered = nullptr;
-  library_.steps += steps_of(kStepsToLoad);
+  runtime_.registered_functions = nullptr;
+  library_.steps += steps_used_from(kStepsToLoad);
   if (is_stopped) {
-    const bool took_long = runtime_.stopped() == Stop::kSteps;
-    problem = took_long ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
+    const bool timed_out = runtime_.stopped() == Stop::kSteps;
+    problem = timed_out ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
   }
   if (problem.empty()) return true;
   reply.error("ERR Error registering functions: " + problem);
@@ -532,20 +533,20 @@ inline Stop Interpreter::run(const Script& script, const Limits& limits, Command
   runtime_.script_sha1 = script.function.value_or(script.sha1);
   runtime_.begin(lua_, limits.steps, limits.seed);
   if (prepared->has_large_text) runtime_.count_each_instruction();
-  const std::size_t given_bytes = runtime_.arena.used_bytes() - Arena::kScriptStart;
-  (void)runtime_.spend(kStepsToBegin + given_bytes / kBytesPerStep);
+  const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptStart;
+  (void)runtime_.spend(kStepsToBegin + restored_bytes / kBytesPerStep);
   interpreter_detail::Run run{script, limits, reply};
   const int status = lua_cpcall(lua_, &interpreter_detail::run_protected, &run);
   runtime_.end();
   if (!runtime_.share_steps()) runtime_.set_stopped(Stop::kSteps);
-  used_steps_ = steps_of(limits.steps);
+  used_steps_ = steps_used_from(limits.steps);
   if (runtime_.stopped() != Stop::kNone) {
     reply.cut_back(begin);
   } else if (status != 0) {
     reply.cut_back(begin);
     reply.error("ERR " + (lua_isstring(lua_, -1) != 0 ? std::string(text_at(lua_, -1)) : "error"));
   }
-  runtime_.arena.give_back();
+  runtime_.arena.return_to_system();
   return runtime_.stopped();
 }
 

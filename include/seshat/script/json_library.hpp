@@ -37,7 +37,7 @@ inline constexpr std::uint64_t kStepsOfEscape = 8;
 
 // Characters with a short escape sequence, and the letter that follows the backslash for each.
 inline constexpr std::string_view kEscaped = "\"\\/\b\t\n\f\r";
-inline constexpr std::string_view kNamesOfEscaped = "\"\\/btnfr";
+inline constexpr std::string_view kEscapeLetters = "\"\\/btnfr";
 
 // ---- Writing ------------------------------------------------------------------------------------
 
@@ -77,16 +77,16 @@ class Encoder {
   void append_text(std::string_view text) {
     charge(lua_, text.size() / kCharactersPerStep);
     out_.append('"');
-    std::size_t plain = 0;  // start of the part of `text` that is not written yet
+    std::size_t unwritten_from = 0;  // start of the part of `text` that is not written yet
     for (std::size_t i = 0; i < text.size(); ++i) {
       const std::string_view escaped = escape(text[i]);
       if (escaped.empty()) continue;
       charge(lua_, kStepsOfEscape);
-      out_.append(text.substr(plain, i - plain));
+      out_.append(text.substr(unwritten_from, i - unwritten_from));
       out_.append(escaped);
-      plain = i + 1;
+      unwritten_from = i + 1;
     }
-    out_.append(text.substr(plain));
+    out_.append(text.substr(unwritten_from));
     out_.append('"');
   }
 
@@ -94,9 +94,9 @@ class Encoder {
   [[nodiscard]] std::string_view escape(char c) {
     const auto code = static_cast<unsigned char>(c);
     if (code >= 48 && code != '\\' && code != 127) return {};
-    const std::size_t named = kEscaped.find(c);
-    if (named != kEscaped.npos) {
-      escaped_ = {'\\', kNamesOfEscaped[named]};
+    const std::size_t escape_index = kEscaped.find(c);
+    if (escape_index != kEscaped.npos) {
+      escaped_ = {'\\', kEscapeLetters[escape_index]};
       return {escaped_.data(), 2};
     }
     if (code >= 32 && code != 127) return {};
@@ -213,7 +213,7 @@ class Decoder {
     next();
     push_value(0);
     next();
-    if (token_ != kEnd) expected("the end");
+    if (token_ != kEnd) raise_expected("the end");
   }
 
  private:
@@ -226,7 +226,7 @@ class Decoder {
     return position < text_.size() ? text_[position] : '\0';
   }
 
-  [[noreturn]] void expected(const char* what) {
+  [[noreturn]] void raise_expected(const char* what) {
     constexpr std::array kNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
                                    "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
                                    "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
@@ -244,13 +244,13 @@ class Decoder {
   // Reads the next token. If it is a string or a number, pushes its value.
   void next() {
     charge(lua_, 2);
-    constexpr std::string_view kMarks = "{}[]:,";
+    constexpr std::string_view kPunctuation = "{}[]:,";
     position_ = std::min(text_.find_first_not_of(" \t\n\r", position_), text_.size());
     token_at_ = position_;
     const char c = at(position_);
     if (c == '\0') {
       token_ = kEnd;
-    } else if (kMarks.find(c) != kMarks.npos) {
+    } else if (kPunctuation.find(c) != kPunctuation.npos) {
       token_ = c;
       ++position_;
     } else if (c == '"') {
@@ -277,7 +277,8 @@ class Decoder {
     Text text(lua_);
     ++position_;
     while (at(position_) != '"') {
-      const std::size_t end = std::min(text_.find_first_of(kStops, position_), text_.size());
+      const std::size_t end =
+          std::min(text_.find_first_of(kStringDelimiters, position_), text_.size());
       charge(lua_, kStepsOfEscape + end - position_);
       text.append(text_.substr(position_, end - position_));
       position_ = end;
@@ -296,12 +297,12 @@ class Decoder {
       fail("invalid unicode escape code");
       return false;
     }
-    const std::size_t named = c == '\0' ? text_.npos : kNamesOfEscaped.find(c);
-    if (named == text_.npos) {
+    const std::size_t escape_index = c == '\0' ? text_.npos : kEscapeLetters.find(c);
+    if (escape_index == text_.npos) {
       fail("invalid escape code");
       return false;
     }
-    text.append(kEscaped[named]);
+    text.append(kEscaped[escape_index]);
     position_ += 2;
     return true;
   }
@@ -311,8 +312,8 @@ class Decoder {
     if (at(position) != '\\' || at(position + 1) != 'u' || position + 6 > text_.size()) return {};
     std::uint32_t code = 0;
     const char* const end = text_.data() + position + 6;
-    const auto [stopped, error] = std::from_chars(end - 4, end, code, 16);
-    return error == std::errc() && stopped == end ? std::optional(code) : std::nullopt;
+    const auto [parsed_end, error] = std::from_chars(end - 4, end, code, 16);
+    return error == std::errc() && parsed_end == end ? std::optional(code) : std::nullopt;
   }
 
   [[nodiscard]] bool read_code_point(Text& text) {
@@ -334,7 +335,7 @@ class Decoder {
   }
 
   static void append_utf8(std::uint32_t code, Text& text) {
-    const auto rest = [&](int shift) {
+    const auto append_continuation = [&](int shift) {
       text.append(static_cast<char>(0x80 | (code >> shift & 63)));
     };
     if (code < 0x80) return text.append(static_cast<char>(code));
@@ -342,13 +343,13 @@ class Decoder {
       text.append(static_cast<char>(0xc0 | code >> 6));
     } else if (code < 0x10000) {
       text.append(static_cast<char>(0xe0 | code >> 12));
-      rest(6);
+      append_continuation(6);
     } else {
       text.append(static_cast<char>(0xf0 | code >> 18));
-      rest(12);
-      rest(6);
+      append_continuation(12);
+      append_continuation(6);
     }
-    rest(0);
+    append_continuation(0);
   }
 
   // ---- Numbers
@@ -374,18 +375,18 @@ class Decoder {
     const bool is_hex = rest.size() > 2 && rest[0] == '0' && (rest[1] | 0x20) == 'x';
     if (is_hex) rest.remove_prefix(2);
     double number = 0;
-    const auto [stopped, error] = read_double(rest, number, is_hex);
+    const auto [parsed_end, error] = read_double(rest, number, is_hex);
     if (error == std::errc::invalid_argument || rest.starts_with('-')) {
       return fail("invalid number");
     }
-    const std::string_view digits(rest.data(), static_cast<std::size_t>(stopped - rest.data()));
+    const std::string_view digits(rest.data(), static_cast<std::size_t>(parsed_end - rest.data()));
     if (error == std::errc::result_out_of_range) {
       const bool is_tiny = digits.find("e-") != digits.npos || digits.find("E-") != digits.npos ||
                            digits.starts_with("0.");
       number = is_tiny ? 0 : std::numeric_limits<double>::infinity();
     }
     charge(lua_, 10 + digits.size());
-    position_ = static_cast<std::size_t>(stopped - text_.data());
+    position_ = static_cast<std::size_t>(parsed_end - text_.data());
     token_ = '0';
     lua_pushnumber(lua_, is_negative ? -number : number);
   }
@@ -408,7 +409,7 @@ class Decoder {
       case '[':
         return push_array(depth + 1);
       default:
-        expected("value");
+        raise_expected("value");
     }
   }
 
@@ -425,15 +426,15 @@ class Decoder {
     next();
     if (token_ == '}') return;
     for (;; next()) {
-      if (token_ != '"') expected("object key string");
+      if (token_ != '"') raise_expected("object key string");
       next();
-      if (token_ != ':') expected("colon");
+      if (token_ != ':') raise_expected("colon");
       next();
       push_value(depth);
       set_field_at(lua_, -3);
       next();
       if (token_ == '}') return;
-      if (token_ != ',') expected("comma or object end");
+      if (token_ != ',') raise_expected("comma or object end");
     }
   }
 
@@ -447,11 +448,11 @@ class Decoder {
       lua_rawseti(lua_, -2, i);
       next();
       if (token_ == ']') return;
-      if (token_ != ',') expected("comma or array end");
+      if (token_ != ',') raise_expected("comma or array end");
     }
   }
 
-  static constexpr std::string_view kStops{"\"\\\0", 3};
+  static constexpr std::string_view kStringDelimiters{"\"\\\0", 3};
 
   lua_State* lua_;
   const JsonSettings& settings_;
@@ -473,16 +474,17 @@ inline int decode(lua_State* lua) {
 
 // Each function below returns a cjson setting, after changing it if the script passed a value.
 
-inline constexpr int kMost = std::numeric_limits<int>::max();
+inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
-inline int change(lua_State* lua, int index, int& setting, int least, int most = kMost) {
+inline int update_setting(lua_State* lua, int index, int& setting, int minimum,
+                          int maximum = kMaxInt) {
   if (!lua_isnoneornil(lua, index)) {
     const std::int64_t number = integer_argument(lua, index);
-    if (number < least || number > most) {
-      luaL_argerror(
-          lua, index,
-          ("expected integer between " + std::to_string(least) + " and " + std::to_string(most))
-              .c_str());
+    if (number < minimum || number > maximum) {
+      luaL_argerror(lua, index,
+                    ("expected integer between " + std::to_string(minimum) + " and " +
+                     std::to_string(maximum))
+                        .c_str());
     }
     setting = static_cast<int>(number);
   }
@@ -490,7 +492,7 @@ inline int change(lua_State* lua, int index, int& setting, int least, int most =
   return 1;
 }
 
-inline int change(lua_State* lua, int index, bool& setting) {
+inline int update_setting(lua_State* lua, int index, bool& setting) {
   if (!lua_isnoneornil(lua, index)) setting = lua_toboolean(lua, index) != 0;
   lua_pushboolean(lua, setting ? 1 : 0);
   return 1;
@@ -499,14 +501,14 @@ inline int change(lua_State* lua, int index, bool& setting) {
 // Gets or sets kSetting. For an integer, kLimits are its minimum and, optionally, its maximum.
 template <auto kSetting, int... kLimits>
 int setting(lua_State* lua) {
-  return change(lua, 1, Runtime::of(lua).json.*kSetting, kLimits...);
+  return update_setting(lua, 1, Runtime::of(lua).json.*kSetting, kLimits...);
 }
 
 inline int encode_sparse_array(lua_State* lua) {
   JsonSettings& json = Runtime::of(lua).json;
   lua_settop(lua, 3);
-  return change(lua, 1, json.converts_sparse) + change(lua, 2, json.sparse_ratio, 0) +
-         change(lua, 3, json.sparse_safe, 0);
+  return update_setting(lua, 1, json.converts_sparse) +
+         update_setting(lua, 2, json.sparse_ratio, 0) + update_setting(lua, 3, json.sparse_safe, 0);
 }
 inline int encode_invalid_numbers(lua_State* lua) {
   using Invalid = JsonSettings::Invalid;
@@ -529,7 +531,7 @@ inline int encode_invalid_numbers(lua_State* lua) {
 }
 
 // Implements cjson.new(): pushes a new `cjson` table. All these tables share their settings.
-inline int another(lua_State* lua) {
+inline int new_instance(lua_State* lua) {
   namespace lib = json_library;
   charge(lua, 200);
   lua_newtable(lua);
@@ -542,7 +544,7 @@ inline int another(lua_State* lua) {
                       {"encode_max_depth", &lib::setting<&JsonSettings::encode_depth, 1>},
                       {"encode_number_precision", &lib::setting<&JsonSettings::precision, 1, 14>},
                       {"encode_sparse_array", &lib::encode_sparse_array},
-                      {"new", &lib::another}});
+                      {"new", &lib::new_instance}});
   lua_pushlightuserdata(lua, nullptr);
   lua_setfield(lua, -2, "null");
   lua_pushliteral(lua, "cjson");
@@ -555,7 +557,7 @@ inline int another(lua_State* lua) {
 }  // namespace json_library
 
 inline void open_json_library(lua_State* lua) {
-  json_library::another(lua);
+  json_library::new_instance(lua);
   lua_setglobal(lua, "cjson");
 }
 

@@ -39,7 +39,7 @@ struct LibraryFunction {
   };
   return !name.empty() && std::ranges::all_of(name, is_allowed);
 }
-inline constexpr std::string_view kWrongFunctionName =
+inline constexpr std::string_view kInvalidNameText =
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least "
     "one "
     "character long";

@@ -49,9 +49,9 @@ inline double square_root(double number) { return std::sqrt(number); }
 inline double remainder(double number, double divisor) { return std::fmod(number, divisor); }
 
 inline int random(lua_State* lua) {
-  constexpr std::uint32_t kMost = 0x7fffffff;
+  constexpr std::uint32_t kMaxRandom = 0x7fffffff;
   const std::uint32_t drawn = Runtime::of(lua).random.next();
-  const double fraction = static_cast<double>(drawn % kMost) / kMost;
+  const double fraction = static_cast<double>(drawn % kMaxRandom) / kMaxRandom;
   if (lua_gettop(lua) == 0) {
     lua_pushnumber(lua, fraction);
     return 1;
@@ -124,23 +124,27 @@ int combine(lua_State* lua) {
   return push(lua, number);
 }
 
-inline int places(lua_State* lua) { return static_cast<int>(bits(lua, 2) & 31); }
-inline int shift_left(lua_State* lua) { return push(lua, bits(lua, 1) << places(lua)); }
-inline int shift_right(lua_State* lua) { return push(lua, bits(lua, 1) >> places(lua)); }
-inline int shift_sign(lua_State* lua) {
+inline int shift_count(lua_State* lua) { return static_cast<int>(bits(lua, 2) & 31); }
+inline int shift_left(lua_State* lua) { return push(lua, bits(lua, 1) << shift_count(lua)); }
+inline int shift_right(lua_State* lua) { return push(lua, bits(lua, 1) >> shift_count(lua)); }
+inline int shift_right_arithmetic(lua_State* lua) {
   const auto number = static_cast<std::int32_t>(bits(lua, 1));
-  return push(lua, static_cast<std::uint32_t>(number >> places(lua)));
+  return push(lua, static_cast<std::uint32_t>(number >> shift_count(lua)));
 }
-inline int rotate_left(lua_State* lua) { return push(lua, std::rotl(bits(lua, 1), places(lua))); }
-inline int rotate_right(lua_State* lua) { return push(lua, std::rotr(bits(lua, 1), places(lua))); }
+inline int rotate_left(lua_State* lua) {
+  return push(lua, std::rotl(bits(lua, 1), shift_count(lua)));
+}
+inline int rotate_right(lua_State* lua) {
+  return push(lua, std::rotr(bits(lua, 1), shift_count(lua)));
+}
 inline int swap_bytes(lua_State* lua) { return push(lua, __builtin_bswap32(bits(lua, 1))); }
 
 // Implements bit.tohex(). A negative digit count selects upper case.
 inline int to_hex(lua_State* lua) {
   std::uint32_t number = bits(lua, 1);
-  const std::int64_t asked = lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(bits(lua, 2));
-  const char* const digits = asked < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
-  std::string text(static_cast<std::size_t>(std::min<std::int64_t>(asked < 0 ? -asked : asked, 8)),
+  const std::int64_t width = lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(bits(lua, 2));
+  const char* const digits = width < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
+  std::string text(static_cast<std::size_t>(std::min<std::int64_t>(width < 0 ? -width : width, 8)),
                    '0');
   for (auto digit = text.rbegin(); digit != text.rend(); ++digit, number >>= 4) {
     *digit = digits[number & 15];
@@ -154,7 +158,7 @@ inline int to_hex(lua_State* lua) {
 inline void open_bit_library(lua_State* lua) {
   namespace lib = bit_library;
   lua_newtable(lua);
-  add_functions(lua, {{"arshift", &lib::shift_sign},
+  add_functions(lua, {{"arshift", &lib::shift_right_arithmetic},
                       {"band", &lib::combine<std::bit_and<>>},
                       {"bnot", &lib::invert},
                       {"bor", &lib::combine<std::bit_or<>>},

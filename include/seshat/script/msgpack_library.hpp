@@ -50,9 +50,9 @@ inline void append_number(Text& out, double number) {
   const std::int64_t integer = to_integer(number);
   const bool is_lowest = integer == std::numeric_limits<std::int64_t>::min();
   if (static_cast<double>(integer) == number && !is_lowest) return append_integer(out, integer);
-  const auto shorter = static_cast<float>(number);
-  if (static_cast<double>(shorter) == number) {
-    return append(out, 0xca, std::bit_cast<std::uint32_t>(shorter), 4);
+  const auto as_float = static_cast<float>(number);
+  if (static_cast<double>(as_float) == number) {
+    return append(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
   }
   append(out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
@@ -77,14 +77,14 @@ inline void append_count(Text& out, std::size_t count, std::uint8_t small, std::
   append(out, static_cast<std::uint8_t>(large + 1), count, 4);
 }
 
-struct Shape {
+struct TableShape {
   std::size_t count = 0;
   bool is_array = true;
 };
 
 // Returns the shape of the table at the top of the stack.
-[[nodiscard]] inline Shape shape_of(lua_State* lua) {
-  Shape shape;
+[[nodiscard]] inline TableShape shape_of(lua_State* lua) {
+  TableShape shape;
   double greatest = 0;
   begin_traversal(lua, -1);
   while (next_key(lua, -2)) {
@@ -104,7 +104,7 @@ inline void append_value(lua_State* lua, Text& out, int depth);
 
 inline void append_table(lua_State* lua, Text& out, int depth) {
   luaL_checkstack(lua, 4, "in function cmsgpack.pack");
-  const Shape shape = shape_of(lua);
+  const TableShape shape = shape_of(lua);
   if (shape.is_array) {
     append_count(out, shape.count, 0x90, 0xdc);
     for (std::size_t i = 1; i <= shape.count; ++i) {
@@ -156,7 +156,7 @@ inline int pack(lua_State* lua) {
 class Reader {
  public:
   Reader(lua_State* lua, std::string_view rest) : lua_(lua), rest_(rest) {}
-  [[nodiscard]] std::size_t left() const { return rest_.size(); }
+  [[nodiscard]] std::size_t bytes_left() const { return rest_.size(); }
 
   // Pushes the next value.
   void read() {
@@ -242,9 +242,9 @@ class Reader {
 
 inline constexpr std::int64_t kAll = std::numeric_limits<std::int64_t>::max();
 
-inline int unpack_some(lua_State* lua, std::int64_t most, std::int64_t offset) {
+inline int unpack_some(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
   const std::string_view data = text_argument(lua, 1);
-  if (offset < 0 || most < 0) {
+  if (offset < 0 || max_values < 0) {
     raise(lua, "Invalid request to unpack with offset of %d and limit of %d.",
           static_cast<int>(offset), static_cast<int>(data.size()));
   }
@@ -255,10 +255,10 @@ inline int unpack_some(lua_State* lua, std::int64_t most, std::int64_t offset) {
   lua_settop(lua, 1);
   Reader reader(lua, data.substr(static_cast<std::size_t>(offset)));
   int results = 0;
-  for (; reader.left() > 0 && results < most; ++results) reader.read();
-  if (most == kAll) return results;
-  const std::size_t end = data.size() - reader.left();
-  lua_pushnumber(lua, reader.left() == 0 ? -1 : static_cast<double>(end));
+  for (; reader.bytes_left() > 0 && results < max_values; ++results) reader.read();
+  if (max_values == kAll) return results;
+  const std::size_t end = data.size() - reader.bytes_left();
+  lua_pushnumber(lua, reader.bytes_left() == 0 ? -1 : static_cast<double>(end));
   lua_insert(lua, 2);
   return results + 1;
 }

@@ -69,7 +69,7 @@ class Tokens {
     return end_ + ahead < source_.size() ? source_[end_ + ahead] : '\0';
   }
   [[nodiscard]] static bool is_digit(char c) { return c >= '0' && c <= '9'; }
-  [[nodiscard]] static bool is_of_name(char c) {
+  [[nodiscard]] static bool is_name_character(char c) {
     const int lower = c | 0x20;
     return (lower >= 'a' && lower <= 'z') || is_digit(c) || c == '_' || (c & 0x80) != 0;
   }
@@ -107,11 +107,11 @@ inline Tokens::Kind Tokens::read() {
   if (is_digit(first) || (first == '.' && is_digit(peek(1)))) {
     while (is_digit(peek()) || peek() == '.') ++end_;
     if ((peek() == 'e' || peek() == 'E') && (peek(1) == '+' || peek(1) == '-')) end_ += 2;
-    while (is_of_name(peek())) ++end_;
+    while (is_name_character(peek())) ++end_;
     return Kind::kNumber;
   }
-  if (is_of_name(first)) {
-    while (is_of_name(peek())) ++end_;
+  if (is_name_character(first)) {
+    while (is_name_character(peek())) ++end_;
     return std::ranges::binary_search(kKeywords, text()) ? Kind::kKeyword : Kind::kName;
   }
   if (skip_long_string()) return Kind::kString;
@@ -133,22 +133,22 @@ class Rewriter {
 
  private:
   using Kind = Tokens::Kind;
-  enum class Part : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
+  enum class EditKind : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
   struct Edit {
     std::uint32_t at;
     std::int32_t order;  // sort order among edits at the same offset
-    Part part;
+    EditKind part;
     char symbol;
   };
 
   // Parses statements or a list of expressions, including the closing bracket or `end`.
-  void sequence() {
+  void parse_sequence() {
     descend();
     while (tokens_.kind() != Kind::kEnd && !take_closing()) {
       if (take("do") || take("if") || take("[")) {
-        sequence();
+        parse_sequence();
       } else if (begins_operand()) {
-        product();
+        parse_product();
         (void)take("-");  // a binary minus must not be parsed as a unary one
       } else {
         tokens_.next();
@@ -157,40 +157,41 @@ class Rewriter {
     --depth_;
   }
   // Parses factors that are joined by *, / or %.
-  void product() {
+  void parse_product() {
     const std::size_t begin = tokens_.begin();
-    factor();
+    parse_factor();
     while (tokens_.is("*") || tokens_.is("/") || tokens_.is("%")) {
       const std::size_t at = tokens_.begin();
       tokens_.next();
       const std::size_t right = tokens_.begin();
-      factor();
+      parse_factor();
       const std::string_view divisor = source_.substr(right, tokens_.previous_end() - right);
-      if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor))) call(begin, at);
+      if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor)))
+        replace_by_call(begin, at);
     }
     // Without a semicolon, a next statement that begins with "(" would call the result.
     const bool ends_with_call = !edits_.empty() && edits_.back().at == tokens_.previous_end();
-    if (ends_with_call && tokens_.is("(")) add(tokens_.previous_end(), Part::kSemicolon);
+    if (ends_with_call && tokens_.is("(")) add_edit(tokens_.previous_end(), EditKind::kSemicolon);
   }
   // Parses any unary operators, followed by an operand or a power.
-  void factor() {
+  void parse_factor() {
     while (take("-") || take("not") || take("#")) {
     }
     const std::size_t begin = tokens_.begin();
-    operand();
+    parse_operand();
     const std::size_t at = tokens_.begin();
     if (!take("^")) return;
     descend();
-    factor();
+    parse_factor();
     --depth_;
-    call(begin, at);
+    replace_by_call(begin, at);
   }
-  void operand() {
+  void parse_operand() {
     const bool has_suffixes = tokens_.kind() == Kind::kName || tokens_.is("(");
-    take("(") || take("{") || take("function") ? sequence() : tokens_.next();
+    take("(") || take("{") || take("function") ? parse_sequence() : tokens_.next();
     while (has_suffixes) {
       if (take("(") || take("[") || take("{")) {
-        sequence();
+        parse_sequence();
       } else if (take(".") || take(":") || tokens_.kind() == Kind::kString) {
         tokens_.next();
       } else {
@@ -213,10 +214,11 @@ class Rewriter {
   }
   [[nodiscard]] bool take_closing() { return take(")") || take("]") || take("}") || take("end"); }
   [[nodiscard]] bool begins_operand() const {
-    constexpr auto kOthers = std::to_array<std::string_view>(
+    constexpr auto kOperandStarts = std::to_array<std::string_view>(
         {"(", "{", "-", "#", "...", "not", "nil", "true", "false", "function"});
-    const bool is_fixed = tokens_.kind() == Kind::kSymbol || tokens_.kind() == Kind::kKeyword;
-    return !is_fixed || std::ranges::count(kOthers, tokens_.text()) != 0;
+    const bool is_symbol_or_keyword =
+        tokens_.kind() == Kind::kSymbol || tokens_.kind() == Kind::kKeyword;
+    return !is_symbol_or_keyword || std::ranges::count(kOperandStarts, tokens_.text()) != 0;
   }
   // Returns whether `text` is a nonzero literal such as 1000. Dividing by it never creates a NaN.
   [[nodiscard]] static bool is_safe_divisor(std::string_view text) {
@@ -225,16 +227,16 @@ class Rewriter {
   }
   // Turns the operator at offset `at` into a call. Its left operand starts at `begin`, and its
   // right operand ends with the previous token.
-  void call(std::size_t begin, std::size_t at) {
-    add(begin, Part::kOpening, source_[at]);
-    add(at, Part::kComma);
-    add(tokens_.previous_end(), Part::kClosing);
+  void replace_by_call(std::size_t begin, std::size_t at) {
+    add_edit(begin, EditKind::kOpening, source_[at]);
+    add_edit(at, EditKind::kComma);
+    add_edit(tokens_.previous_end(), EditKind::kClosing);
   }
   // Records an edit. Openings sort in reverse: an outer call is found last, but must open first.
-  void add(std::size_t at, Part part, char symbol = 0) {
+  void add_edit(std::size_t at, EditKind part, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
-    edits_.push_back(
-        {static_cast<std::uint32_t>(at), part == Part::kOpening ? -order : order, part, symbol});
+    edits_.push_back({static_cast<std::uint32_t>(at), part == EditKind::kOpening ? -order : order,
+                      part, symbol});
   }
 
   std::string_view source_;
@@ -244,18 +246,19 @@ class Rewriter {
 };
 
 inline std::optional<std::string> Rewriter::rewrite() {
-  sequence();
+  parse_sequence();
   if (edits_.empty()) return std::nullopt;
   std::ranges::sort(edits_, {}, [](const Edit& edit) { return std::pair(edit.at, edit.order); });
   std::string out;
   std::size_t copied = 0;
   for (const Edit& edit : edits_) {
     out += source_.substr(copied, edit.at - copied);
-    copied = edit.at + (edit.part == Part::kComma ? 1 : 0);  // it replaces the operator
-    if (edit.part == Part::kOpening) out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
-    if (edit.part == Part::kComma) out += ',';
-    if (edit.part == Part::kClosing) out += "))";
-    if (edit.part == Part::kSemicolon) out += ';';
+    copied = edit.at + (edit.part == EditKind::kComma ? 1 : 0);  // it replaces the operator
+    if (edit.part == EditKind::kOpening)
+      out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
+    if (edit.part == EditKind::kComma) out += ',';
+    if (edit.part == EditKind::kClosing) out += "))";
+    if (edit.part == EditKind::kSemicolon) out += ';';
   }
   return out.append(source_.substr(copied));
 }

@@ -29,8 +29,8 @@ namespace operators {
 
 inline int call_metamethod(lua_State* lua, const char* event) {
   if (luaL_getmetafield(lua, 1, event) == 0 && luaL_getmetafield(lua, 2, event) == 0) {
-    const int wrong = lua_isnumber(lua, 1) != 0 ? 2 : 1;
-    raise(lua, "attempt to perform arithmetic on a %s value", luaL_typename(lua, wrong));
+    const int bad_operand = lua_isnumber(lua, 1) != 0 ? 2 : 1;
+    raise(lua, "attempt to perform arithmetic on a %s value", luaL_typename(lua, bad_operand));
   }
   constexpr std::uint64_t kStepsOfCall = 30;
   charge(lua, kStepsOfCall);

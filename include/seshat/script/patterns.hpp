@@ -37,7 +37,7 @@ class Matcher {
 
   // Returns the end of the match that begins at `from`, or kNone if there is none.
   [[nodiscard]] std::size_t match(std::size_t from) {
-    captures_ = 0;
+    capture_count_ = 0;
     depth_ = 0;
     return match_rest(from, 0);
   }
@@ -45,7 +45,7 @@ class Matcher {
   // Pushes the captures of the last match, and returns their number. If there are none and
   // `or_whole_match` is set, pushes the whole match instead.
   int push_captures(std::size_t from, std::size_t end, bool or_whole_match = true) {
-    const std::size_t count = captures_ == 0 && or_whole_match ? 1 : captures_;
+    const std::size_t count = capture_count_ == 0 && or_whole_match ? 1 : capture_count_;
     luaL_checkstack(lua_, static_cast<int>(count), "too many captures");
     for (std::size_t i = 0; i < count; ++i) push_capture(i, from, end);
     return static_cast<int>(count);
@@ -53,7 +53,7 @@ class Matcher {
 
   // Pushes one capture, counted from 0.
   void push_capture(std::size_t number, std::size_t from, std::size_t end) {
-    if (number >= captures_) {
+    if (number >= capture_count_) {
       if (number != 0) raise(lua_, "invalid capture index");
       return push_text(lua_, subject_.substr(from, end - from));
     }
@@ -101,7 +101,7 @@ class Matcher {
     if (c == ')') return close_capture(from, at + 1);
     if (c == '$' && at + 1 == pattern_.size()) return from == subject_.size() ? from : kNone;
     if (c == '%' && (next == 'b' || (next >= '0' && next <= '9'))) {
-      from = next == 'b' ? match_balanced(from, at + 2) : match_same_as_capture(from, next);
+      from = next == 'b' ? match_balanced(from, at + 2) : match_back_reference(from, next);
       at += next == 'b' ? 4 : 2;
       return from == kNone ? kNone : kContinue;
     }
@@ -115,12 +115,12 @@ class Matcher {
       return match_frontier(from, set, at) ? kContinue : kNone;
     }
     const std::size_t item_end = end_of_item(at);
-    const char repeats = item_end < pattern_.size() ? pattern_[item_end] : '\0';
-    if (repeats == '*') return match_most(from, at, item_end);
-    if (repeats == '-') return match_fewest(from, at, item_end);
+    const char quantifier = item_end < pattern_.size() ? pattern_[item_end] : '\0';
+    if (quantifier == '*') return match_greedy(from, at, item_end);
+    if (quantifier == '-') return match_lazy(from, at, item_end);
     const bool matches = match_one(from, at, item_end);
-    if (repeats == '+') return matches ? match_most(from + 1, at, item_end) : kNone;
-    if (repeats == '?') {
+    if (quantifier == '+') return matches ? match_greedy(from + 1, at, item_end) : kNone;
+    if (quantifier == '?') {
       const std::size_t end = matches ? match_rest(from + 1, item_end + 1) : kNone;
       at = item_end + 1;
       return end != kNone ? end : kContinue;
@@ -130,7 +130,7 @@ class Matcher {
     return matches ? kContinue : kNone;
   }
 
-  [[nodiscard]] std::size_t match_most(std::size_t from, std::size_t at, std::size_t item_end) {
+  [[nodiscard]] std::size_t match_greedy(std::size_t from, std::size_t at, std::size_t item_end) {
     std::size_t count = 0;
     while (match_one(from + count, at, item_end)) ++count;
     for (;; --count) {
@@ -139,7 +139,7 @@ class Matcher {
     }
   }
 
-  [[nodiscard]] std::size_t match_fewest(std::size_t from, std::size_t at, std::size_t item_end) {
+  [[nodiscard]] std::size_t match_lazy(std::size_t from, std::size_t at, std::size_t item_end) {
     for (;; ++from) {
       const std::size_t end = match_rest(from, item_end + 1);
       if (end != kNone) return end;
@@ -148,16 +148,16 @@ class Matcher {
   }
 
   [[nodiscard]] std::size_t open_capture(std::size_t from, std::size_t at, std::size_t size) {
-    if (captures_ == kMaxCaptures) raise(lua_, "too many captures");
-    capture_[captures_] = {from, size};
-    ++captures_;
+    if (capture_count_ == kMaxCaptures) raise(lua_, "too many captures");
+    capture_[capture_count_] = {from, size};
+    ++capture_count_;
     const std::size_t end = match_rest(from, at);
-    if (end == kNone) --captures_;
+    if (end == kNone) --capture_count_;
     return end;
   }
 
   [[nodiscard]] std::size_t close_capture(std::size_t from, std::size_t at) {
-    std::size_t number = captures_;
+    std::size_t number = capture_count_;
     while (number > 0 && capture_[number - 1].size != kIsOpen) --number;
     if (number == 0) raise(lua_, "invalid pattern capture");
     Capture& capture = capture_[number - 1];
@@ -184,14 +184,14 @@ class Matcher {
     return kNone;
   }
 
-  [[nodiscard]] std::size_t match_same_as_capture(std::size_t from, char digit) {
+  [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
     const auto number = static_cast<std::size_t>(digit - '1');  // "%0" is out of range
-    if (number >= captures_ || capture_[number].size == kIsOpen)
+    if (number >= capture_count_ || capture_[number].size == kIsOpen)
       raise(lua_, "invalid capture index");
     if (capture_[number].size == kIsPosition) return kNone;
-    const std::string_view same = subject_.substr(capture_[number].from, capture_[number].size);
-    tick(1 + same.size() / kBytesPerStep);
-    return subject_.substr(from).starts_with(same) ? from + same.size() : kNone;
+    const std::string_view captured = subject_.substr(capture_[number].from, capture_[number].size);
+    tick(1 + captured.size() / kBytesPerStep);
+    return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNone;
   }
 
   // Matches %f: returns whether `from` lies between a character outside the set and one inside it.
@@ -308,7 +308,7 @@ class Matcher {
   lua_State* lua_;
   std::string_view subject_;
   std::string_view pattern_;
-  std::size_t captures_ = 0;
+  std::size_t capture_count_ = 0;
   std::array<Capture, kMaxCaptures> capture_{};
   std::size_t ticks_ = 0;
   int depth_ = 0;

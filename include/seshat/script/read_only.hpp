@@ -27,14 +27,14 @@ namespace read_only {
 // Integer keys in the metatable of a read-only table.
 inline constexpr int kMark = 1;      // holds refuse_assignment(), which no script can obtain
 inline constexpr int kContents = 2;  // holds the real contents, as __index does
-inline constexpr int kShown = 3;     // holds the result of getmetatable()
+inline constexpr int kVisibleMetatable = 3;  // holds the result of getmetatable()
 
-inline constexpr const char* kRefusal = "Attempt to modify a readonly table";
+inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly table";
 
-inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kRefusal); }
+inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
 
 // Pushes metatable[part] of the read-only table at `index`. Returns false for any other value.
-[[nodiscard]] inline bool push_part(lua_State* lua, int index, int part) {
+[[nodiscard]] inline bool push_hidden_field(lua_State* lua, int index, int part) {
   if (lua_getmetatable(lua, index) == 0) return false;
   lua_rawgeti(lua, -1, kMark);
   const bool is_read_only = lua_tocfunction(lua, -1) == &refuse_assignment;
@@ -48,19 +48,19 @@ inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kRefusal);
 
 inline int call_wrapped(lua_State* lua) { return lua_tocfunction(lua, lua_upvalueindex(1))(lua); }
 
-inline int writes(lua_State* lua) {
-  if (!push_part(lua, 1, kContents)) return call_wrapped(lua);
-  lua_pushstring(lua, kRefusal);
+inline int write_wrapper(lua_State* lua) {
+  if (!push_hidden_field(lua, 1, kContents)) return call_wrapped(lua);
+  lua_pushstring(lua, kReadOnlyError);
   return lua_error(lua);
 }
 
-inline int reads(lua_State* lua) {
-  if (push_part(lua, 1, kContents)) lua_replace(lua, 1);
+inline int read_wrapper(lua_State* lua) {
+  if (push_hidden_field(lua, 1, kContents)) lua_replace(lua, 1);
   return call_wrapped(lua);
 }
 
-inline int gets_metatable(lua_State* lua) {
-  return push_part(lua, 1, kShown) ? 1 : call_wrapped(lua);
+inline int getmetatable_wrapper(lua_State* lua) {
+  return push_hidden_field(lua, 1, kVisibleMetatable) ? 1 : call_wrapped(lua);
 }
 
 // Wraps functions of the table at the top of the stack.
@@ -103,7 +103,7 @@ inline void protect(lua_State* lua) {
     lua_pushvalue(lua, -1);
     lua_setmetatable(lua, contents);
     replace_by_copy(lua);
-    lua_rawseti(lua, metatable, kShown);
+    lua_rawseti(lua, metatable, kVisibleMetatable);
   }
   const auto set = [&](int part, const char* event) {
     lua_pushvalue(lua, -1);
@@ -128,13 +128,13 @@ inline void replace_by_copy(lua_State* lua) {
 
 inline void wrap_functions(lua_State* lua) {
   lua_getglobal(lua, "table");
-  wrap(lua, {{"insert", &writes}, {"foreach", &reads}});
+  wrap(lua, {{"insert", &write_wrapper}, {"foreach", &read_wrapper}});
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
-  wrap(lua, {{"rawset", &writes},
-             {"setmetatable", &writes},
-             {"rawget", &reads},
-             {"next", &reads},
-             {"getmetatable", &gets_metatable}});
+  wrap(lua, {{"rawset", &write_wrapper},
+             {"setmetatable", &write_wrapper},
+             {"rawget", &read_wrapper},
+             {"next", &read_wrapper},
+             {"getmetatable", &getmetatable_wrapper}});
   lua_getfield(lua, -1, "pairs");
   lua_getfield(lua, -2, "next");
   lua_setupvalue(lua, -2, 1);
@@ -156,8 +156,9 @@ inline void protect_globals(lua_State* lua) {
   for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
     if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
     // A table with two global names is visited twice, but must be protected only once.
-    read_only::push_part(lua, lua_gettop(lua), read_only::kContents) ? lua_pop(lua, 1)
-                                                                     : read_only::protect(lua);
+    read_only::push_hidden_field(lua, lua_gettop(lua), read_only::kContents)
+        ? lua_pop(lua, 1)
+        : read_only::protect(lua);
   }
   read_only::protect(lua);
   lua_pop(lua, 3);
@@ -165,7 +166,8 @@ inline void protect_globals(lua_State* lua) {
 
 // Pushes the contents of the read-only table at `index`, so that the interpreter can change them.
 inline void push_contents(lua_State* lua, int index) {
-  if (!read_only::push_part(lua, index, read_only::kContents)) raise(lua, "it is not read-only");
+  if (!read_only::push_hidden_field(lua, index, read_only::kContents))
+    raise(lua, "it is not read-only");
 }
 
 }  // namespace seshat::script

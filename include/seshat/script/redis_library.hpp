@@ -220,7 +220,7 @@ inline int set_repl(lua_State* lua) {
 }
 
 // redis.debug() and redis.breakpoint() do nothing, because there is no debugger.
-inline int nothing(lua_State* /*lua*/) { return 0; }
+inline int do_nothing(lua_State* /*lua*/) { return 0; }
 inline int breakpoint(lua_State* lua) {
   lua_pushboolean(lua, 0);
   return 1;
@@ -312,7 +312,7 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
 
 // Implements redis.register_function(). Names must differ in more than case, which FCALL ignores.
 inline int register_function(lua_State* lua) {
-  std::vector<LibraryFunction>* const functions = Runtime::of(lua).registered;
+  std::vector<LibraryFunction>* const functions = Runtime::of(lua).registered_functions;
   if (functions == nullptr) {
     refuse(lua, "redis.register_function can only be called on FUNCTION LOAD command");
   }
@@ -324,7 +324,7 @@ inline int register_function(lua_State* lua) {
   const std::size_t size_bytes = function.name.size() + function.description.value_or("").size();
   charge(lua, 100 + functions->size() / 16 + size_bytes);
   if (!is_function_name(function.name)) {
-    push_error(lua, kWrongFunctionName);
+    push_error(lua, kInvalidNameText);
     return lua_error(lua);
   }
   const bool is_known = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
@@ -358,7 +358,7 @@ inline void open_redis_library(lua_State* lua) {
   add_functions(lua, {{"acl_check_cmd", &lib::may_call},
                       {"breakpoint", &lib::breakpoint},
                       {"call", &lib::call},
-                      {"debug", &lib::nothing},
+                      {"debug", &lib::do_nothing},
                       {"error_reply", &lib::error_reply},
                       {"log", &lib::log},
                       {"pcall", &lib::protected_call},

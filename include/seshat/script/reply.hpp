@@ -155,8 +155,8 @@ class ReplyBuilder {
     const std::size_t size = reply_.size() - begin_;
     if (size > max_bytes_)
       stop(lua_, size > Runtime::of(lua_).arena.limit_bytes() ? Stop::kMemory : Stop::kReply);
-    charge(lua_, 12 + (size - counted_) / kBytesPerStep);
-    counted_ = size;
+    charge(lua_, 12 + (size - charged_bytes_) / kBytesPerStep);
+    charged_bytes_ = size;
   }
 
  private:
@@ -188,7 +188,7 @@ class ReplyBuilder {
   // Returns whether it did.
   [[nodiscard]] bool push_field(const char* name, int type) {
     lua_pushstring(lua_, name);
-    count_key(lua_, -2, -1);
+    charge_lookup(lua_, -2, -1);
     lua_rawget(lua_, -2);
     if (lua_type(lua_, -1) == type) return true;
     lua_pop(lua_, 1);
@@ -264,7 +264,7 @@ class ReplyBuilder {
       count += is_end ? 0 : 1;
       lua_pop(lua_, 1);
     }
-    count_items(lua_, -1, 1, count + 1, 2);
+    charge_item_lookups(lua_, -1, 1, count + 1, 2);
     reply_.array(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       lua_rawgeti(lua_, -1, i);
@@ -276,7 +276,7 @@ class ReplyBuilder {
   resp::Writer& reply_;
   const std::size_t begin_;
   const std::size_t max_bytes_;
-  std::size_t counted_ = 0;
+  std::size_t charged_bytes_ = 0;
 };
 
 }  // namespace reply_detail

@@ -12,7 +12,7 @@
 //
 // How a script is stopped: Lua calls the script's error handler for every error but "not enough
 // memory", and while a hook runs, that handler would not be counted. So stop() always fails an
-// allocation. Functions that catch errors (base_library.hpp) then call stop_again().
+// allocation. Functions that catch errors (base_library.hpp) then call rethrow_if_stopped().
 //
 // Lua is compiled as C++: its errors are exceptions, and destructors run.
 //
@@ -48,7 +48,7 @@ namespace seshat::script {
 
 // The size limit for strings in a script. Larger ones could not be stored anyway.
 inline constexpr std::size_t kMaxTextBytes = 64 << 20;
-inline constexpr std::size_t kBytesPerStep = 32;          // bytes that one step copies or compares
+inline constexpr std::size_t kBytesPerStep = 32;  // bytes that one step copies or compares
 // Characters that one step scans one by one.
 inline constexpr std::size_t kCharactersPerStep = 2;
 inline constexpr std::uint64_t kStepsOfNumberText = 150;  // cost of converting a number to a string
@@ -122,21 +122,21 @@ class Traversals {
  public:
   [[nodiscard]] bool ended_at(const void* table, std::uint64_t key) const {
     return std::ranges::any_of(
-        last_, [&](const Step& step) { return step.table == table && step.key == key; });
+        last_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
   }
   void note(const void* table, std::uint64_t key) {
     const auto known =
-        std::ranges::find_if(last_, [&](const Step& step) { return step.table == table; });
-    Step& step = known != last_.end() ? *known : last_[oldest_++ % last_.size()];
-    step = {table, key};
+        std::ranges::find_if(last_, [&](const Cursor& cursor) { return cursor.table == table; });
+    Cursor& cursor = known != last_.end() ? *known : last_[oldest_++ % last_.size()];
+    cursor = {table, key};
   }
 
  private:
-  struct Step {
+  struct Cursor {
     const void* table = nullptr;
     std::uint64_t key = 0;
   };
-  std::array<Step, 8> last_{};
+  std::array<Cursor, 8> last_{};
   std::size_t oldest_ = 0;
 };
 
@@ -155,16 +155,16 @@ class Runtime {
 
   // Resets the state for a new script, and counts its resource usage until end().
   void begin(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
-    constexpr std::uint32_t kOther = 0x9e3779b9;
+    constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
     json = {};
     traversals = {};
     random.seed(seed);
-    sampler_.seed(seed * kOther + kOther);
+    sampler_.seed(seed * kSeedMixer + kSeedMixer);
     steps_left_ = steps;
     spent_steps_ = 0;
     stopped_ = Stop::kNone;
-    counts_each_ = false;
+    counts_each_instruction_ = false;
     has_large_text_ = false;
     touched_bytes_ = arena.used_bytes();
     is_running_ = true;
@@ -174,7 +174,7 @@ class Runtime {
   void end() { is_running_ = false; }
   // Returns whether a string above kLargeBytes was allocated since begin().
   [[nodiscard]] bool has_large_text() const { return has_large_text_; }
-  [[nodiscard]] bool counts_each_instruction() const { return counts_each_; }
+  [[nodiscard]] bool counts_each_instruction() const { return counts_each_instruction_; }
   // Deducts `steps` from the budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool spend(std::uint64_t steps) {
     if (!is_running_) return true;
@@ -192,7 +192,7 @@ class Runtime {
   }
   // Returns the extra cost of accessing an object: in a large heap, that is usually a CPU cache
   // miss.
-  [[nodiscard]] std::uint64_t steps_to_reach() const {
+  [[nodiscard]] std::uint64_t cache_miss_steps() const {
     constexpr std::size_t kCachedBytes = 4 << 20;
     constexpr std::uint64_t kStepsOfMiss = 30;
     return touched_bytes_ > kCachedBytes ? kStepsOfMiss : 0;
@@ -204,23 +204,24 @@ class Runtime {
   }
   // Records which Lua thread (coroutine) runs now. Each thread keeps its own instruction count
   // while it is suspended.
-  void run_thread(lua_State* thread) {
+  void set_current_thread(lua_State* thread) {
     thread_ = thread;
     const bool counts_each = lua_gethookcount(thread) == 1;
-    if (lua_gethook(thread) != hook || counts_each != counts_each_) set_interval(thread);
+    if (lua_gethook(thread) != hook || counts_each != counts_each_instruction_)
+      set_interval(thread);
   }
   // Decides when the hook is called next.
   void set_interval(lua_State* thread) {
     const auto drawn = static_cast<int>(sampler_.next() % kInterval);
-    lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_ ? 1 : 2 + drawn);
+    lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_instruction_ ? 1 : 2 + drawn);
   }
   // Returns true once in kSampleEvery calls on average. The script's seed determines when.
   [[nodiscard]] bool draw_sample() { return sampler_.next() % kSampleEvery == 0; }
   // Makes the hook run for every instruction from now on. With very large strings or lists, a
   // single instruction can take long. May be called at any time, even during an allocation.
   void count_each_instruction() {
-    if (counts_each_) return;
-    counts_each_ = true;
+    if (counts_each_instruction_) return;
+    counts_each_instruction_ = true;
     if (thread_ != nullptr) set_interval(thread_);
   }
   static constexpr std::size_t kLargeBytes = 16 << 10;
@@ -234,7 +235,7 @@ class Runtime {
         runtime.set_stopped(Stop::kSteps);
         return nullptr;
       }
-      if (is_nodes(old_size, size) &&
+      if (is_node_array(old_size, size) &&
           !runtime.spend(runtime.steps_to_grow(size / sizeof(vm::Node)))) {
         runtime.set_stopped(Stop::kSteps);
         return nullptr;
@@ -251,10 +252,10 @@ class Runtime {
   }
 
   Arena arena;
-  ClusterVersion version = ClusterVersion::kNewest;    // version whose rules the script follows
-  Commands* commands = nullptr;                        // null: a library is being loaded
+  ClusterVersion version = ClusterVersion::kNewest;  // version whose rules the script follows
+  Commands* commands = nullptr;                      // null: a library is being loaded
   // Receives the functions of a library while it is loaded.
-  std::vector<LibraryFunction>* registered = nullptr;
+  std::vector<LibraryFunction>* registered_functions = nullptr;
   std::string script_sha1;
   resp::Protocol protocol = resp::Protocol::kResp2;  // protocol of the replies to redis.call()
   Random random;
@@ -270,20 +271,21 @@ class Runtime {
     constexpr std::size_t kNewBytesPerStep = 4;
     const std::size_t before = touched_bytes_;
     touched_bytes_ = std::max(before, arena.used_bytes());
-    return kStepsPerBlock + 2 * steps_to_reach() + size / kBytesPerStep +
+    return kStepsPerBlock + 2 * cache_miss_steps() + size / kBytesPerStep +
            (touched_bytes_ - before) / kNewBytesPerStep;
   }
   // Returns whether an allocation looks like the hash part of a table: a new block whose size is a
   // power of two times 40 bytes (one node). No instruction copies these blocks.
-  [[nodiscard]] static bool is_nodes(std::size_t old_size, std::size_t size) {
+  [[nodiscard]] static bool is_node_array(std::size_t old_size, std::size_t size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::Node);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
   }
   [[nodiscard]] static bool is_large(std::size_t old_size, std::size_t size) {
-    return size > kLargeBytes && !is_nodes(old_size, size);
+    return size > kLargeBytes && !is_node_array(old_size, size);
   }
   [[nodiscard]] std::uint64_t steps_to_grow(std::size_t nodes) const {
-    const vm::Table* const table = nodes > vm::kUsualChain ? vm::growing_table(thread_) : nullptr;
+    const vm::Table* const table =
+        nodes > vm::kMaxFreeChainLength ? vm::growing_table(thread_) : nullptr;
     return table != nullptr ? vm::steps_to_grow(*table, nodes) : 0;
   }
 
@@ -292,7 +294,7 @@ class Runtime {
   std::uint64_t spent_steps_ = 0;
   Stop stopped_ = Stop::kNone;
   lua_State* thread_ = nullptr;
-  bool counts_each_ = false;
+  bool counts_each_instruction_ = false;
   Random sampler_;
   bool has_large_text_ = false;
   std::size_t touched_bytes_ = 0;  // peak usage of the arena since begin()
@@ -306,7 +308,7 @@ class Runtime {
 }
 
 // Ends the script if a stop is pending. Functions that catch Lua errors must call it.
-inline void stop_again(lua_State* lua) {
+inline void rethrow_if_stopped(lua_State* lua) {
   const Stop reason = Runtime::of(lua).stopped();
   if (reason != Stop::kNone) stop(lua, reason);
 }
@@ -320,22 +322,22 @@ inline void charge(lua_State* lua, std::uint64_t steps) {
 // is a C++ exception, which takes a few microseconds.
 inline void stop_or_charge(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
-  stop_again(lua);
+  rethrow_if_stopped(lua);
   if (has_caught) charge(lua, kStepsPerError);
 }
 
 // Returns the cost of searching a hash chain of `count` keys. Short chains are free.
 [[nodiscard]] inline std::uint64_t steps_of_collisions(std::size_t count) {
-  return count <= vm::kUsualChain ? 0 : count;
+  return count <= vm::kMaxFreeChainLength ? 0 : count;
 }
 
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
 [[nodiscard]] inline std::uint64_t steps_of_text_collisions(lua_State* lua, const vm::Value& text) {
-  constexpr std::size_t kUsual = 4;
-  const std::size_t count = vm::texts_at_place_of(lua, text);
+  constexpr std::size_t kFreeCollisions = 4;
+  const std::size_t count = vm::string_chain_length(lua, text);
   const std::uint64_t each =
-      2 + Runtime::of(lua).steps_to_reach() + vm::text_size(text) / kBytesPerStep;
-  return count <= kUsual ? 0 : count * each;
+      2 + Runtime::of(lua).cache_miss_steps() + vm::text_size(text) / kBytesPerStep;
+  return count <= kFreeCollisions ? 0 : count * each;
 }
 
 // Returns the cost of `a < b` for strings. Lua compares the parts between zero bytes one by one.
@@ -380,8 +382,8 @@ template <class... Values>
   return to_integer(luaL_checknumber(lua, index));
 }
 [[nodiscard]] inline std::int64_t integer_argument(lua_State* lua, int index,
-                                                   std::int64_t otherwise) {
-  return lua_isnoneornil(lua, index) ? otherwise : integer_argument(lua, index);
+                                                   std::int64_t fallback) {
+  return lua_isnoneornil(lua, index) ? fallback : integer_argument(lua, index);
 }
 
 // Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Call it
@@ -429,7 +431,7 @@ inline void push_text(lua_State* lua, std::string_view text) {
   lua_pushlstring(lua, text.data(), text.size());
   if (Runtime::of(lua).draw_sample()) {
     constexpr std::uint64_t kStepsToFind = 6;
-    const std::uint64_t steps = kStepsToFind + Runtime::of(lua).steps_to_reach() +
+    const std::uint64_t steps = kStepsToFind + Runtime::of(lua).cache_miss_steps() +
                                 text.size() / kBytesPerStep +
                                 steps_of_text_collisions(lua, vm::value_at(lua, -1));
     charge(lua, Runtime::kSampleEvery * steps);
@@ -440,15 +442,15 @@ inline void push_text(lua_State* lua, std::string_view text) {
 class Text {
  public:
   explicit Text(lua_State* lua) : lua_(lua) {}
-  ~Text() { runtime_.arena.let_go(held_bytes_); }
+  ~Text() { runtime_.arena.release_held(held_bytes_); }
   Text(const Text&) = delete;
   Text& operator=(const Text&) = delete;
   void append(std::string_view text) {
-    count(text.size());
+    charge_bytes(text.size());
     bytes_.append(text);
   }
   void append(std::size_t times, char c) {
-    count(times);
+    charge_bytes(times);
     bytes_.append(times, c);
   }
   void append(char c) { append(std::string_view(&c, 1)); }
@@ -459,7 +461,7 @@ class Text {
   }
 
  private:
-  void count(std::size_t size) {
+  void charge_bytes(std::size_t size) {
     constexpr std::size_t kNewBytesPerStep = 8;  // includes page faults of fresh memory
     if (size > kMaxTextBytes - bytes_.size() || !runtime_.arena.hold(size))
       stop(lua_, Stop::kMemory);
@@ -479,41 +481,41 @@ class Text {
 
 // Charges for scanning all slots of the table, and pushes nil as the initial key for next_key().
 inline void begin_traversal(lua_State* lua, int index) {
-  constexpr std::size_t kPlacesPerStep = 8;
+  constexpr std::size_t kSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
-  charge(lua, vm::places_of(table) / kPlacesPerStep);
+  charge(lua, vm::capacity_of(table) / kSlotsPerStep);
   lua_pushnil(lua);
 }
 
 // Charges for looking up the key at `key_index` in the table. Call it before the lookup.
-inline void count_key(lua_State* lua, int index, int key_index) {
+inline void charge_lookup(lua_State* lua, int index, int key_index) {
   if (!Runtime::of(lua).draw_sample() || lua_isnil(lua, key_index)) return;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   lua_pushvalue(lua, key_index);
-  const std::size_t count = vm::keys_at_place_of(table, vm::value_at(lua, -1));
+  const std::size_t count = vm::key_chain_length(table, vm::value_at(lua, -1));
   lua_pop(lua, 1);
   constexpr std::uint64_t kStepsToFind = 8;
-  charge(lua, Runtime::kSampleEvery *
-                  (kStepsToFind + Runtime::of(lua).steps_to_reach() + steps_of_collisions(count)));
+  charge(lua, Runtime::kSampleEvery * (kStepsToFind + Runtime::of(lua).cache_miss_steps() +
+                                       steps_of_collisions(count)));
 }
 
 // Calls lua_next(), and charges for the lookup.
 [[nodiscard]] inline bool next_key(lua_State* lua, int index) {
-  count_key(lua, index, -1);
+  charge_lookup(lua, index, -1);
   return lua_next(lua, index) != 0;
 }
 
 // Calls lua_rawset(), and charges for the lookup.
 inline void set_field_at(lua_State* lua, int index) {
-  count_key(lua, index, -2);
+  charge_lookup(lua, index, -2);
   lua_rawset(lua, index);
 }
 
 // Charges for accessing the items `first` to `last`, `times` times each. Call it before the access.
-inline void count_items(lua_State* lua, int index, std::int64_t first, std::int64_t last,
-                        std::uint64_t times = 1) {
+inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, std::int64_t last,
+                                std::uint64_t times = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
-  if (std::size_t{1} << table.header.log2_nodes <= vm::kUsualChain) return;
+  if (std::size_t{1} << table.header.log2_nodes <= vm::kMaxFreeChainLength) return;
   for (std::int64_t i = first; i <= last; ++i) {
     vm::Lookups lookups(lua);
     (void)lookups.has_item(table, i);

@@ -29,7 +29,7 @@ namespace seshat::script {
 namespace string_library {
 
 // Converts a position that counts from the end (negative) to one that counts from 1 at the front.
-[[nodiscard]] inline std::int64_t from_front(std::int64_t position, std::size_t size) {
+[[nodiscard]] inline std::int64_t absolute_position(std::int64_t position, std::size_t size) {
   if (position >= 0) return position;
   const auto end = static_cast<std::int64_t>(size);
   return position < -end ? 0 : end + position + 1;
@@ -37,11 +37,12 @@ namespace string_library {
 
 // ---- Simple functions ---------------------------------------------------------------------------
 
-[[nodiscard]] inline std::string_view part(lua_State* lua, std::string_view text,
-                                           std::int64_t first, std::int64_t last) {
-  first = std::max<std::int64_t>(1, from_front(integer_argument(lua, 2, first), text.size()));
+[[nodiscard]] inline std::string_view substring(lua_State* lua, std::string_view text,
+                                                std::int64_t first, std::int64_t last) {
+  first =
+      std::max<std::int64_t>(1, absolute_position(integer_argument(lua, 2, first), text.size()));
   last = std::min(static_cast<std::int64_t>(text.size()),
-                  from_front(integer_argument(lua, 3, last), text.size()));
+                  absolute_position(integer_argument(lua, 3, last), text.size()));
   if (first > last) return {};
   return text.substr(static_cast<std::size_t>(first - 1),
                      static_cast<std::size_t>(last - first + 1));
@@ -49,14 +50,14 @@ namespace string_library {
 
 inline int sub(lua_State* lua) {
   luaL_checknumber(lua, 2);
-  push_text(lua, part(lua, text_argument(lua, 1), 1, -1));
+  push_text(lua, substring(lua, text_argument(lua, 1), 1, -1));
   return 1;
 }
 
 inline int byte(lua_State* lua) {
   const std::string_view text = text_argument(lua, 1);
   const std::int64_t first = integer_argument(lua, 2, 1);
-  const std::string_view bytes = part(lua, text, 1, from_front(first, text.size()));
+  const std::string_view bytes = substring(lua, text, 1, absolute_position(first, text.size()));
   const auto count = static_cast<int>(bytes.size());
   charge(lua, bytes.size());
   luaL_checkstack(lua, count, "string slice too long");
@@ -80,7 +81,7 @@ inline int length(lua_State* lua) {
 }
 
 template <class Change>
-int changed(lua_State* lua, Change change) {
+int push_transformed(lua_State* lua, Change change) {
   Text text(lua);
   text.append(text_argument(lua, 1));
   charge(lua, text.bytes().size() / kCharactersPerStep);
@@ -89,19 +90,19 @@ int changed(lua_State* lua, Change change) {
 }
 
 inline int lower(lua_State* lua) {
-  return changed(lua, [](std::string& text) {
+  return push_transformed(lua, [](std::string& text) {
     for (char& c : text) c = to_lower(c);
   });
 }
 
 inline int upper(lua_State* lua) {
-  return changed(lua, [](std::string& text) {
+  return push_transformed(lua, [](std::string& text) {
     for (char& c : text) c = static_cast<char>(c >= 'a' && c <= 'z' ? c - 'a' + 'A' : c);
   });
 }
 
 inline int reverse(lua_State* lua) {
-  return changed(lua, [](std::string& text) { std::reverse(text.begin(), text.end()); });
+  return push_transformed(lua, [](std::string& text) { std::reverse(text.begin(), text.end()); });
 }
 
 inline int repeat(lua_State* lua) {
@@ -135,7 +136,7 @@ inline int repeat(lua_State* lua) {
 inline int search(lua_State* lua, bool wants_positions) {
   const std::string_view text = text_argument(lua, 1);
   std::string_view pattern = text_argument(lua, 2);
-  const std::int64_t start = from_front(integer_argument(lua, 3, 1), text.size()) - 1;
+  const std::int64_t start = absolute_position(integer_argument(lua, 3, 1), text.size()) - 1;
   std::size_t from =
       std::min(static_cast<std::size_t>(std::max<std::int64_t>(start, 0)), text.size());
   const auto push_range = [&](std::size_t begin, std::size_t end) {
@@ -233,7 +234,7 @@ inline void append_value(lua_State* lua, const Match& match, Text& out) {
     lua_call(lua, match.matcher.push_captures(match.from, match.end), 1);
   } else {
     match.matcher.push_capture(0, match.from, match.end);
-    count_key(lua, 3, -1);
+    charge_lookup(lua, 3, -1);
     lua_gettable(lua, 3);
   }
   if (lua_toboolean(lua, -1) == 0) {
@@ -254,14 +255,15 @@ inline int replace(lua_State* lua) {
       lua,
       type == LUA_TNUMBER || type == LUA_TSTRING || type == LUA_TFUNCTION || type == LUA_TTABLE, 3,
       "string/function/table expected");
-  const std::int64_t most = integer_argument(lua, 4, static_cast<std::int64_t>(text.size()) + 1);
+  const std::int64_t max_replacements =
+      integer_argument(lua, 4, static_cast<std::int64_t>(text.size()) + 1);
   const bool is_anchored = pattern.starts_with('^');
   if (is_anchored) pattern.remove_prefix(1);
   Matcher matcher(lua, text, pattern);
   Text out(lua);
   std::size_t from = 0;
   std::int64_t count = 0;
-  while (count < most) {
+  while (count < max_replacements) {
     const std::size_t end = matcher.match(from);
     if (end != Matcher::kNone) {
       ++count;
@@ -347,7 +349,7 @@ void append_printed(const Conversion& conversion, Value value, Text& out) {
 }
 
 inline void append_conversion(lua_State* lua, const Conversion& conversion, int index, Text& out) {
-  constexpr std::size_t kPrintedWhole = 100;
+  constexpr std::size_t kMinVerbatimBytes = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;
   const auto is_one_of = [&](std::string_view types) { return types.find(type) != types.npos; };
@@ -368,8 +370,8 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
     append_quoted(text_argument(lua, index), out);
   } else if (type == 's') {
     const std::string_view text = text_argument(lua, index);
-    const bool is_whole = !conversion.has_precision && text.size() >= kPrintedWhole;
-    is_whole ? out.append(text) : append_printed(conversion, text.data(), out);
+    const bool is_verbatim = !conversion.has_precision && text.size() >= kMinVerbatimBytes;
+    is_verbatim ? out.append(text) : append_printed(conversion, text.data(), out);
   } else {
     raise(lua, "invalid option '%%%c' to 'format'", type);
   }

@@ -30,7 +30,7 @@ namespace seshat::script::string_table {
 // luaS_newudata.
 void* reallocate(lua_State* lua, void* block, std::size_t old_size,
                  std::size_t size) asm("_Z13luaM_realloc_P9lua_StatePvmm");
-inline void resize(lua_State* lua, int places) asm("_Z11luaS_resizeP9lua_Statei");
+inline void resize(lua_State* lua, int buckets) asm("_Z11luaS_resizeP9lua_Statei");
 inline vm::String* intern(lua_State* lua, const char* bytes,
                           std::size_t size) asm("_Z12luaS_newlstrP9lua_StatePKcm");
 inline vm::UserData* new_user_data(
@@ -47,17 +47,17 @@ inline constexpr std::uint8_t kWhiteBits = 3;
 // Returns the hash of a string. The order of pairs() depends on it, so the algorithm may change
 // only with the cluster's version.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
-  const std::size_t distance = text.size() / 32 + 1;  // Lua hashes only bytes this far apart
-  if (distance > 1 && version >= ClusterVersion::k1_1)
+  const std::size_t stride = text.size() / 32 + 1;  // Lua hashes only bytes this far apart
+  if (stride > 1 && version >= ClusterVersion::k1_1)
     return static_cast<std::uint32_t>(sip_hash(text, {}));
   auto hash = static_cast<std::uint32_t>(text.size());
-  for (; text.size() >= distance; text.remove_suffix(distance))
+  for (; text.size() >= stride; text.remove_suffix(stride))
     hash ^= (hash << 5) + (hash >> 2) + static_cast<std::uint8_t>(text.back());
   return hash;
 }
 
 [[nodiscard]] inline vm::String*& chain_of(vm::Global& global, std::uint32_t hash) {
-  return global.strings[hash & static_cast<std::uint32_t>(global.string_places - 1)];
+  return global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)];
 }
 
 // Allocates an object followed by `size + padding` bytes. Raises a Lua error if memory runs out.
@@ -73,18 +73,18 @@ template <class Object>
   return object;
 }
 
-[[gnu::used]] inline void resize(lua_State* lua, int places) {
-  constexpr std::uint8_t kSweepsTexts = 2;
+[[gnu::used]] inline void resize(lua_State* lua, int buckets) {
+  constexpr std::uint8_t kSweepStringsPhase = 2;
   vm::Global& global = global_of(lua);
-  if (global.collector_state == kSweepsTexts) return;
-  const std::span old(global.strings, static_cast<std::size_t>(global.string_places));
+  if (global.collector_state == kSweepStringsPhase) return;
+  const std::span old(global.strings, static_cast<std::size_t>(global.string_buckets));
   global.strings = static_cast<vm::String**>(
-      reallocate(lua, nullptr, 0, static_cast<std::size_t>(places) * sizeof(void*)));
-  global.string_places = places;
-  std::fill_n(global.strings, places, nullptr);
-  for (vm::String* rest : old) {
-    while (rest != nullptr) {
-      vm::String* const text = std::exchange(rest, rest->next);
+      reallocate(lua, nullptr, 0, static_cast<std::size_t>(buckets) * sizeof(void*)));
+  global.string_buckets = buckets;
+  std::fill_n(global.strings, buckets, nullptr);
+  for (vm::String* chain : old) {
+    while (chain != nullptr) {
+      vm::String* const text = std::exchange(chain, chain->next);
       text->next = std::exchange(chain_of(global, text->hash), text);
     }
   }
@@ -113,8 +113,9 @@ template <class Object>
   *std::copy_n(bytes, size, reinterpret_cast<char*>(&text + 1)) = '\0';
   text.hash = hash;
   text.next = std::exchange(chain_of(global, hash), &text);
-  const int places = global.string_places;
-  if (std::cmp_greater(++global.string_count, places) && places < 1 << 30) resize(lua, 2 * places);
+  const int buckets = global.string_buckets;
+  if (std::cmp_greater(++global.string_count, buckets) && buckets < 1 << 30)
+    resize(lua, 2 * buckets);
   return &text;
 }
 

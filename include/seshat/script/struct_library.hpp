@@ -56,13 +56,13 @@ class Format {
   [[nodiscard]] char option() const { return option_; }
   [[nodiscard]] std::size_t size() const { return size_; }
   [[nodiscard]] std::size_t padding() const { return padding_; }
-  [[nodiscard]] bool is_little() const { return is_little_; }
+  [[nodiscard]] bool is_little_endian() const { return is_little_endian_; }
   [[nodiscard]] bool is_integer() const { return kIntegers.find(option_) != kIntegers.npos; }
 
   // Applies an option that has no value: byte order or alignment. Raises an error if it is unknown.
   void set_layout() {
     if (option_ == '<' || option_ == '>') {
-      is_little_ = option_ == '<';
+      is_little_endian_ = option_ == '<';
     } else if (option_ == '!') {
       alignment_ = read_number(8);
       if (!std::has_single_bit(alignment_)) {
@@ -74,9 +74,9 @@ class Format {
   }
 
  private:
-  [[nodiscard]] std::size_t read_number(std::size_t otherwise) {
+  [[nodiscard]] std::size_t read_number(std::size_t fallback) {
     const auto is_digit = [&] { return !rest_.empty() && rest_[0] >= '0' && rest_[0] <= '9'; };
-    if (!is_digit()) return otherwise;
+    if (!is_digit()) return fallback;
     std::size_t number = 0;
     for (; is_digit(); rest_.remove_prefix(1)) {
       number = 10 * number + static_cast<std::size_t>(rest_[0] - '0');
@@ -106,21 +106,22 @@ class Format {
   char option_ = '\0';
   std::size_t size_ = 0;
   std::size_t padding_ = 0;
-  bool is_little_ = true;
+  bool is_little_endian_ = true;
   std::size_t alignment_ = 1;
 };
 
 // ---- Bytes --------------------------------------------------------------------------------------
 
-inline void append_integer(Text& out, std::uint64_t number, std::size_t size, bool is_little) {
+inline void append_integer(Text& out, std::uint64_t number, std::size_t size,
+                           bool is_little_endian) {
   std::string bytes(size, '\0');
   std::copy_n(little_endian(number).begin(), std::min<std::size_t>(size, 8), bytes.begin());
-  if (!is_little) std::reverse(bytes.begin(), bytes.end());
+  if (!is_little_endian) std::reverse(bytes.begin(), bytes.end());
   out.append(bytes);
 }
 
-[[nodiscard]] inline std::uint64_t read_integer(std::string_view bytes, bool is_little) {
-  return is_little ? read_little_endian(bytes) : read_big_endian(bytes);
+[[nodiscard]] inline std::uint64_t read_integer(std::string_view bytes, bool is_little_endian) {
+  return is_little_endian ? read_little_endian(bytes) : read_big_endian(bytes);
 }
 
 [[nodiscard]] inline double as_number(std::uint64_t number, std::size_t size, bool is_signed) {
@@ -146,18 +147,19 @@ inline int pack(lua_State* lua) {
   int index = 1;
   while (format.next(out.bytes().size())) {
     out.append(format.padding(), '\0');
-    const bool is_little = format.is_little();
+    const bool is_little_endian = format.is_little_endian();
     if (format.is_integer()) {
-      append_integer(out, to_unsigned(luaL_checknumber(lua, ++index)), format.size(), is_little);
+      append_integer(out, to_unsigned(luaL_checknumber(lua, ++index)), format.size(),
+                     is_little_endian);
     } else if (format.option() == 'x') {
       out.append('\0');
     } else if (format.option() == 'f') {
       const auto number = static_cast<float>(with_fixed_nan(luaL_checknumber(lua, ++index)));
-      append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little);
+      append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little_endian);
     } else if (format.option() == 'd') {
       append_integer(out,
                      std::bit_cast<std::uint64_t>(with_fixed_nan(luaL_checknumber(lua, ++index))),
-                     sizeof(double), is_little);
+                     sizeof(double), is_little_endian);
     } else if (format.option() == 'c' || format.option() == 's') {
       pack_text(lua, format, ++index, out);
     } else {
@@ -206,7 +208,7 @@ inline int unpack(lua_State* lua) {
     luaL_checkstack(lua, 2, "too many results");
     const std::string_view rest = data.substr(position);
     const std::uint64_t number =
-        format.option() == 'c' ? 0 : read_integer(rest.substr(0, size), format.is_little());
+        format.option() == 'c' ? 0 : read_integer(rest.substr(0, size), format.is_little_endian());
     if (format.is_integer()) {
       const bool is_signed = format.option() >= 'a';
       lua_pushnumber(lua, as_number(number, size, is_signed));

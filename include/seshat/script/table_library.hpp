@@ -27,10 +27,10 @@ inline int size(lua_State* lua) {
   return list_size(lua, 1);
 }
 
-inline int int_argument(lua_State* lua, int index, int otherwise) {
-  const std::int64_t number = integer_argument(lua, index, otherwise);
-  constexpr std::int64_t kMost = std::numeric_limits<int>::max() / 2;
-  return static_cast<int>(std::clamp(number, -kMost, kMost));
+inline int int_argument(lua_State* lua, int index, int fallback) {
+  const std::int64_t number = integer_argument(lua, index, fallback);
+  constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max() / 2;
+  return static_cast<int>(std::clamp(number, -kMaxIndex, kMaxIndex));
 }
 
 inline int concat(lua_State* lua) {
@@ -39,7 +39,7 @@ inline int concat(lua_State* lua) {
   const int count = size(lua);
   const int first = int_argument(lua, 3, 1);
   const int last = int_argument(lua, 4, count);
-  count_items(lua, 1, first, last);
+  charge_item_lookups(lua, 1, first, last);
   Text text(lua);
   for (int i = first; i <= last; ++i) {
     charge(lua, 6);
@@ -69,12 +69,12 @@ inline int insert(lua_State* lua) {
   if (lua_gettop(lua) == 3) {
     (void)luaL_checknumber(lua, 2);
     at = int_argument(lua, 2, end);
-    count_items(lua, 1, at, end, 2);
+    charge_item_lookups(lua, 1, at, end, 2);
     move_up(lua, at, std::max(at, end));
   } else if (lua_gettop(lua) != 2) {
     raise(lua, "wrong number of arguments to 'insert'");
   }
-  count_items(lua, 1, at, at);
+  charge_item_lookups(lua, 1, at, at);
   lua_rawseti(lua, 1, at);
   return 0;
 }
@@ -82,7 +82,7 @@ inline int insert(lua_State* lua) {
 inline int remove(lua_State* lua) {
   const int last = size(lua);
   const int at = int_argument(lua, 2, last);
-  if (at >= 1) count_items(lua, 1, at, last, 2);
+  if (at >= 1) charge_item_lookups(lua, 1, at, last, 2);
   if (at < 1 || at > last) return 0;
   charge(lua, kStepsToMove * static_cast<std::uint64_t>(last - at));
   lua_rawgeti(lua, 1, at);
@@ -136,7 +136,7 @@ inline int for_each_item(lua_State* lua) {
   for (int i = 1; i <= count; ++i) {
     constexpr std::uint64_t kStepsOfCall = 10;
     charge(lua, kStepsOfCall);
-    count_items(lua, 1, i, i);
+    charge_item_lookups(lua, 1, i, i);
     lua_pushvalue(lua, 2);
     lua_pushinteger(lua, i);
     lua_rawgeti(lua, 1, i);
@@ -159,7 +159,7 @@ inline int is_less(lua_State* lua) {
 // comparator may be a C function, which the instruction hook does not see.
 inline int compare(lua_State* lua) {
   constexpr std::uint64_t kSteps = 30;
-  charge(lua, kSteps + Runtime::of(lua).steps_to_reach());
+  charge(lua, kSteps + Runtime::of(lua).cache_miss_steps());
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 1);
@@ -169,7 +169,7 @@ inline int compare(lua_State* lua) {
 // Implements table.sort(): calls Lua's own sort, which is the upvalue, and charges for its work.
 inline int sort(lua_State* lua) {
   const int count = size(lua);
-  count_items(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
+  charge_item_lookups(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
   if (!lua_isnoneornil(lua, 2)) luaL_checktype(lua, 2, LUA_TFUNCTION);
   lua_settop(lua, 2);
   if (lua_isnil(lua, 2)) {

@@ -4,7 +4,7 @@
 // Lua's API shows neither the current instruction nor collisions in hash tables. With slow
 // instructions and with collisions, a script could run for hours while few steps are counted. So
 // this header declares the structures of Lua 5.1 (lobject.h, lstate.h, lopcodes.h), as far as they
-// are needed. 5.1.5 is the last release, so they do not change; knows_this_lua() in vm_costs.hpp
+// are needed. 5.1.5 is the last release, so they do not change; is_supported_lua() in vm_costs.hpp
 // checks that they are right before any script runs.
 //
 // Threads: those of the interpreter.
@@ -84,7 +84,7 @@ struct Call {
 struct Global {
   String** strings;  // hash table of all interned strings
   std::uint32_t string_count;
-  int string_places;
+  int string_buckets;
   lua_Alloc allocate;
   void* allocator;
   std::uint8_t current_white;
@@ -151,10 +151,10 @@ class Frame {
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
-  [[nodiscard]] Instruction now() const { return {thread_.next_instruction[-1]}; }
+  [[nodiscard]] Instruction current() const { return {thread_.next_instruction[-1]}; }
   // Returns the preceding instruction in the code, which usually ran just before. At the start of a
   // function, returns a no-op.
-  [[nodiscard]] Instruction before() const {
+  [[nodiscard]] Instruction previous() const {
     const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
     return {is_first ? 0 : thread_.next_instruction[-2]};
   }
@@ -170,7 +170,7 @@ class Frame {
   [[nodiscard]] const Table& globals() const { return *closure().environment; }
   [[nodiscard]] Value globals_value() const { return {{.object = &globals().header}, LUA_TTABLE}; }
   // Returns the number of values from register `from` to the top of the stack.
-  [[nodiscard]] std::uint64_t open_values(unsigned from) const {
+  [[nodiscard]] std::uint64_t values_up_to_top(unsigned from) const {
     return distance(thread_.base + from, thread_.top);
   }
   [[nodiscard]] std::uint64_t arguments() const {
@@ -199,7 +199,7 @@ class Frame {
 }
 
 // Returns the number of slots in the table's array and hash parts. A traversal visits them all.
-[[nodiscard]] inline std::size_t places_of(const Table& table) {
+[[nodiscard]] inline std::size_t capacity_of(const Table& table) {
   return static_cast<std::size_t>(table.list_size) + (std::size_t{1} << table.header.log2_nodes);
 }
 
@@ -208,60 +208,60 @@ class Frame {
 // Lua's hashes have no secret seed, so a script can choose keys and strings that all land in one
 // bucket. Every access then walks through all of them.
 
-// Returns the length of a hash chain, but stops counting at `most`.
+// Returns the length of a hash chain, but stops counting at `max_length`.
 template <class Link>
-[[nodiscard]] std::size_t length_of(const Link* next, std::size_t most = 1 << 20) {
+[[nodiscard]] std::size_t length_of(const Link* next, std::size_t max_length = 1 << 20) {
   std::size_t length = 0;
-  for (; next != nullptr && length < most; ++length) next = next->next;
+  for (; next != nullptr && length < max_length; ++length) next = next->next;
   return length;
 }
 
 // Returns the index at which the key's hash chain begins, in a table with `size` nodes.
-[[nodiscard]] inline std::size_t place_of(const Value& key, std::size_t size) {
+[[nodiscard]] inline std::size_t bucket_of(const Value& key, std::size_t size) {
   std::uint32_t hash = 0;
-  std::size_t place = 0;
+  std::size_t bucket = 0;
   if (key.type == LUA_TSTRING) {
-    place = reinterpret_cast<const String*>(key.object)->hash & (size - 1);
+    bucket = reinterpret_cast<const String*>(key.object)->hash & (size - 1);
   } else if (key.type == LUA_TBOOLEAN) {
-    place = static_cast<std::size_t>(key.boolean) & (size - 1);
+    bucket = static_cast<std::size_t>(key.boolean) & (size - 1);
   } else {
     hash = static_cast<std::uint32_t>(key.bits);
     if (key.type == LUA_TNUMBER) hash += static_cast<std::uint32_t>(key.bits >> 32);
-    place = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((size - 1) | 1);
+    bucket = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((size - 1) | 1);
   }
-  return place;
+  return bucket;
 }
 
 // Returns the length of the hash chain that Lua searches for this key.
-[[nodiscard]] inline std::size_t keys_at_place_of(const Table& table, const Value& key) {
+[[nodiscard]] inline std::size_t key_chain_length(const Table& table, const Value& key) {
   if (key.type == LUA_TNIL) return 0;  // the bits of a nil are arbitrary
-  return length_of(table.nodes + place_of(key, std::size_t{1} << table.header.log2_nodes));
+  return length_of(table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes));
 }
 
 // Returns the length of the hash chain that Lua searches when it interns this string.
-[[nodiscard]] inline std::size_t texts_at_place_of(lua_State* lua, const Value& text) {
+[[nodiscard]] inline std::size_t string_chain_length(lua_State* lua, const Value& text) {
   const Global& global = *reinterpret_cast<const Thread*>(lua)->global;
   const std::uint32_t hash = reinterpret_cast<const String*>(text.object)->hash;
-  return length_of(global.strings[hash & static_cast<std::uint32_t>(global.string_places - 1)]);
+  return length_of(global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)]);
 }
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
-struct Chains {
+struct ChainStats {
   static constexpr std::size_t kMaxLength = 200;  // longer chains are not followed further
   std::size_t longest = 0;
-  std::size_t places = 0;  // total number of buckets in all tables
+  std::size_t buckets = 0;  // total number of buckets in all tables
 };
 
 // Measures the hash chains of the interned strings and of the tables on the stack, where Lua's
 // compiler keeps the constants of each function. Call it from the lua_Reader callback.
-[[nodiscard]] inline Chains chains_of_compiler(lua_State* lua) {
-  Chains chains;
+[[nodiscard]] inline ChainStats chains_of_compiler(lua_State* lua) {
+  ChainStats chains;
   const auto follow = [&](const auto* next) {
-    chains.longest = std::max(chains.longest, length_of(next, Chains::kMaxLength));
-    ++chains.places;
+    chains.longest = std::max(chains.longest, length_of(next, ChainStats::kMaxLength));
+    ++chains.buckets;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);
-  const auto texts = static_cast<std::size_t>(thread.global->string_places);
+  const auto texts = static_cast<std::size_t>(thread.global->string_buckets);
   for (std::size_t i = 0; i < texts; ++i) follow(thread.global->strings[i]);
   for (const Value* value = thread.base; value < thread.top; ++value) {
     if (value->type != LUA_TTABLE) continue;

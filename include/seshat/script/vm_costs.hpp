@@ -45,7 +45,7 @@ namespace seshat::script {
 // as any library function may do.
 [[nodiscard]] inline std::uint64_t steps_of_call(const vm::Frame& frame, vm::Instruction call) {
   constexpr std::uint64_t kStepsOfCall = 10;
-  const std::uint64_t values = call.b() == 0 ? frame.open_values(call.a()) : call.b();
+  const std::uint64_t values = call.b() == 0 ? frame.values_up_to_top(call.a()) : call.b();
   std::uint64_t steps = kStepsOfCall + values;
   for (unsigned i = 1; i < values; ++i) steps += steps_to_convert(frame.in_register(call.a() + i));
   return steps;
@@ -57,22 +57,24 @@ namespace seshat::script {
   constexpr std::uint64_t kStepsOfIterator = 20;
   constexpr std::uint64_t kStepsOfConcat = 12;
   const vm::Frame frame(lua);
-  const vm::Instruction now = frame.now();
-  const unsigned opcode = now.opcode();
+  const vm::Instruction current = frame.current();
+  const unsigned opcode = current.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return 1 + steps_to_convert(frame.operand(now.b())) + steps_to_convert(frame.operand(now.c()));
+    return 1 + steps_to_convert(frame.operand(current.b())) +
+           steps_to_convert(frame.operand(current.c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {
     case vm::kMinus:
-      return steps_to_convert(frame.operand(now.b()));
+      return steps_to_convert(frame.operand(current.b()));
     case vm::kForPrepare:
-      for (unsigned i = 0; i < 3; ++i) steps += steps_to_convert(frame.in_register(now.a() + i));
+      for (unsigned i = 0; i < 3; ++i)
+        steps += steps_to_convert(frame.in_register(current.a() + i));
       return steps;
     case vm::kForIn:
       return kStepsOfIterator;
     case vm::kConcat:
-      for (unsigned i = now.b(); i <= now.c(); ++i) {
+      for (unsigned i = current.b(); i <= current.c(); ++i) {
         const vm::Value& part = frame.in_register(i);
         steps +=
             part.type == LUA_TNUMBER ? kStepsOfNumberText : 2 + vm::text_size(part) / kBytesPerStep;
@@ -80,17 +82,17 @@ namespace seshat::script {
       return kStepsOfConcat + steps;
     case vm::kLess:
     case vm::kLessOrEqual:
-      if (frame.operand(now.b()).type != LUA_TSTRING) return 0;
-      return steps_to_compare(vm::text_of(frame.operand(now.b())),
-                              vm::text_of(frame.operand(now.c())));
+      if (frame.operand(current.b()).type != LUA_TSTRING) return 0;
+      return steps_to_compare(vm::text_of(frame.operand(current.b())),
+                              vm::text_of(frame.operand(current.c())));
     case vm::kCall:
     case vm::kTailCall:
-      return steps_of_call(frame, now);
+      return steps_of_call(frame, current);
     case vm::kReturn:
     case vm::kSetList:
-      return now.b() == 0 ? frame.open_values(now.a()) : now.b();
+      return current.b() == 0 ? frame.values_up_to_top(current.a()) : current.b();
     case vm::kVarArg:
-      return now.b() == 0 ? frame.arguments() : now.b();
+      return current.b() == 0 ? frame.arguments() : current.b();
     default:
       return 0;
   }
@@ -98,32 +100,32 @@ namespace seshat::script {
 
 // Returns the cost of the current instruction's hash lookups, including collisions of keys and of
 // interned strings. Call it only from a hook.
-[[nodiscard]] inline std::uint64_t sampled_steps(lua_State* lua) {
+[[nodiscard]] inline std::uint64_t lookup_steps(lua_State* lua) {
   const vm::Frame frame(lua);
-  const vm::Instruction now = frame.now();
-  const vm::Instruction before = frame.before();
+  const vm::Instruction current = frame.current();
+  const vm::Instruction previous = frame.previous();
   std::size_t count = 0;
   std::uint64_t steps = 0;
-  if (before.opcode() == vm::kConcat) {
-    const vm::Value& made = frame.in_register(before.a());
-    if (made.type == LUA_TSTRING) steps = steps_of_text_collisions(lua, made);
+  if (previous.opcode() == vm::kConcat) {
+    const vm::Value& concatenated = frame.in_register(previous.a());
+    if (concatenated.type == LUA_TSTRING) steps = steps_of_text_collisions(lua, concatenated);
   }
   const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
-    steps += 2 + Runtime::of(lua).steps_to_reach();
-    count += vm::keys_at_place_of(*reinterpret_cast<const vm::Table*>(table.object), key);
+    steps += 2 + Runtime::of(lua).cache_miss_steps();
+    count += vm::key_chain_length(*reinterpret_cast<const vm::Table*>(table.object), key);
   };
-  switch (now.opcode()) {
+  switch (current.opcode()) {
     case vm::kGetGlobal:
     case vm::kSetGlobal:
-      count += vm::keys_at_place_of(frame.globals(), frame.constant(now.bx()));
+      count += vm::key_chain_length(frame.globals(), frame.constant(current.bx()));
       break;
     case vm::kGetTable:
     case vm::kSelf:
-      look_up(frame.in_register(now.b()), frame.operand(now.c()));
+      look_up(frame.in_register(current.b()), frame.operand(current.c()));
       break;
     case vm::kSetTable:
-      look_up(frame.in_register(now.a()), frame.operand(now.b()));
+      look_up(frame.in_register(current.a()), frame.operand(current.b()));
       break;
     default:
       break;
@@ -137,17 +139,17 @@ inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
   if (instructions == 1) {
     const std::uint64_t collisions =
-        runtime.draw_sample() ? Runtime::kSampleEvery * sampled_steps(lua) : 0;
+        runtime.draw_sample() ? Runtime::kSampleEvery * lookup_steps(lua) : 0;
     constexpr std::uint64_t kStepsWithHook = 8;
     return charge(lua, kStepsWithHook + extra_steps(lua) + collisions);
   }
-  charge(lua, instructions + Runtime::kInterval / 2 * (extra_steps(lua) + sampled_steps(lua)));
+  charge(lua, instructions + Runtime::kInterval / 2 * (extra_steps(lua) + lookup_steps(lua)));
   runtime.set_interval(lua);
 }
 
 // Returns whether the structures in vm.hpp match the linked Lua. It checks the cost of a string
 // comparison, which is known exactly because it allocates nothing. `lua` must be idle.
-[[nodiscard]] inline bool knows_this_lua(lua_State* lua) {
+[[nodiscard]] inline bool is_supported_lua(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare(text, text));
   if (luaL_loadstring(lua, "local a, b = ... return a < b") != 0) return false;

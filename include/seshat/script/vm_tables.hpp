@@ -25,7 +25,7 @@
 namespace seshat::script::vm {
 
 // Hash chains up to this length cost no extra steps.
-inline constexpr std::size_t kUsualChain = 16;
+inline constexpr std::size_t kMaxFreeChainLength = 16;
 // Lua follows __index and __newindex through this many tables.
 inline constexpr int kMaxMetatables = 100;
 
@@ -65,38 +65,38 @@ class Lookups {
   void find_metamethods(const Value& value) {
     for (const Header* name : global_.metamethod_names) (void)metamethod(value, name);
   }
-  // Calls visit(table) for each table in the __index chain that starts at `value`. If `stores` is
+  // Calls visit(table) for each table in the __index chain that starts at `value`. If `is_store` is
   // set, follows __newindex instead.
   template <class Visit>
-  void follow(const Value& value, bool stores, Visit visit) {
+  void walk_metatables(const Value& value, bool is_store, Visit visit) {
     const Value* next = &value;
     for (int i = 0; i < kMaxMetatables && next != nullptr; ++i) {
       if (const Table* table = table_of(*next)) visit(*table);
       if (next->type == LUA_TFUNCTION) return;
-      next = metamethod(*next, global_.metamethod_names[stores ? 1 : 0]);
+      next = metamethod(*next, global_.metamethod_names[is_store ? 1 : 0]);
     }
   }
   // Adds the cost of looking up `key` in the tables that `value` inherits from through metatables.
-  void find_inherited(const Value& value, const Value& key, bool stores) {
+  void find_inherited(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
-    follow(value, stores, [&](const Table& table) {
+    walk_metatables(value, is_store, [&](const Table& table) {
       if (tables++ == 0 && value.type == LUA_TTABLE) return;
       steps_ += kStepsPerTable;
-      count(keys_at_place_of(table, key));
+      charge_chain(key_chain_length(table, key));
     });
   }
 
  private:
-  void count(std::size_t keys) { steps_ += keys > kUsualChain ? keys : 0; }
+  void charge_chain(std::size_t keys) { steps_ += keys > kMaxFreeChainLength ? keys : 0; }
   // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
   const Value* find(const Table& table, const Value& key) {
-    const Node* node = table.nodes + place_of(key, std::size_t{1} << table.header.log2_nodes);
+    const Node* node = table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes);
     std::size_t keys = 0;
     for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits); ++keys) {
       node = node->next;
     }
-    count(keys);
+    charge_chain(keys);
     return node != nullptr && node->value.type != LUA_TNIL ? &node->value : nullptr;
   }
   const Value* metamethod(const Value& value, const Header* name) {
@@ -115,26 +115,27 @@ class Lookups {
 // Call it only from a hook.
 [[nodiscard]] inline std::uint64_t steps_of_tables(lua_State* lua) {
   const Frame frame(lua);
-  const Instruction now = frame.now();
-  const unsigned opcode = now.opcode();
+  const Instruction current = frame.current();
+  const unsigned opcode = current.opcode();
   Lookups lookups(lua);
   const auto find_metamethods = [&](const Value& value) {
     if (value.type == LUA_TTABLE) lookups.find_metamethods(value);
   };
   if (opcode == kGetTable || opcode == kSelf) {
-    lookups.find_inherited(frame.in_register(now.b()), frame.operand(now.c()), false);
+    lookups.find_inherited(frame.in_register(current.b()), frame.operand(current.c()), false);
   } else if (opcode == kSetTable) {
-    lookups.find_inherited(frame.in_register(now.a()), frame.operand(now.b()), true);
+    lookups.find_inherited(frame.in_register(current.a()), frame.operand(current.b()), true);
   } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
-    lookups.find_inherited(frame.globals_value(), frame.constant(now.bx()), opcode == kSetGlobal);
+    lookups.find_inherited(frame.globals_value(), frame.constant(current.bx()),
+                           opcode == kSetGlobal);
   } else if (opcode == kLength) {
-    if (const Table* table = table_of(frame.in_register(now.b()))) lookups.find_end(*table);
+    if (const Table* table = table_of(frame.in_register(current.b()))) lookups.find_end(*table);
   } else if (opcode == kCall || opcode == kTailCall) {
-    find_metamethods(frame.in_register(now.a()));
+    find_metamethods(frame.in_register(current.a()));
   } else if ((opcode >= kAdd && opcode <= kMinus) || opcode == kConcat ||
              (opcode >= kEqual && opcode <= kLessOrEqual)) {
-    find_metamethods(frame.operand(now.b()));
-    if (opcode != kMinus) find_metamethods(frame.operand(now.c()));
+    find_metamethods(frame.operand(current.b()));
+    if (opcode != kMinus) find_metamethods(frame.operand(current.c()));
   }
   return lookups.steps();
 }
@@ -145,21 +146,21 @@ class Lookups {
 // `last_free`, which has moved below its first node.
 [[nodiscard]] inline const Table* growing_table(lua_State* lua) {
   const Table* found = nullptr;
-  const auto look_at = [&](const Table& table) {
+  const auto check_table = [&](const Table& table) {
     if (table.last_free < static_cast<const void*>(table.nodes)) found = &table;
   };
   const Frame frame(lua);
   if (!frame.has_instruction()) {
     // Libraries and the compiler have the table near the top of the stack.
-    constexpr std::ptrdiff_t kNear = 8;
+    constexpr std::ptrdiff_t kSearchedSlots = 8;
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
-    for (std::ptrdiff_t i = 1; i <= std::min(kNear, thread.top - thread.base); ++i) {
-      if (const Table* table = table_of(thread.top[-i])) look_at(*table);
+    for (std::ptrdiff_t i = 1; i <= std::min(kSearchedSlots, thread.top - thread.base); ++i) {
+      if (const Table* table = table_of(thread.top[-i])) check_table(*table);
     }
-  } else if (frame.now().opcode() == kSetTable) {
-    Lookups(lua).follow(frame.in_register(frame.now().a()), true, look_at);
-  } else if (frame.now().opcode() == kSetGlobal) {
-    Lookups(lua).follow(frame.globals_value(), true, look_at);
+  } else if (frame.current().opcode() == kSetTable) {
+    Lookups(lua).walk_metatables(frame.in_register(frame.current().a()), true, check_table);
+  } else if (frame.current().opcode() == kSetGlobal) {
+    Lookups(lua).walk_metatables(frame.globals_value(), true, check_table);
   }
   return found;
 }
@@ -176,8 +177,8 @@ class Lookups {
     const bool moves_to_list =
         number >= 1 && number <= table.list_size && number == static_cast<int>(number);
     if (moves_to_list) continue;
-    const std::uint32_t length = ++lengths[place_of(node.key, nodes)];
-    steps += length > kUsualChain ? length : 0;
+    const std::uint32_t length = ++lengths[bucket_of(node.key, nodes)];
+    steps += length > kMaxFreeChainLength ? length : 0;
   }
   return steps;
 }

@@ -41,15 +41,15 @@ namespace seshat {
 // Returns whether a client runs on this machine: both ends of its connection are loopback
 // addresses, or the same address. This can't be forged, because the kernel does not accept such
 // packets from the network.
-[[nodiscard]] inline bool comes_from_here(std::string_view address,
+[[nodiscard]] inline bool is_local_client(std::string_view address,
                                           std::string_view local_address) {
   const std::string_view client = peer_host(address);
-  const std::string_view here = peer_host(local_address);
+  const std::string_view local_host = peer_host(local_address);
   const auto is_loopback = [](std::string_view host) {
     return host == "::1" || host.starts_with("127.");
   };
-  if (client.empty() || here.empty()) return false;
-  return client == here || (is_loopback(client) && is_loopback(here));
+  if (client.empty() || local_host.empty()) return false;
+  return client == local_host || (is_loopback(client) && is_loopback(local_host));
 }
 
 using acl::kDefaultUser;
@@ -94,18 +94,18 @@ class AclLog {
     for (std::string* text : {&entry.object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }
-    const auto end =
-        entries_.begin() + static_cast<std::ptrdiff_t>(std::min(kCompared, entries_.size()));
-    const auto same = std::find_if(entries_.begin(), end, [&](const Entry& known) {
+    const auto end = entries_.begin() +
+                     static_cast<std::ptrdiff_t>(std::min(kMaxComparedEntries, entries_.size()));
+    const auto duplicate = std::find_if(entries_.begin(), end, [&](const Entry& known) {
       return known.reason == entry.reason && known.context == entry.context &&
              known.object == entry.object && known.user == entry.user &&
-             entry.at_ms - std::min(known.at_ms, entry.at_ms) <= kSameForMs;
+             entry.at_ms - std::min(known.at_ms, entry.at_ms) <= kMergeWindowMs;
     });
-    entry.id = same != end ? same->id : next_id_++;
-    entry.first_at_ms = same != end ? same->first_at_ms : entry.at_ms;
-    if (same != end) {
-      entry.count += same->count;
-      entries_.erase(same);
+    entry.id = duplicate != end ? duplicate->id : next_id_++;
+    entry.first_at_ms = duplicate != end ? duplicate->first_at_ms : entry.at_ms;
+    if (duplicate != end) {
+      entry.count += duplicate->count;
+      entries_.erase(duplicate);
     }
     entries_.push_front(std::move(entry));
     if (entries_.size() > kMaxEntries) entries_.pop_back();
@@ -121,9 +121,9 @@ class AclLog {
   void reset_counts() { counts_.clear(); }
 
  private:
-  static constexpr std::uint64_t kSameForMs = 60'000;
+  static constexpr std::uint64_t kMergeWindowMs = 60'000;
   // add() looks for a duplicate only among this many recent entries, so that it stays fast.
-  static constexpr std::size_t kCompared = 10;
+  static constexpr std::size_t kMaxComparedEntries = 10;
   static constexpr std::size_t kMaxTextBytes = 1024;
 
   std::deque<Entry> entries_;
@@ -155,17 +155,17 @@ class AccessControl {
   [[nodiscard]] const Account* log_in(std::string_view user, std::string_view given) const {
     static const acl::User kNobody;
     const Account* account = users.find(user);
-    bool is_right = (account == nullptr ? kNobody : account->user).accepts(given);
+    bool is_accepted = (account == nullptr ? kNobody : account->user).accepts(given);
     if (account == nullptr || !account->user.is_on) return nullptr;
     if (user == kDefaultUser && !password.empty()) {
-      const bool is_of_cluster = is_right && !account->user.has_no_password;
-      is_right = same_secret(given, password) || is_of_cluster;
+      const bool matches_acl_password = is_accepted && !account->user.has_no_password;
+      is_accepted = constant_time_equals(given, password) || matches_acl_password;
     }
-    return is_right ? account : nullptr;
+    return is_accepted ? account : nullptr;
   }
   // Returns whether protected mode refuses this client.
   [[nodiscard]] bool refuses(std::string_view address, std::string_view local_address) const {
-    return protected_mode && !needs_password() && !comes_from_here(address, local_address);
+    return protected_mode && !needs_password() && !is_local_client(address, local_address);
   }
 
   // ---- CLIENT PAUSE

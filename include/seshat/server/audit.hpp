@@ -50,16 +50,18 @@ inline std::string public_arguments(std::string_view name, Args args) {
 // Logs the request if its command is an audited one. `args` is empty for a call from a script.
 inline void audit(const ServerControl& server, const Session& session, std::uint32_t database,
                   const Command& command, Args args) {
-  constexpr auto kNames = std::to_array<std::string_view>(
+  constexpr auto kAuditedCommands = std::to_array<std::string_view>(
       {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
        "config|set", "seshat.sql", "seshat.backup", "sync"});
-  constexpr std::array kRoutine = {"status", "users", "log", "backup", "read", "done", "end"};
+  constexpr std::array kRoutineSubcommands = {"status", "users", "log", "backup",
+                                              "read",   "done",  "end"};
   const std::string_view name = command.name;
   if (server.clients_log == nullptr ||
-      (command.kind != CommandKind::kAdmin && std::ranges::count(kNames, name) == 0))
+      (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))
     return;
-  const bool has_steps = command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
-  if (has_steps && std::ranges::count(kRoutine, to_lower(args[1])) != 0) return;
+  const bool has_subcommands =
+      command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
+  if (has_subcommands && std::ranges::count(kRoutineSubcommands, to_lower(args[1])) != 0) return;
   server.clients_log->info(
       "a client requests " + std::string(name),
       {{"user", session.user},

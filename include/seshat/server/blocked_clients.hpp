@@ -53,7 +53,7 @@ class BlockedRequest {
   virtual void give_up(WaitEnd why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
   // Returns whether only another node can serve the request now.
-  [[nodiscard]] virtual bool must_leave() const = 0;
+  [[nodiscard]] virtual bool must_redirect() const = 0;
 
  protected:
   ~BlockedRequest() = default;
@@ -64,7 +64,7 @@ struct AwaitedKeys {
   std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
   std::optional<std::uint64_t> until_ms = {};  // deadline; nullopt: wait forever
-  bool takes = true;                           // true if it removes elements; false for a read
+  bool takes_elements = true;                  // true if it removes elements; false for a read
   // Requests compete for elements only if this label is equal. It differs if they wait for
   // different types, or in different consumer groups.
   std::string shares_with = {};
@@ -99,10 +99,10 @@ class BlockedClients {
   // Wakes the next request for `key` early, when a command that may add elements was just proposed.
   // Both are then committed together. If the woken request moves the element to another key, the
   // next request for that key follows, and so on.
-  void expect(std::uint32_t database, std::string_view key) {
+  void expect_elements(std::uint32_t database, std::string_view key) {
     if (waiting_.empty()) return;
     wake_one({database, std::string(key)});
-    follow_moves();
+    wake_destinations();
   }
   // Ends the request of this client, if it has one. Returns whether it was waiting.
   bool unblock(std::uint64_t client_id, WaitEnd why);
@@ -116,7 +116,7 @@ class BlockedClients {
   // ---- State
   // Returns the time by which serve() must be called, or nullopt if no timeout or retry is pending.
   [[nodiscard]] std::optional<std::uint64_t> due_ms() const {
-    return due_.empty() ? std::nullopt : std::optional(due_.begin()->first);
+    return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
   }
   // Returns the number of blocked requests, including those with an attempt in flight.
   [[nodiscard]] std::size_t count() const { return waiting_.size(); }
@@ -129,33 +129,33 @@ class BlockedClients {
     bool is_trying = true;
     // The key whose new element the current or next attempt should get; nullopt: any key. No other
     // request was woken for that element.
-    std::optional<Key> wanted = {};
+    std::optional<Key> woken_for = {};
     bool is_dirty = false;            // an awaited key changed during the attempt
     std::optional<WaitEnd> end = {};  // reason to end if the attempt finds nothing
-    std::uint64_t due_ms = 0;         // time of the request's entry in due_; 0: none
+    std::uint64_t due_ms = 0;         // time of the request's entry in deadlines_; 0: none
   };
-  // The requests that wait for one key and have no attempt in flight, grouped by their `takes` and
+  // The requests that wait for one key and have no attempt in flight, grouped by their `takes_elements` and
   // `shares_with`.
-  using Idle = std::map<std::pair<bool, std::string>, std::set<Id>>;
+  using IdleRequests = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   void set_due(Id id, Waiting& waiting, std::uint64_t ms) {
-    if (waiting.due_ms != 0) due_.erase({waiting.due_ms, id});
+    if (waiting.due_ms != 0) deadlines_.erase({waiting.due_ms, id});
     waiting.due_ms = ms;
-    if (ms != 0) due_.emplace(ms, id);
+    if (ms != 0) deadlines_.emplace(ms, id);
   }
   void set_trying(Id id, Waiting& waiting, bool is_trying);
-  void start(Id id, const std::optional<Key>& wanted);
+  void start_attempt(Id id, const std::optional<Key>& woken_for);
   // Starts another attempt of the request, for the key of its previous attempt.
-  void start_again(Id id) {
+  void repeat_attempt(Id id) {
     const auto found = waiting_.find(id);
-    if (found != waiting_.end()) start(id, std::optional(found->second.wanted));
+    if (found != waiting_.end()) start_attempt(id, std::optional(found->second.woken_for));
   }
   void wake(const Key& key, std::uint64_t elements);
   void wake_one(const Key& key);
   void wake_all(GroupId group);
   // Wakes the requests that wait for the destinations of BLMOVEs that were just proposed. The loop
   // ends, because a request with an attempt in flight is not woken again.
-  void follow_moves() {
+  void wake_destinations() {
     while (!destinations_.empty()) {
       for (const Key& key : std::exchange(destinations_, {})) wake_one(key);
     }
@@ -164,16 +164,16 @@ class BlockedClients {
   void expire(std::uint64_t now_ms);
 
   std::map<Id, Waiting> waiting_;  // all requests, oldest first
-  std::map<Key, Idle> idle_;
+  std::map<Key, IdleRequests> idle_;
   std::set<Id> trying_;
-  std::set<std::pair<std::uint64_t, Id>> due_;
+  std::set<std::pair<std::uint64_t, Id>> deadlines_;
   // Whether each group redirected clients at the last serve(). Index 0 is for clients that can't
   // follow redirects (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> redirects_;
   // Work that is deferred to serve(), because requests may end while this object calls them.
-  std::vector<Id> again_;
-  std::vector<Key> left_over_;
-  std::vector<Key> destinations_;  // destination keys of BLMOVEs; see follow_moves()
+  std::vector<Id> ids_to_retry_;
+  std::vector<Key> keys_to_wake_;
+  std::vector<Key> destinations_;  // destination keys of BLMOVEs; see wake_destinations()
   Id last_id_ = 0;
   bool has_tried_ = false;
   bool is_stopping_ = false;
@@ -187,7 +187,7 @@ namespace blocked_clients_detail {
 
 // Returns whether a reply holds an element of `key`. An array or map reply (BLPOP) names its key
 // first. A bulk reply (BLMOVE) comes from a command that waits for a single key.
-inline bool is_from(std::string_view reply, std::string_view key) {
+inline bool has_element_of(std::string_view reply, std::string_view key) {
   const bool names_key = reply.starts_with('*') || reply.starts_with('%');
   while (reply.starts_with('*') || reply.starts_with('%')) {
     reply.remove_prefix(std::min(reply.find('\n'), reply.size() - 1) + 1);
@@ -216,7 +216,7 @@ inline void BlockedClients::set_trying(Id id, Waiting& waiting, bool is_trying) 
   if (waiting.is_trying == is_trying) return;
   waiting.is_trying = is_trying;
   const AwaitedKeys& awaited = waiting.awaited;
-  const std::pair kind(awaited.takes, awaited.shares_with);
+  const std::pair kind(awaited.takes_elements, awaited.shares_with);
   if (!is_trying) {
     trying_.erase(id);
     for (const std::string& key : awaited.keys) idle_[{awaited.database, key}][kind].insert(id);
@@ -239,18 +239,18 @@ inline void BlockedClients::found_nothing(Id id, bool may_have_missed) {
   if (is_stopping_ && !waiting.end) waiting.end = WaitEnd::kStopping;
   if (waiting.end) return waiting.request->give_up(*waiting.end);
   if (std::exchange(waiting.is_dirty, false) && may_have_missed) {
-    again_.push_back(id);
+    ids_to_retry_.push_back(id);
   } else {
-    waiting.wanted.reset();
+    waiting.woken_for.reset();
   }
 }
 
 inline void BlockedClients::retry_at(Id id, std::uint64_t ms) {
-  std::optional<Key> wanted = waiting_.at(id).wanted;
+  std::optional<Key> woken_for = waiting_.at(id).woken_for;
   found_nothing(id, false);
   const auto found = waiting_.find(id);
   if (found == waiting_.end()) return;
-  found->second.wanted = std::move(wanted);
+  found->second.woken_for = std::move(woken_for);
   const std::uint64_t until_ms = found->second.awaited.until_ms.value_or(ms);
   set_due(id, found->second, std::min(ms, until_ms));
 }
@@ -262,10 +262,10 @@ inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_
   set_due(id, waiting, 0);
   set_trying(id, waiting, true);
   trying_.erase(id);
-  if (!waiting.wanted || !waiting.awaited.takes) return;
-  const bool has_taken = blocked_clients_detail::is_from(reply, waiting.wanted->second);
+  if (!waiting.woken_for || !waiting.awaited.takes_elements) return;
+  const bool has_taken = blocked_clients_detail::has_element_of(reply, waiting.woken_for->second);
   if (has_taken && !(may_have_missed && waiting.is_dirty)) return;
-  left_over_.push_back(*std::move(waiting.wanted));
+  keys_to_wake_.push_back(*std::move(waiting.woken_for));
 }
 
 inline void BlockedClients::end(Id id, WaitEnd why) {
@@ -277,19 +277,19 @@ inline void BlockedClients::end(Id id, WaitEnd why) {
 
 // ---- Waking requests ----------------------------------------------------------------------------
 
-inline void BlockedClients::start(Id id, const std::optional<Key>& wanted) {
+inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken_for) {
   const auto found = waiting_.find(id);
   if (found == waiting_.end() || found->second.is_trying) return;
   set_trying(id, found->second, true);
-  std::optional<Key>& before = found->second.wanted;
-  if (before && before != wanted) left_over_.push_back(*before);
-  before = wanted;
+  std::optional<Key>& before = found->second.woken_for;
+  if (before && before != woken_for) keys_to_wake_.push_back(*before);
+  before = woken_for;
   found->second.is_dirty = false;
   has_tried_ = true;
   found->second.request->wake();
-  const auto still = waiting_.find(id);
-  if (still == waiting_.end() || !still->second.is_trying) return;
-  const AwaitedKeys& awaited = still->second.awaited;
+  const auto after_wake = waiting_.find(id);
+  if (after_wake == waiting_.end() || !after_wake->second.is_trying) return;
+  const AwaitedKeys& awaited = after_wake->second.awaited;
   if (awaited.destination) destinations_.emplace_back(awaited.database, *awaited.destination);
 }
 
@@ -301,19 +301,19 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
     const bool awaits = awaited.database == key.first &&
                         std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
     waiting.is_dirty = waiting.is_dirty || awaits;
-    if (waiting.wanted == key) ++takers[awaited.shares_with];
+    if (waiting.woken_for == key) ++takers[awaited.shares_with];
   }
   const auto found = idle_.find(key);
   if (found == idle_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
-    const auto& [takes, share] = kind;
+    const auto& [takes_elements, share] = kind;
     const std::uint64_t left = elements - std::min(elements, takers[share]);
-    const auto count =
-        static_cast<std::size_t>(takes ? std::min<std::uint64_t>(left, ids.size()) : ids.size());
+    const auto count = static_cast<std::size_t>(
+        takes_elements ? std::min<std::uint64_t>(left, ids.size()) : ids.size());
     std::copy_n(ids.begin(), count, std::back_inserter(chosen));
   }
-  for (const Id id : chosen) start(id, key);
+  for (const Id id : chosen) start_attempt(id, key);
 }
 
 // Wakes the oldest idle request that takes elements from `key`, one for each `shares_with` label.
@@ -324,7 +324,7 @@ inline void BlockedClients::wake_one(const Key& key) {
   for (const auto& [kind, ids] : found->second) {
     if (kind.first) chosen.push_back(*ids.begin());
   }
-  for (const Id id : chosen) start(id, key);
+  for (const Id id : chosen) start_attempt(id, key);
 }
 
 inline void BlockedClients::wake_all(GroupId group) {
@@ -334,7 +334,7 @@ inline void BlockedClients::wake_all(GroupId group) {
     waiting.is_dirty = waiting.is_trying;
     ids.push_back(id);
   }
-  for (const Id id : ids) start(id, std::nullopt);
+  for (const Id id : ids) start_attempt(id, std::nullopt);
 }
 
 // ---- Ending requests ----------------------------------------------------------------------------
@@ -359,19 +359,19 @@ inline void BlockedClients::redirect(GroupId group) {
   std::vector<Id> ids;
   for (const auto& [id, waiting] : waiting_) {
     const bool is_idle = waiting.awaited.group == group && !waiting.is_trying;
-    if (is_idle && waiting.request->must_leave()) ids.push_back(id);
+    if (is_idle && waiting.request->must_redirect()) ids.push_back(id);
   }
   for (const Id id : ids) end(id, WaitEnd::kRedirected);
 }
 
 inline void BlockedClients::expire(std::uint64_t now_ms) {
-  while (!due_.empty() && due_.begin()->first <= now_ms) {
-    const Id id = due_.begin()->second;
+  while (!deadlines_.empty() && deadlines_.begin()->first <= now_ms) {
+    const Id id = deadlines_.begin()->second;
     Waiting& waiting = waiting_.at(id);
     const std::optional<std::uint64_t> until_ms = waiting.awaited.until_ms;
-    const bool is_over = until_ms && *until_ms <= now_ms;
-    set_due(id, waiting, is_over ? 0 : until_ms.value_or(0));
-    is_over ? end(id, WaitEnd::kTimeout) : start_again(id);
+    const bool has_timed_out = until_ms && *until_ms <= now_ms;
+    set_due(id, waiting, has_timed_out ? 0 : until_ms.value_or(0));
+    has_timed_out ? end(id, WaitEnd::kTimeout) : repeat_attempt(id);
   }
 }
 
@@ -383,12 +383,12 @@ inline bool BlockedClients::serve(ReplicatedStore& store, std::uint64_t now_ms) 
     if (is_new) redirect(group);
     const GainedKeys gained = store.reports().take_gained_keys(group);
     if (gained.has_all) wake_all(group);
-    for (const auto* entry : gained.in_turn()) wake(entry->first, entry->second.elements);
+    for (const auto* entry : gained.in_fill_order()) wake(entry->first, entry->second.elements);
   }
-  for (const Id id : std::exchange(again_, {})) start_again(id);
-  for (const Key& key : std::exchange(left_over_, {})) wake_one(key);
+  for (const Id id : std::exchange(ids_to_retry_, {})) repeat_attempt(id);
+  for (const Key& key : std::exchange(keys_to_wake_, {})) wake_one(key);
   expire(now_ms);
-  follow_moves();
+  wake_destinations();
   return std::exchange(has_tried_, false);
 }
 

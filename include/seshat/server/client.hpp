@@ -86,7 +86,7 @@ struct Client final : ClientSocket {
   }
   // Returns whether the unsent output is above the hard limit, or has been above the soft limit for
   // too long.
-  [[nodiscard]] bool check_output(const OutputLimit& limit, std::uint64_t now_ms) {
+  [[nodiscard]] bool exceeds_limit(const OutputLimit& limit, std::uint64_t now_ms) {
     const std::uint64_t waiting_bytes =
         connection.output_bytes() + sending_bytes + (shared ? shared->size() : 0);
     const bool is_over_soft = limit.soft_bytes != 0 && waiting_bytes > limit.soft_bytes;
@@ -110,7 +110,7 @@ struct Client final : ClientSocket {
   // next requests wait in the input buffer. With TLS on an I/O thread, a read may reallocate that
   // buffer, so reading stops once a request waits there; a disconnect is then noticed only after
   // the client is unblocked.
-  [[nodiscard]] bool may_leave() const {
+  [[nodiscard]] bool watches_for_eof() const {
     const bool may_reallocate = tls && thread != nullptr;
     return connection.is_blocked() && unconsumed().size() < (may_reallocate ? 1 : kMaxInputBytes);
   }
@@ -119,10 +119,10 @@ struct Client final : ClientSocket {
   // client has too many requests in flight, so that TCP slows it down. After QUIT or a protocol
   // error, input is read and discarded: the client may send everything before it reads a reply.
   [[nodiscard]] bool begin_read(bool saves_memory) {
-    if (reading || closed || has_ended) return false;
+    if (reading || closed || has_eof) return false;
     const bool discards = is_lingering || connection.closing();
     if (discards) input_begin = input_end;
-    if (!discards && !connection.may_consume() && !may_leave()) return false;
+    if (!discards && !connection.may_consume() && !watches_for_eof()) return false;
     if (saves_memory && unconsumed().empty()) shrink_input(*this);
     make_room(*this);
     input_bytes = input.size();
@@ -140,7 +140,7 @@ struct Client final : ClientSocket {
     sending_bytes = sending.capacity() * (tls ? 2 : 1);
     // A client that pools connections must get the EOF together with the last reply. Otherwise it
     // may send another request on this connection.
-    finishes = connection.closing() && connection.idle() && connection.output().empty();
+    finish_after_write = connection.closing() && connection.idle() && connection.output().empty();
     stats.bytes_written += shared ? shared->size() : sending.size();
     ++stats.writes;
     if (thread != nullptr) ++stats.threaded_writes;
@@ -179,7 +179,7 @@ struct Client final : ClientSocket {
   bool is_delayed = false;        // its requests wait; see has_too_much_output()
   bool is_refused = false;        // the client gets an error in place of its first reply
   bool awaits_admission = false;  // the client is in Clients::unauthenticated_
-  bool has_ended = false;         // the client sends nothing more, but may still read
+  bool has_eof = false;           // the client sends nothing more, but may still read
   bool is_lingering = false;      // all replies are sent; see Clients::linger()
   bool closed = false;
   std::uint64_t lingers_until_ms = 0;    // deadline for closing the connection; 0: none
@@ -200,16 +200,16 @@ using ClientPtr = std::shared_ptr<Client>;
       kv::max_transaction_size(limits.max_value_size_bytes), limits.max_request_size_bytes / 2 * 3);
   limits.max_memory_bytes =
       write_memory_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
-  limits.max_steps_per_read = std::max(kMinStepsOfRead, config.limits.max_steps_per_write / 4);
+  limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
   limits.max_retry_ms = config.limits.request_timeout_secs * 1000;
   limits.databases =
       std::min(static_cast<std::uint32_t>(config.client.databases), routing.databases());
   return limits;
 }
 
-inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients, std::size_t most,
-                                std::size_t blocked, const ServerControl& server,
-                                std::string& out) {
+inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients,
+                                std::size_t max_clients, std::size_t blocked,
+                                const ServerControl& server, std::string& out) {
   std::size_t input_bytes = 0;
   std::size_t output_bytes = 0;
   for (const auto& [id, client] : clients) {
@@ -219,7 +219,7 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
         std::max(output_bytes, client->sending_bytes + client->connection.output_bytes());
   }
   node_info::line(out, "connected_clients", clients.size());
-  node_info::line(out, "maxclients", most);
+  node_info::line(out, "maxclients", max_clients);
   node_info::line(out, "client_recent_max_input_buffer", input_bytes);
   node_info::line(out, "client_recent_max_output_buffer", output_bytes);
   node_info::line(out, "blocked_clients", blocked);

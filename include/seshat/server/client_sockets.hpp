@@ -53,7 +53,7 @@ struct ClientListener {
   [[nodiscard]] Result<void> open() {
     asio::error_code error;
     if (!acceptor.is_open()) return {};
-    keep_spare();
+    reserve_descriptor();
     acceptor.listen(asio::socket_base::max_listen_connections, error);
     return result(error);
   }
@@ -65,10 +65,10 @@ struct ClientListener {
     return socket;
   }
   // Returns whether accept() failed only because no client is waiting any more.
-  [[nodiscard]] static bool is_gone(const asio::error_code& error) {
+  [[nodiscard]] static bool is_client_gone(const asio::error_code& error) {
     return error == asio::error::would_block || error == asio::error::connection_aborted;
   }
-  [[nodiscard]] static bool lacks_files(const asio::error_code& error) {
+  [[nodiscard]] static bool is_out_of_descriptors(const asio::error_code& error) {
     return error == asio::error::no_descriptors ||
            error == asio::error_code(ENFILE, asio::system_category());
   }
@@ -81,7 +81,7 @@ struct ClientListener {
     const bool is_accepted = !error;
     if (is_accepted) spare_.write_some(asio::buffer(text), error);
     spare_.close(error);
-    keep_spare();
+    reserve_descriptor();
     return is_accepted;
   }
 
@@ -95,7 +95,7 @@ struct ClientListener {
     return Error{"can't listen on " + setting + ": " + error.message() +
                  "; choose another address, or stop the program that uses it"};
   }
-  void keep_spare() {
+  void reserve_descriptor() {
     asio::error_code ignored;
     spare_.open(asio::ip::tcp::v4(), ignored);
   }
@@ -126,15 +126,15 @@ struct ClientSocket : WatchedSocket {
   // Bytes sent since the client connected. Any thread may read this.
   std::atomic<std::uint64_t> total_sent_bytes{0};
   std::unique_ptr<tls::Session> tls;  // null: no TLS
-  bool finishes = false;              // set it before write() to have finish() called afterwards
+  bool finish_after_write = false;    // set it before write() to have finish() called afterwards
 
   // Only ClientSockets uses the fields below.
-  bool is_readable = false;     // the socket may have unread bytes
-  bool stays_readable = false;  // the socket may have more bytes even after a short read
-  bool reads = false;           // a read is in flight
-  bool writes = false;          // a write is in flight
-  bool has_finished = false;    // finish() was called
-  bool in_handshake = false;    // the write in flight is part of the TLS handshake
+  bool is_readable = false;       // the socket may have unread bytes
+  bool stays_readable = false;    // the socket may have more bytes even after a short read
+  bool is_read_pending = false;   // a read is in flight
+  bool is_write_pending = false;  // a write is in flight
+  bool has_finished = false;      // finish() was called
+  bool in_handshake = false;      // the write in flight is part of the TLS handshake
 };
 
 // Makes room in the input buffer for a read. Keeps unconsumed bytes, such as a partial request.
@@ -175,10 +175,10 @@ class ClientSockets {
   // `events`.
   void take(std::vector<SocketEvent>& events);
   // Returns whether take() has work that might not wake the event loop.
-  [[nodiscard]] bool is_ready() const { return !ready_.empty() || !ended_.empty(); }
+  [[nodiscard]] bool has_pending_work() const { return !ready_.empty() || !completed_.empty(); }
   [[nodiscard]] const SocketWatch& watch() const { return watch_; }
   // Queues an event for the next take() to return.
-  void add_event(SocketEvent event) { ended_.push_back(std::move(event)); }
+  void add_event(SocketEvent event) { completed_.push_back(std::move(event)); }
 
  private:
   // The maximum number of sockets in ready_ that one take() reads from.
@@ -199,7 +199,7 @@ class ClientSockets {
   SocketWatch watch_;
   std::vector<std::shared_ptr<ClientSocket>> ready_;  // sockets that can be read without waiting
   std::vector<std::shared_ptr<ClientSocket>> taken_;  // swapped with ready_, to reuse its memory
-  std::vector<SocketEvent> ended_;
+  std::vector<SocketEvent> completed_;
 };
 
 // =================================================================================================
@@ -277,7 +277,7 @@ inline bool send_some(ClientSocket& client, asio::error_code& error) {
 }  // namespace client_sockets_detail
 
 inline void ClientSockets::read(ClientSocket& client) {
-  client.reads = true;
+  client.is_read_pending = true;
   // The bytes of the last read may have ended the TLS session.
   const bool has_ended = client.tls && client.tls->has_ended();
   if (!client.is_readable && !has_ended) return await(client, Awaited::kBytes);
@@ -292,9 +292,9 @@ inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) 
     return true;
   }
   const bool all_sent = client_sockets_detail::send_some(client, error);
-  if (all_sent && !error && client.finishes) finish(client);
+  if (all_sent && !error && client.finish_after_write) finish(client);
   if (all_sent || error) return true;
-  client.writes = true;
+  client.is_write_pending = true;
   await(client, Awaited::kRoom);
   return false;
 }
@@ -312,8 +312,8 @@ inline void ClientSockets::close(ClientSocket& client) {
   watch_.forget(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_both, ignored);
   client.socket.close(ignored);
-  if (client.writes) end_write(client, asio::error::operation_aborted);
-  if (client.reads) end_read(client, asio::error::operation_aborted);
+  if (client.is_write_pending) end_write(client, asio::error::operation_aborted);
+  if (client.is_read_pending) end_read(client, asio::error::operation_aborted);
 }
 
 inline void ClientSockets::take(std::vector<SocketEvent>& events) {
@@ -326,17 +326,17 @@ inline void ClientSockets::take(std::vector<SocketEvent>& events) {
     auto& client = static_cast<ClientSocket&>(socket);
     client.is_readable = client.is_readable || now.has_bytes;
     client.stays_readable = client.stays_readable || now.may_have_more;
-    if (now.has_room && client.writes) continue_write(client);
+    if (now.has_room && client.is_write_pending) continue_write(client);
     if (client.is_readable) continue_read(client);
   });
-  events.insert(events.end(), std::make_move_iterator(ended_.begin()),
-                std::make_move_iterator(ended_.end()));
-  ended_.clear();
+  events.insert(events.end(), std::make_move_iterator(completed_.begin()),
+                std::make_move_iterator(completed_.end()));
+  completed_.clear();
 }
 
 // Reads from the socket once. One read per take() keeps a busy client from starving the others.
 inline void ClientSockets::continue_read(ClientSocket& client) {
-  if (!client.reads || client.in_handshake) return;
+  if (!client.is_read_pending || client.in_handshake) return;
   if (client.tls && client.tls->has_ended()) return end_read(client, asio::error::eof);
   const std::size_t room = client.input.size() - client.input_end;
   asio::error_code error;
@@ -357,8 +357,8 @@ inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) 
   std::size_t end = client.input_end;
   const std::string_view sealed(client.input.data() + end, size);
   const Status status = client.tls->open(sealed, client.input, end);
-  const std::size_t opened = end - client.input_end;
-  if (opened > 0) return end_read(client, {}, opened);
+  const std::size_t decrypted_bytes = end - client.input_end;
+  if (decrypted_bytes > 0) return end_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return end_read(client, asio::error::eof);
   if (status == Status::kFailed) return end_read(client, asio::error::invalid_argument);
   // Even if these bytes completed the handshake, a TLS 1.2 server must still send its last message.
@@ -371,26 +371,26 @@ inline void ClientSockets::continue_handshake(ClientSocket& client) {
   if (client.tls->output().empty()) return read(client);
   std::swap(client.sending, client.tls->output());
   client.sent = 0;
-  client.writes = client.in_handshake = true;
+  client.is_write_pending = client.in_handshake = true;
   continue_write(client);
 }
 
 inline void ClientSockets::continue_write(ClientSocket& client) {
   asio::error_code error;
   const bool all_sent = client_sockets_detail::send_some(client, error);
-  if (all_sent && !error && client.finishes) finish(client);
+  if (all_sent && !error && client.finish_after_write) finish(client);
   const bool has_ended = all_sent || error;
   has_ended ? end_write(client, error) : await(client, Awaited::kRoom);
 }
 
 inline void ClientSockets::end_read(ClientSocket& client, const asio::error_code& error,
                                     std::size_t size) {
-  client.reads = false;
+  client.is_read_pending = false;
   add_event({SocketEvent::What::kRead, client_sockets_detail::pointer_to(client), error, size});
 }
 
 inline void ClientSockets::end_write(ClientSocket& client, const asio::error_code& error) {
-  client.writes = false;
+  client.is_write_pending = false;
   if (!std::exchange(client.in_handshake, false)) {
     return add_event(
         {SocketEvent::What::kWritten, client_sockets_detail::pointer_to(client), error});

@@ -166,7 +166,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     }
   }
   // Returns whether all requests are answered, and all clients had time to read their replies.
-  [[nodiscard]] bool have_left() const {
+  [[nodiscard]] bool are_drained() const {
     const auto awaits_exit = [](const auto& entry) {
       const Client& client = *entry.second;
       const Connection& connection = client.connection;
@@ -187,7 +187,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] ReplicatedStore& store() override { return environment_.store; }
   [[nodiscard]] ServerControl& control() override { return environment_.control; }
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-  void wants_attention(std::uint64_t connection_id) override {
+  void schedule_connection(std::uint64_t connection_id) override {
     const auto found = clients_.find(connection_id);
     if (found != clients_.end()) enqueue(found->second);
   }
@@ -206,7 +206,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   static constexpr std::size_t kMaxHandshakesOfRefused = 64;
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   static constexpr std::uint64_t kSilenceMs = 200;  // see end_connections()
-  static constexpr std::string_view kTooManyText = "ERR max number of clients reached";
+  static constexpr std::string_view kMaxClientsText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;  // measured from the first election
 
@@ -344,7 +344,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   LoopTimer blocked_timer_;
   bool is_stopping_ = false;
   bool ends_connections_ = false;
-  bool has_soft_excess_ = false;  // some client's output may be above its soft limit
+  bool any_over_soft_limit_ = false;  // some client's output may be above its soft limit
 };
 
 // =================================================================================================
@@ -361,7 +361,7 @@ inline Clients::Clients(Environment environment, const Config& config)
       idle_timer_(environment.loop),
       blocked_timer_(environment.loop) {
   ends_when_unknown_ = config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
-  if (!environment_.store.check_users()) {
+  if (!environment_.store.has_cluster_users()) {
     access_.users.begin_waiting(all_commands());
     access_.awaits_users = true;
   }
@@ -395,7 +395,7 @@ inline void Clients::use(const Config& config) {
 
 inline void Clients::renew_users() {
   const bool is_waiting = access_.users.is_waiting();
-  const bool is_known = !is_waiting || environment_.store.check_users();
+  const bool is_known = !is_waiting || environment_.store.has_cluster_users();
   ChangedUsers changed = environment_.store.take_changed_users();
   if (!changed.empty()) {
     access_.users.apply(std::move(changed), all_commands());
@@ -404,7 +404,7 @@ inline void Clients::renew_users() {
   if (!is_waiting) return;
   if (is_known) {
     access_.users.end_waiting();
-    for (const ClientPtr& client : open_clients()) client->connection.users_known();
+    for (const ClientPtr& client : open_clients()) client->connection.on_users_loaded();
   }
   if (access_.awaits_leader || users_awaited_until_ms_ == 0) {
     users_awaited_until_ms_ = now_ms() + kMaxWaitForUsersMs;
@@ -429,11 +429,11 @@ inline void Clients::renew_permissions() {
 // File descriptors can run out below the client limit: the limit of the process may have been
 // lowered, or a program that embeds the node may have opened many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
-  IoThread* thread = threads_.thread_for_next(clients_.size());
+  IoThread* thread = threads_.thread_for_new_client(clients_.size());
   Tcp::socket socket = listener.accept(threads_.context(thread), error);
   if (!error) return add(std::move(socket), thread, by_tls);
-  if (!ClientListener::lacks_files(error)) return;
-  const std::string text = by_tls ? "" : "-" + std::string(kTooManyText) + "\r\n";
+  if (!ClientListener::is_out_of_descriptors(error)) return;
+  const std::string text = by_tls ? "" : "-" + std::string(kMaxClientsText) + "\r\n";
   if (!listener.refuse_next(text)) return;
   ++environment_.control.stats.connections_rejected;
   environment_.logger.warn("refused a client", {{"reason", error.message()}});
@@ -453,7 +453,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   session.address = addresses->peer;
   session.local_address = addresses->local;
   session.databases = limits_.databases;
-  session.ends_when_unknown = ends_when_unknown_;
+  session.closes_on_unknown_outcome = ends_when_unknown_;
   session.connected_at_ms = session.last_active_ms = now_ms();
   const bool is_denied = access_.refuses(session.address, session.local_address);
   const bool makes_room = clients_.size() >= max_clients_ && !is_denied;
@@ -467,11 +467,11 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   if (refused) ++environment_.control.stats.connections_rejected;
   if (refused && !by_tls) {
     return refuse(std::move(socket), thread, std::move(session),
-                  too_many ? kTooManyText : kDeniedText);
+                  too_many ? kMaxClientsText : kDeniedText);
   }
   // With TLS, sending an error needs a handshake. If overloaded, just disconnect, as Redis does.
   if (too_many || (refused && handshakes_.size() >= kMaxHandshakesOfRefused)) return;
-  connection_commands::begin_as_default(session, access_);
+  connection_commands::reset_to_default_user(session, access_);
   session.by_tls = by_tls;
   auto client = std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
@@ -534,12 +534,12 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   if (client->closed) return;
   // A client that only shuts down its sending side still waits for replies.
   const bool needs_handshake = client->tls && !client->tls->is_established();
-  client->has_ended = error == asio::error::eof && !needs_handshake;
-  if (client->has_ended) client->connection.input_ended();
+  client->has_eof = error == asio::error::eof && !needs_handshake;
+  if (client->has_eof) client->connection.input_ended();
   const bool lingers_too_long =
-      !client->has_ended && client->lingers_until_ms != 0 && now_ms() > client->lingers_until_ms;
-  if ((error && !client->has_ended) || lingers_too_long) return close_broken(client);
-  if (client->is_lingering) return client->has_ended ? close(client) : read_next(client);
+      !client->has_eof && client->lingers_until_ms != 0 && now_ms() > client->lingers_until_ms;
+  if ((error && !client->has_eof) || lingers_too_long) return close_broken(client);
+  if (client->is_lingering) return client->has_eof ? close(client) : read_next(client);
   client->input_end += size;
   client->last_io_ms = now_ms();
   environment_.control.stats.bytes_read += size;
@@ -576,7 +576,7 @@ inline void Clients::serve() {
   for (const ClientPtr& client : serving_) serve(client);
   serving_.clear();
   if (environment_.control.monitor.is_on()) send_monitored();
-  threads_.hand_over();
+  threads_.submit_tasks();
 }
 
 // A client that can continue at once does so in the next iteration, after all other sockets.
@@ -602,13 +602,14 @@ inline void Clients::serve(const ClientPtr& client) {
   if (is_closing && client->lingers_until_ms == 0) {
     client->lingers_until_ms = now_ms() + kLingerTimeoutMs;
   }
-  const bool has_asked_all = is_closing || (client->has_ended && connection.needs_input());
-  if (has_asked_all && connection.idle() && !client->is_sending()) {
-    return client->has_ended ? close(client) : linger(client);
+  const bool is_input_done = is_closing || (client->has_eof && connection.needs_input());
+  if (is_input_done && connection.idle() && !client->is_sending()) {
+    return client->has_eof ? close(client) : linger(client);
   }
   if (!client->writing && !connection.output().empty()) enqueue(client);
-  const bool reads_on = client->is_delayed || connection.needs_input() || client->may_leave();
-  if (is_closing || reads_on) return read_next(client);
+  const bool reads_more =
+      client->is_delayed || connection.needs_input() || client->watches_for_eof();
+  if (is_closing || reads_more) return read_next(client);
   if (connection.may_consume()) enqueue(client);
 }
 
@@ -708,11 +709,11 @@ inline void Clients::close(const ClientPtr& client) {
 
 inline void Clients::check_memory(const ClientPtr& client) {
   client->count_memory();
-  const bool listens = client->connection.session().subscriber.has_any();
-  if (client->check_output(listens ? output_limits_.pubsub : output_limits_.normal, now_ms())) {
+  const bool is_pubsub = client->connection.session().subscriber.has_any();
+  if (client->exceeds_limit(is_pubsub ? output_limits_.pubsub : output_limits_.normal, now_ms())) {
     ++environment_.control.stats.clients_over_output_limit;
     disconnect_for_memory(client, "client-output-buffer-limit");
-  } else if (client->over_soft_since_ms != 0 && !std::exchange(has_soft_excess_, true)) {
+  } else if (client->over_soft_since_ms != 0 && !std::exchange(any_over_soft_limit_, true)) {
     schedule_idle_check();
   }
   if (!has_memory()) evict();
@@ -738,9 +739,9 @@ inline void Clients::evict() {
 // Checks the idle timeout and the soft output limits once a second, as long as either applies.
 inline void Clients::schedule_idle_check() {
   idle_timer_.stop();
-  if ((idle_timeout_ms_ == 0 && !has_soft_excess_) || is_stopping_) return;
+  if ((idle_timeout_ms_ == 0 && !any_over_soft_limit_) || is_stopping_) return;
   idle_timer_.start(std::chrono::seconds(1), [this] {
-    has_soft_excess_ = false;  // check_memory() sets it again
+    any_over_soft_limit_ = false;  // check_memory() sets it again
     for (const ClientPtr& client : open_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
       if (!client->closed && client->over_soft_since_ms != 0) check_memory(client);

@@ -82,7 +82,8 @@ CommandTable all_commands() {
     command_docs::help(named, reply);
     return nullptr;
   }
-  if (session.only_listens() && (command->flags & (kForListeners | kNotice)) == 0) {
+  if (session.is_resp2_subscriber() &&
+      (command->flags & (kAllowedWhileSubscribed | kRepliesWithPush)) == 0) {
     return refuse("ERR Can't execute '" + std::string(command->name) +
                   "': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
                   "this context");

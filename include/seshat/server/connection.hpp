@@ -65,15 +65,15 @@ class Connection {
     std::size_t used = 0;
     needs_input_ = false;
     std::uint64_t now_us = server_.now_us();
-    const std::uint64_t turn_ends_us = now_us + kTurnUs;
+    const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
     while (may_consume()) {
       // Yield after a full block of output or at the end of the time slice, so that the server can
       // serve other clients and check this client's memory use.
-      if (replies_.end_full_block() || now_us > turn_ends_us) break;
+      if (replies_.end_full_block() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(used));
-      if (status == resp::Status::kError) reject(explained(parser_.error()));
-      if (status == resp::Status::kComplete && !take(parser_.args(), now_us)) break;
+      if (status == resp::Status::kError) reject(explain_parser_error(parser_.error()));
+      if (status == resp::Status::kComplete && !handle_request(parser_.args(), now_us)) break;
       used += parser_.consumed();
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
@@ -129,14 +129,14 @@ class Connection {
                 {*named_command(args), args, session_, requests_.host.control(), out});
           },
           true);
-      requests_.host.wants_attention(session_.id);
+      requests_.host.schedule_connection(session_.id);
     }
   }
   // Returns whether every request has been answered.
   [[nodiscard]] bool idle() const { return replies_.empty(); }
   // Returns how many requests have entered the reply queue because they could not be answered at
   // once.
-  [[nodiscard]] std::uint64_t begun() const { return replies_.added(); }
+  [[nodiscard]] std::uint64_t requests_begun() const { return replies_.added(); }
   // Returns how many requests have left the reply queue with their reply.
   [[nodiscard]] std::uint64_t answered() const { return replies_.answered(); }
   // Returns whether the oldest unanswered request is blocked on keys, as BLPOP can be.
@@ -162,13 +162,13 @@ class Connection {
   void renew_permissions() {
     if (!access_.needs_password()) session_.authenticated = true;
     if (!connection_commands::renew_permissions(session_, access_)) {
-      connection_commands::begin_as_default(session_, access_);
+      connection_commands::reset_to_default_user(session_, access_);
       session_.close_after_reply = true;
     }
-    if (session_.permissions != nullptr && !may_keep_listening()) session_.close_after_reply = true;
+    if (session_.permissions != nullptr && !may_keep_streaming()) session_.close_after_reply = true;
   }
   // Rechecks the login once the node has loaded the ACL users. Call it after Users::end_waiting().
-  void users_known() { connection_commands::users_known(session_, access_); }
+  void on_users_loaded() { connection_commands::on_users_loaded(session_, access_); }
   // Records that the client has shut down its sending side or has disconnected.
   void input_ended() { requests_.input_ended(); }
   // Sends MONITOR output, after all pending replies.
@@ -183,7 +183,7 @@ class Connection {
   }
   // Records that the target of CLIENT TRACKING REDIRECT has disconnected, and notifies a RESP3
   // client.
-  void lose_redirect() {
+  void mark_redirect_broken() {
     session_.tracking.is_redirect_broken = true;
     if (session_.protocol != resp::Protocol::kResp3) return;
     std::string text;
@@ -194,7 +194,7 @@ class Connection {
     send_message(std::make_shared<const std::string>(std::move(text)));
   }
   void reject(std::string_view error) {
-    server_.note_limit(session_, "unknown", error);
+    server_.record_limit_error(session_, "unknown", error);
     requests_.reply_error(error);
     closing_ = true;
   }
@@ -212,14 +212,14 @@ class Connection {
 
  private:
   // How long a client may keep the event loop busy with a pipeline before others get their turn.
-  static constexpr std::uint64_t kTurnUs = 5000;
+  static constexpr std::uint64_t kTimeSliceUs = 5000;
 
   [[nodiscard]] bool must_wait() const {
     return executor_.is_syncing() ? !replies_.empty() : admission_.must_wait();
   }
   // Returns whether the user is still permitted to receive what this connection streams: MONITOR,
   // CLIENT TRACKING, SYNC and subscriptions.
-  [[nodiscard]] bool may_keep_listening() const {
+  [[nodiscard]] bool may_keep_streaming() const {
     if (session_.is_monitor && !may_run({"monitor"})) return false;
     if (session_.tracking.is_on() && !may_run({"client", "tracking", "on"})) return false;
     if (executor_.is_syncing() && !may_run({"sync"})) return false;
@@ -238,7 +238,7 @@ class Connection {
     return session_.permissions->check(*named_command(args), args).is_allowed();
   }
   // Executes or refuses one request. Returns false if the request has to wait.
-  [[nodiscard]] bool take(Args args, std::uint64_t& now_us) {
+  [[nodiscard]] bool handle_request(Args args, std::uint64_t& now_us) {
     // A browser that was tricked into talking to this port sends HTTP, and its next lines may be
     // commands. As Redis does, the connection is closed.
     if (equals_ignoring_case(args[0], "post") || equals_ignoring_case(args[0], "host:")) {
@@ -262,7 +262,7 @@ class Connection {
       executor_.refuse(args, admission_.reply());
     }
     const bool is_notice =
-        command != nullptr && command->has(kNotice) && !session_.queues(*command);
+        command != nullptr && command->has(kRepliesWithPush) && !session_.queues(*command);
     if (is_direct && session_.is_muted() && !is_notice) {
       replies_.direct_output().resize(output_size);
     }
@@ -281,12 +281,13 @@ class Connection {
     const std::size_t waiting = replies_.size();
     const std::size_t output_size = replies_.direct_output().size();
     executor_.execute(command, args);
-    Request* begun = replies_.size() > waiting ? &replies_.back() : nullptr;
-    if (begun != nullptr && begun->part != nullptr) begun = &begun->part->whole();
-    if (begun != nullptr && !begun->is_complete) {
-      begun->timer.emplace(command, args, began_us);
+    Request* queued_request = replies_.size() > waiting ? &replies_.back() : nullptr;
+    if (queued_request != nullptr && queued_request->part != nullptr)
+      queued_request = &queued_request->part->parent_request();
+    if (queued_request != nullptr && !queued_request->is_complete) {
+      queued_request->timer.emplace(command, args, began_us);
       ++server_.stats.in_flight;
-      begun->timer->traced = std::exchange(session_.traced, {});
+      queued_request->timer->traced = std::exchange(session_.traced, {});
       // Read the clock again: a read or script may have run for a while on the event loop before it
       // moved to another thread.
       if (command.is_read() || command.has(kScripting)) now_us = server_.now_us();
@@ -294,8 +295,10 @@ class Connection {
     }
     now_us = server_.now_us();
     const std::string_view reply =
-        replies_.empty() ? std::string_view(replies_.direct_output()).substr(output_size)
-                         : std::string_view((begun != nullptr ? *begun : replies_.back()).reply);
+        replies_.empty()
+            ? std::string_view(replies_.direct_output()).substr(output_size)
+            : std::string_view(
+                  (queued_request != nullptr ? *queued_request : replies_.back()).reply);
     count_command(server_, session_, command, now_us - began_us, reply,
                   [&] { return logged_arguments(args); });
     if (!session_.traced) return;
@@ -314,13 +317,13 @@ class Connection {
   }
   // Sends the messages that the client's own command has caused, after that command's reply.
   void send_own_messages() {
-    if (!replies_.empty()) replies_.precedes_messages(replies_.back());
+    if (!replies_.empty()) replies_.order_before_messages(replies_.back());
     for (SharedText& message : own_messages_) replies_.add_message(std::move(message));
     own_messages_.clear();
   }
   // Returns the parser's error text. Adds the responsible setting to "request too large", because
   // the parser does not know about settings.
-  [[nodiscard]] std::string explained(std::string_view parser_error) const {
+  [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;
     return text + ": " +

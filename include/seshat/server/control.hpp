@@ -57,13 +57,13 @@ struct Session {
   bool follows_moved = false;            // cluster client: has sent CLUSTER SLOTS, SHARDS or NODES
   bool is_forwarded = false;             // set by SESHAT.FORWARD: forward instead of MOVED
   std::uint64_t written_groups = 0;      // bit mask of the groups written to, for WAIT
-  bool ends_when_unknown = false;        // client.on_unknown_outcome = "disconnect"
-  TransactionQueue transaction;          // state of MULTI and WATCH
-  bool close_after_reply = false;        // set by QUIT, for example
-  bool awaits_exit = false;              // the client has sent SHUTDOWN
-  std::uint64_t connected_at_ms = 0;     // on the clock of ServerControl::now_ms()
+  bool closes_on_unknown_outcome = false;  // client.on_unknown_outcome = "disconnect"
+  TransactionQueue transaction;            // state of MULTI and WATCH
+  bool close_after_reply = false;          // set by QUIT, for example
+  bool awaits_exit = false;                // the client has sent SHUTDOWN
+  std::uint64_t connected_at_ms = 0;       // on the clock of ServerControl::now_ms()
   std::uint64_t last_active_ms = 0;
-  std::uint64_t told_masters_ms = 0;       // time of the last CLUSTER SLOTS, SHARDS or NODES
+  std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
   std::string_view last_command = "NULL";  // a name from the table of commands
   std::string user{acl::kDefaultUser};
   std::uint64_t user_id = 0;                       // Account::id
@@ -92,7 +92,7 @@ struct Session {
   [[nodiscard]] bool is_muted() const { return replies_off || skips_reply; }
   // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
   // replies, so it may send only subscription commands, PING, QUIT and RESET.
-  [[nodiscard]] bool only_listens() const {
+  [[nodiscard]] bool is_resp2_subscriber() const {
     return subscriber.has_any() && protocol == resp::Protocol::kResp2;
   }
 };
@@ -109,7 +109,7 @@ class ServerControl {
   Subscriptions subscriptions;
   TrackedKeys tracked_keys;             // keys that clients cache (CLIENT TRACKING)
   MasterChanges master_changes;         // leader changes, for clients of Redis Sentinel
-  const Logger* clients_log = nullptr;  // used by note_limit() and audit()
+  const Logger* clients_log = nullptr;  // used by record_limit_error() and audit()
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
@@ -158,7 +158,8 @@ class ServerControl {
     for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
   }
   // Counts and logs an error if a limit has caused it, because many libraries hide such errors.
-  void note_limit(const Session& session, std::string_view command, std::string_view error) {
+  void record_limit_error(const Session& session, std::string_view command,
+                          std::string_view error) {
     constexpr std::size_t kLongestErrorBytes = 256;
     for (auto& [setting, count] : stats.limit_refusals) {
       if (error.substr(0, kLongestErrorBytes).find(setting) == error.npos ||
@@ -223,12 +224,12 @@ class ServerControl {
   [[nodiscard]] virtual bool may_publish() const { return true; }
   // Returns whether the other nodes send their Pub/Sub messages to this node. If not, asks them to,
   // and retries the waiting requests once they do.
-  [[nodiscard]] virtual bool hear_other_nodes() = 0;
+  [[nodiscard]] virtual bool subscribe_to_other_nodes() = 0;
   using Answers = std::vector<std::string>;
   // Sends an RPC to pubsub_commands::answer() on the other nodes. Calls `done` with the answers
   // that arrive within a second, possibly before returning.
-  virtual void ask_other_nodes(const std::string& /*rpc*/,
-                               const std::function<void(const Answers&)>& done) {
+  virtual void query_other_nodes(const std::string& /*rpc*/,
+                                 const std::function<void(const Answers&)>& done) {
     done({});
   }
 };
@@ -238,9 +239,9 @@ template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
 // Flags that many local commands have.
-inline constexpr std::uint32_t kAnytime = kNoScript | kLoading | kStale;
-inline constexpr std::uint32_t kAbout = kLoading | kStale | kAboutConnection;
-inline constexpr std::uint32_t kOperator = kAdmin | kLoading | kStale;
+inline constexpr std::uint32_t kAnyStateFlags = kNoScript | kLoading | kStale;
+inline constexpr std::uint32_t kConnectionFlags = kLoading | kStale | kConnectionCategory;
+inline constexpr std::uint32_t kOperatorFlags = kAdmin | kLoading | kStale;
 
 // Returns `argument` in quotes and truncated, for use in an error text.
 [[nodiscard]] inline std::string shown(std::string_view argument) {

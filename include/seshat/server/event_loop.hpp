@@ -149,14 +149,14 @@ class EventLoop {
  private:
   // Takes the lock and begins an iteration on the loop's thread, unless it is in one already.
   void enter() {
-    if (is_inside_) return;
+    if (is_loop_thread_iterating_) return;
     lock_.lock();
-    is_inside_ = true;
+    is_loop_thread_iterating_ = true;
     begin();
   }
   void leave() {
     end();
-    is_inside_ = false;
+    is_loop_thread_iterating_ = false;
     if (lock_.unlock()) run_or_wake();
   }
   // Records the start time of an iteration. Any thread that holds the lock may call it.
@@ -174,7 +174,7 @@ class EventLoop {
     if (!is_idle() || owner_.tick_interval_ms() >= tick_interval_ms_) return;
     // The owner is no longer idle, so the tick timer must fire earlier. Only the loop's thread may
     // reset the timer, because it may be waiting for it.
-    if (is_inside_) return schedule_tick();
+    if (is_loop_thread_iterating_) return schedule_tick();
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
   }
@@ -184,7 +184,7 @@ class EventLoop {
   void tick() {
     ticked_at_ = Clock::now();
     owner_.tick();
-    if (is_inside_) schedule_tick();
+    if (is_loop_thread_iterating_) schedule_tick();
   }
   void schedule_tick() {
     tick_interval_ms_ = owner_.tick_interval_ms();
@@ -203,7 +203,7 @@ class EventLoop {
   asio::io_context io_{1};
   CombiningLock<> lock_;  // held during an iteration
   const SocketWatch* watch_ = nullptr;
-  bool is_inside_ = false;
+  bool is_loop_thread_iterating_ = false;
   bool is_running_ = false;
   std::uint64_t now_ms_ = 0;
   Clock::time_point began_at_;
@@ -230,8 +230,8 @@ class LoopTimer {
   // (BLPOP, CLIENT PAUSE) and could overflow the clock.
   template <class Callback>
   void start(std::chrono::milliseconds delay, Callback callback) {
-    constexpr std::chrono::milliseconds kLongest = std::chrono::hours(24 * 365 * 100);
-    start_at(EventLoop::Clock::now() + std::min(delay, kLongest), std::move(callback));
+    constexpr std::chrono::milliseconds kMaxDelay = std::chrono::hours(24 * 365 * 100);
+    start_at(EventLoop::Clock::now() + std::min(delay, kMaxDelay), std::move(callback));
   }
   void stop() { timer_.cancel(); }
   [[nodiscard]] EventLoop::Clock::time_point expiry() const { return timer_.expiry(); }

@@ -58,7 +58,7 @@ struct HttpPort {
 
   Result<HttpPort> opened = open_at(address->port, config.admin.advertise_http_addr);
   if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
-  for (int i = 1; i < kPortsToTry && config.admin.may_move(); ++i) {
+  for (int i = 1; i < kPortsToTry && config.admin.may_change_port(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
     // Skip this node's other ports. They are bound but not listening yet, so the OS would let the
     // endpoint bind them, too.

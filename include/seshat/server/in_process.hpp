@@ -99,7 +99,9 @@ class InProcessClients final : private ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
   [[nodiscard]] ServerControl& control() override { return server_.control(); }
   [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
-  void wants_attention(std::uint64_t connection_id) override { ready_.push_back(connection_id); }
+  void schedule_connection(std::uint64_t connection_id) override {
+    ready_.push_back(connection_id);
+  }
   void renew_users() override { server_.renew_users(); }
   [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
 

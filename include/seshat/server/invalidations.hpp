@@ -38,7 +38,7 @@ class Invalidations {
     // Returns the client's connection, or null if the client has disconnected.
     [[nodiscard]] virtual Connection* connection_of(std::uint64_t client) = 0;
     // Tells the server that the client's connection has output to send.
-    virtual void wants_attention(std::uint64_t client) = 0;
+    virtual void schedule_connection(std::uint64_t client) = 0;
     // Wraps `text` so that several clients can send it without copies.
     [[nodiscard]] virtual SharedText shared(std::string text) = 0;
 
@@ -56,7 +56,7 @@ class Invalidations {
     if (tracked_.clients().empty()) {
       tracked_.forget_writers();
       tracked_.forget_all();
-      layout_ = store.routing().layout();
+      map_epoch_ = store.routing().layout();
       tracked_.uncacheable.clear();
       if (tracked_.awaits_reports) return;
       for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
@@ -64,36 +64,37 @@ class Invalidations {
     }
     // Keys may have moved to a shard that has not reported its changes so far.
     const auto reports = [&](GroupId shard) { return store.reports().report_changed_keys(shard); };
-    if (layout_ != store.routing().layout() && std::ranges::all_of(shards, reports)) {
-      layout_ = store.routing().layout();
-      tell_all();
+    if (map_epoch_ != store.routing().layout() && std::ranges::all_of(shards, reports)) {
+      map_epoch_ = store.routing().layout();
+      invalidate_all();
     }
     for (const GroupId shard : shards)
-      tell_changes(shard, store.reports().take_changed_keys(shard));
+      invalidate_changed(shard, store.reports().take_changed_keys(shard));
     tracked_.forget_writers();
-    for (const auto& [client, key] : std::exchange(kept_, {})) tracked_.remember(client, key);
-    if (!tracked_.uncacheable.empty()) tell_uncacheable();
+    for (const auto& [client, key] : std::exchange(still_cached_, {}))
+      tracked_.remember(client, key);
+    if (!tracked_.uncacheable.empty()) invalidate_uncacheable();
   }
 
  private:
   // One invalidation message in both encodings: RESP3 push and RESP2 channel message. Each is null
   // until a client needs it.
-  using Texts = std::array<SharedText, 2>;
+  using EncodedMessages = std::array<SharedText, 2>;
 
-  void tell_changes(GroupId shard, const ChangedKeys& changed) {
-    const auto tell_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
-      tell(shard, stale, ids);
+  void invalidate_changed(GroupId shard, const ChangedKeys& changed) {
+    const auto notify_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
+      send_invalidation(shard, stale, ids);
     };
     if (changed.has_all()) {
-      tell_all();
+      invalidate_all();
     } else if (!changed.empty()) {
-      tracked_.forget(changed, tell_clients);
+      tracked_.forget(changed, notify_clients);
     }
-    tracked_.make_room(tell_clients);
+    tracked_.make_room(notify_clients);
   }
-  void tell_all() {
+  void invalidate_all() {
     tracked_.forget_all();
-    Texts texts;
+    EncodedMessages texts;
     for (const std::uint64_t id : tracked_.clients()) {
       Connection* const client = host_.connection_of(id);
       if (client != nullptr) send(*client, nullptr, texts);
@@ -101,22 +102,22 @@ class Invalidations {
   }
   // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips clients that have
   // turned tracking off, or switched BCAST, since they read the keys.
-  void tell(GroupId group, const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
+  void send_invalidation(GroupId group, const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
     using Mode = ClientTracking::Mode;
-    Texts texts;
+    EncodedMessages texts;
     for (const std::uint64_t id : ids) {
       Connection* const client = host_.connection_of(id);
       if (client == nullptr) continue;
       const ClientTracking& tracking = client->session().tracking;
       if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale.by_prefix) continue;
       const StaleKeys others =
-          tracking.skips_own ? changed_by_others(group, stale, id) : StaleKeys{};
-      if (!tracking.skips_own || others.keys.size() == stale.keys.size()) {
+          tracking.skips_own_writes ? changed_by_others(group, stale, id) : StaleKeys{};
+      if (!tracking.skips_own_writes || others.keys.size() == stale.keys.size()) {
         send(*client, &stale, texts);
         continue;
       }
-      if (!stale.by_prefix) kept_.emplace_back(id, stale.keys.front().first);
-      Texts own_texts;
+      if (!stale.by_prefix) still_cached_.emplace_back(id, stale.keys.front().first);
+      EncodedMessages own_texts;
       if (!others.keys.empty()) send(*client, &others, own_texts);
     }
   }
@@ -130,15 +131,15 @@ class Invalidations {
   }
   // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
   // keys. With RESP2, only a target that has subscribed to a channel can receive the message.
-  void send(Connection& client, const StaleKeys* stale, Texts& texts) {
+  void send(Connection& client, const StaleKeys* stale, EncodedMessages& texts) {
     const std::uint64_t redirect = client.session().tracking.redirect;
-    Connection* const to = redirect == 0 ? &client : host_.connection_of(redirect);
-    if (to == nullptr) {
-      client.lose_redirect();
-      return host_.wants_attention(client.session().id);
+    Connection* const receiver = redirect == 0 ? &client : host_.connection_of(redirect);
+    if (receiver == nullptr) {
+      client.mark_redirect_broken();
+      return host_.schedule_connection(client.session().id);
     }
-    const bool is_push = to->session().protocol == resp::Protocol::kResp3;
-    const bool listens = redirect != 0 && to->session().subscriber.has_any();
+    const bool is_push = receiver->session().protocol == resp::Protocol::kResp3;
+    const bool listens = redirect != 0 && receiver->session().subscriber.has_any();
     if (!is_push && !listens) return;
     SharedText& text = texts[is_push ? 0 : 1];
     if (!text) {
@@ -147,49 +148,50 @@ class Invalidations {
     }
     // Hold a redirected message until the client's pending requests are answered. Do not wait for a
     // blocked request, which may never end.
-    const bool is_early = redirect != 0 && !client.idle() && !client.waits_for_keys();
-    if (is_early) return held_.push_back({client.session().id, client.begun(), redirect, text});
-    to->send_message(text);
-    host_.wants_attention(to->session().id);
+    const bool must_hold = redirect != 0 && !client.idle() && !client.waits_for_keys();
+    if (must_hold)
+      return held_.push_back({client.session().id, client.requests_begun(), redirect, text});
+    receiver->send_message(text);
+    host_.schedule_connection(receiver->session().id);
   }
   void send_held() {
-    std::erase_if(held_, [this](const Held& held) {
+    std::erase_if(held_, [this](const HeldMessage& held) {
       const Connection* const client = host_.connection_of(held.client);
-      const bool is_early =
-          client != nullptr && client->answered() < held.after && !client->waits_for_keys();
-      if (is_early) return false;
-      Connection* const to = host_.connection_of(held.to);
-      if (to != nullptr) {
-        to->send_message(held.text);
-        host_.wants_attention(held.to);
+      const bool must_hold = client != nullptr && client->answered() < held.after_requests &&
+                             !client->waits_for_keys();
+      if (must_hold) return false;
+      Connection* const receiver = host_.connection_of(held.receiver);
+      if (receiver != nullptr) {
+        receiver->send_message(held.text);
+        host_.schedule_connection(held.receiver);
       }
       return true;
     });
   }
-  void tell_uncacheable() {
+  void invalidate_uncacheable() {
     for (const auto& [id, key] : std::exchange(tracked_.uncacheable, {})) {
       Connection* const client = host_.connection_of(id);
       if (client == nullptr) continue;
       StaleKeys stale;
       if (key) stale.keys.emplace_back(*key, Index{});
-      Texts texts;
+      EncodedMessages texts;
       send(*client, key ? &stale : nullptr, texts);
     }
   }
 
-  struct Held {
-    std::uint64_t client;  // id of the client that caches the keys
-    std::uint64_t after;   // number of the client's requests that must be answered first
-    std::uint64_t to;
+  struct HeldMessage {
+    std::uint64_t client;          // id of the client that caches the keys
+    std::uint64_t after_requests;  // number of the client's requests that must be answered first
+    std::uint64_t receiver;
     SharedText text;
   };
 
   TrackedKeys& tracked_;
   Host& host_;
-  std::uint64_t layout_ = 0;
-  std::vector<Held> held_;
+  std::uint64_t map_epoch_ = 0;
+  std::vector<HeldMessage> held_;
   // Keys that clients have changed themselves (NOLOOP). These clients still cache them.
-  std::vector<std::pair<std::uint64_t, std::string>> kept_;
+  std::vector<std::pair<std::uint64_t, std::string>> still_cached_;
 };
 
 }  // namespace seshat

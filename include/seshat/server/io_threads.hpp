@@ -55,7 +55,7 @@ class IoThread {
   void add_client() { ++clients_; }
   [[nodiscard]] std::size_t clients() const { return clients_; }
 
-  // These queue the ClientSockets operation of the same name. It starts at the next hand_over().
+  // These queue the ClientSockets operation of the same name. It starts at the next submit_tasks().
   void read(ClientPtr client) { add(Task::What::kRead, std::move(client)); }
   void write(ClientPtr client) { add(Task::What::kWrite, std::move(client)); }
   void finish(ClientPtr client) { add(Task::What::kFinish, std::move(client)); }
@@ -64,7 +64,7 @@ class IoThread {
     --clients_;
     add(Task::What::kClose, std::move(client));
   }
-  void hand_over() { tasks_.push_all(added_); }
+  void submit_tasks() { tasks_.push_all(unsubmitted_tasks_); }
 
   // Performs all tasks that need not wait for clients, and ends the thread. Afterwards all events
   // are in the mailbox, and the caller may use the sockets.
@@ -77,19 +77,21 @@ class IoThread {
     ClientPtr client;
   };
 
-  void add(Task::What what, ClientPtr client) { added_.push_back({what, std::move(client)}); }
+  void add(Task::What what, ClientPtr client) {
+    unsubmitted_tasks_.push_back({what, std::move(client)});
+  }
   void run(const std::string& name);
   void perform_tasks() {
-    tasks_.take(taken_);
-    for (Task& task : taken_) perform(task);
-    taken_.clear();
+    tasks_.take(current_tasks_);
+    for (Task& task : current_tasks_) perform(task);
+    current_tasks_.clear();
   }
   void perform(Task& task);
 
   asio::io_context io_{1};
 
   // Used only by the event loop
-  std::vector<Task> added_;
+  std::vector<Task> unsubmitted_tasks_;
   std::size_t clients_ = 0;
 
   // Shared between both threads
@@ -98,8 +100,8 @@ class IoThread {
 
   // Used only by the I/O thread
   ClientSockets sockets_{io_};
-  std::vector<Task> taken_;
-  std::vector<SocketEvent> ended_;
+  std::vector<Task> current_tasks_;
+  std::vector<SocketEvent> completed_events_;
   bool stopping_ = false;
 
   std::thread thread_;
@@ -123,14 +125,14 @@ class IoThreads {
   [[nodiscard]] std::size_t count() const { return threads_.size(); }
   // Picks the I/O thread for a new client, given the current number of `clients`. Returns null if
   // the event loop should handle the socket itself.
-  [[nodiscard]] IoThread* thread_for_next(std::size_t clients) const;
+  [[nodiscard]] IoThread* thread_for_new_client(std::size_t clients) const;
   // Returns the context in which to accept a socket for `thread` (null: the event loop).
   [[nodiscard]] asio::io_context& context(IoThread* thread) {
     return thread != nullptr ? thread->context() : sockets_.context();
   }
 
   // These run the ClientSockets operation of the same name. If the client has an I/O thread, the
-  // operation starts at the next hand_over().
+  // operation starts at the next submit_tasks().
   void read(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->read(client) : sockets_.read(*client);
   }
@@ -153,7 +155,7 @@ class IoThreads {
     socket_events_.clear();
   }
   // Passes the queued tasks to the I/O threads. Call it at the end of each event loop iteration.
-  void hand_over();
+  void submit_tasks();
   // Ends the threads and handles their events. Afterwards the event loop uses all sockets.
   void stop();
   // Ends the threads, and drops their events.
@@ -162,7 +164,7 @@ class IoThreads {
   }
 
  private:
-  // Handles events from the I/O threads, up to the limit for one iteration. hand_over() schedules
+  // Handles events from the I/O threads, up to the limit for one iteration. submit_tasks() schedules
   // the remaining events for the next iteration.
   void handle_thread_events() {
     for (; events_allowed_ > 0; --events_allowed_) {
@@ -200,7 +202,7 @@ inline IoThread::IoThread(std::string name, Mailbox<SocketEvent>& events)
 
 inline void IoThread::stop() {
   if (!thread_.joinable()) return;
-  hand_over();
+  submit_tasks();
   asio::post(io_, [this] { stopping_ = true; });  // runs after perform_tasks()
   thread_.join();
 }
@@ -211,9 +213,9 @@ inline void IoThread::run(const std::string& name) {
   while (!stopping_) {
     io_.run_one();
     if (!sockets_.watch().has_results()) run_ready(io_);
-    sockets_.take(ended_);
-    events_.push_all(ended_);
-    if (sockets_.is_ready()) asio::post(io_, [] {});
+    sockets_.take(completed_events_);
+    events_.push_all(completed_events_);
+    if (sockets_.has_pending_work()) asio::post(io_, [] {});
   }
 }
 
@@ -246,14 +248,14 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
 // Picks the thread with the fewest clients. With a single I/O thread, the event loop keeps half of
 // the sockets, or the two would mostly wait for each other. With more threads it keeps none,
 // because executing requests keeps it busy.
-inline IoThread* IoThreads::thread_for_next(std::size_t clients) const {
-  const auto fewest =
+inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
+  const auto least_loaded =
       std::min_element(threads_.begin(), threads_.end(),
                        [](const auto& a, const auto& b) { return a->clients() < b->clients(); });
-  if (fewest == threads_.end()) return nullptr;
-  const std::size_t theirs = (*fewest)->clients();
-  if (threads_.size() == 1 && clients - theirs <= theirs) return nullptr;
-  return fewest->get();
+  if (least_loaded == threads_.end()) return nullptr;
+  const std::size_t thread_clients = (*least_loaded)->clients();
+  if (threads_.size() == 1 && clients - thread_clients <= thread_clients) return nullptr;
+  return least_loaded->get();
 }
 
 inline bool IoThreads::close(const ClientPtr& client) {
@@ -265,9 +267,9 @@ inline bool IoThreads::close(const ClientPtr& client) {
   return false;
 }
 
-inline void IoThreads::hand_over() {
-  for (const auto& thread : threads_) thread->hand_over();
-  if (sockets_.is_ready()) loop_.run_again();
+inline void IoThreads::submit_tasks() {
+  for (const auto& thread : threads_) thread->submit_tasks();
+  if (sockets_.has_pending_work()) loop_.run_again();
   if (events_allowed_ == 0) loop_.post([this] { handle_thread_events(); });
   events_allowed_ = kMaxHandlersPerIteration;
 }

@@ -9,7 +9,7 @@
 // docs/events.md describes the events. They never contain keys or values.
 //
 // Under load, a node has more events than anyone can look at. Kinds that grow with the load are
-// limited: only the first kMaxOfKind events in each quarter of a second are written. All nodes
+// limited: only the first kMaxEventsPerKind events in each quarter of a second are written. All nodes
 // divide the time of day in the same way, so they show the same entries on their way. Elections,
 // members and snapshots are always complete.
 //
@@ -96,7 +96,7 @@ class LiveEvents final : private EventSink {
   void listen(bool listens, std::uint64_t now_ms) {
     if (listens == writer_.has_value()) return;
     if (!listens) {
-      environment_.node.recorder().pass_on_to(nullptr);
+      environment_.node.recorder().forward_events_to(nullptr);
       environment_.stats.on_answered = {};
       return writer_.reset();
     }
@@ -105,23 +105,23 @@ class LiveEvents final : private EventSink {
     writer_.emplace(
         environment_.id, [&clock] { return EventWriter::Time{wall_clock_us(), clock.now_ms()}; },
         sink);
-    environment_.node.recorder().pass_on_to(&*writer_);
+    environment_.node.recorder().forward_events_to(&*writer_);
     environment_.stats.on_answered = [this](const ServerStats::Answered& request) {
       write_request(request);
     };
     totals_ = totals();
     ticked_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
-    tell_members(topology);
+    update_endpoint_members(topology);
     write_overview(topology, 0);
   }
   void tick(std::uint64_t now_ms) {
-    const std::uint64_t passed_ms = now_ms - ticked_ms_;
-    if (passed_ms < kIntervalMs) return;
+    const std::uint64_t elapsed_ms = now_ms - ticked_ms_;
+    if (elapsed_ms < kIntervalMs) return;
     ticked_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
-    tell_members(topology);
-    if (writer_) write_overview(topology, passed_ms);
+    update_endpoint_members(topology);
+    if (writer_) write_overview(topology, elapsed_ms);
   }
   // Writes the event that announces the end of the process.
   void stop() {
@@ -133,7 +133,7 @@ class LiveEvents final : private EventSink {
   // up to a second apart.
   static constexpr std::uint64_t kIntervalMs = 900;
   static constexpr std::uint64_t kSliceUs = 250'000;
-  static constexpr unsigned kMaxOfKind = 20;  // maximum events of each kind within kSliceUs
+  static constexpr unsigned kMaxEventsPerKind = 20;  // maximum events of each kind within kSliceUs
 
   // Counts of successful requests, and request latencies, since the node started.
   struct Totals {
@@ -147,11 +147,11 @@ class LiveEvents final : private EventSink {
     if (!is_frequent(kind)) return true;
     const std::uint64_t slice = wall_clock_us() / kSliceUs;
     if (std::exchange(slice_, slice) != slice) {
-      seen_ = {};
-      write_left_out();
+      events_in_slice_ = {};
+      write_dropped_count();
     }
-    if (++seen_[static_cast<std::size_t>(kind)] <= kMaxOfKind) return true;
-    ++left_out_;
+    if (++events_in_slice_[static_cast<std::size_t>(kind)] <= kMaxEventsPerKind) return true;
+    ++dropped_events_;
     return false;
   }
   void write(EventKind /*kind*/, std::string_view line) override {
@@ -184,14 +184,14 @@ class LiveEvents final : private EventSink {
     return "ERR";
   }
   // Excludes a read by one of Seshat's own tools from the next statistics event.
-  void note_tool(const ServerStats::Answered& request) {
+  void exclude_tool_request(const ServerStats::Answered& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
     if (request.error.empty()) ++totals_.reads;  // raise the baseline that is subtracted later
     totals_.took.add(request.took_us);
   }
   // Writes the kRequest and kReply events of an answered request. The first is backdated.
   void write_request(const ServerStats::Answered& request) {
-    if (request.client_name.starts_with(kToolPrefix)) return note_tool(request);
+    if (request.client_name.starts_with(kToolPrefix)) return exclude_tool_request(request);
     if (!wants(EventKind::kRequest)) return;
     const std::uint64_t number = next_request_++;
     const std::uint64_t now_us = wall_clock_us();
@@ -213,7 +213,7 @@ class LiveEvents final : private EventSink {
   [[nodiscard]] EventLine line(EventKind kind) const {
     return {wall_clock_us(), {.node = environment_.id}, kind};
   }
-  void tell_members(const Topology& topology) {
+  void update_endpoint_members(const Topology& topology) {
     std::vector<std::string> members;
     for (const ClusterNode& node : topology.nodes) {
       if (!node.http_addr.empty()) members.push_back(node.http_addr);
@@ -223,15 +223,15 @@ class LiveEvents final : private EventSink {
     members_ = members;
     environment_.endpoint.set_members(std::move(members));
   }
-  // Writes the periodic overview: members, Raft states and statistics. `passed_ms` is the time
+  // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
   // since the previous overview, or 0 for the first.
-  void write_overview(const Topology& topology, std::uint64_t passed_ms) {
-    write_left_out();
+  void write_overview(const Topology& topology, std::uint64_t elapsed_ms) {
+    write_dropped_count();
     environment_.endpoint.events().begin_overview();
     write_cluster(topology);
     environment_.node.view().for_each_group(
         [&](GroupId group, const raft::Raft& raft) { writer_->write_state(group, raft); });
-    if (passed_ms != 0) write_figures(passed_ms);
+    if (elapsed_ms != 0) write_statistics(elapsed_ms);
   }
   void write_cluster(const Topology& topology) {
     std::string nodes = "[";
@@ -269,11 +269,11 @@ class LiveEvents final : private EventSink {
     }
     return json + "]";
   }
-  void write_figures(std::uint64_t passed_ms) {
+  void write_statistics(std::uint64_t elapsed_ms) {
     const Totals before = std::exchange(totals_, totals());
     // After CONFIG RESETSTAT, the totals start at 0 again.
     const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
-      return (now < then ? now : now - then) * 1000 / passed_ms;
+      return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };
     const Histogram took = totals_.took.since(before.took);
     EventLine line = this->line(EventKind::kFigures);
@@ -296,9 +296,9 @@ class LiveEvents final : private EventSink {
     if (metrics.is_primary) return "primary";
     return metrics.has_copy ? "replica" : "no copy";
   }
-  void write_left_out() {
-    if (left_out_ == 0) return;
-    const std::uint64_t count = std::exchange(left_out_, 0);
+  void write_dropped_count() {
+    if (dropped_events_ == 0) return;
+    const std::uint64_t count = std::exchange(dropped_events_, 0);
     write(EventKind::kLeftOut, line(EventKind::kLeftOut).add("count", count).finish());
   }
   [[nodiscard]] Totals totals() const {
@@ -320,9 +320,10 @@ class LiveEvents final : private EventSink {
   Totals totals_;                      // totals at the time of the last statistics event
   std::uint64_t next_request_ = 1;
 
-  std::uint64_t slice_ = 0;                          // the current quarter of a second, since 1970
-  std::array<unsigned, kEventNames.size()> seen_{};  // events of each kind in the current slice
-  std::uint64_t left_out_ = 0;
+  std::uint64_t slice_ = 0;  // the current quarter of a second, since 1970
+  std::array<unsigned, kEventNames.size()>
+      events_in_slice_{};  // events of each kind in the current slice
+  std::uint64_t dropped_events_ = 0;
 };
 
 }  // namespace seshat

@@ -4,7 +4,7 @@
 //
 //   deliver(message) ──> Subscriptions::match() ──> send(message, pattern, clients)
 //        │                        ^
-//        └── is_busy() ──> backlog ── next_turn()
+//        └── is_busy() ──> backlog ── next_iteration()
 //
 // Every message is compared with every pattern. With many or slow patterns, or many messages at
 // once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
@@ -30,7 +30,7 @@ namespace seshat {
 
 class MessageBacklog {
  public:
-  static constexpr std::uint64_t kStepsPerTurn = 4'000'000;
+  static constexpr std::uint64_t kStepsPerIteration = 4'000'000;
   static constexpr std::size_t kMaxBytes = 32 << 20;
 
   // A callback that sends a message to the given clients and returns how many get it. It must not
@@ -41,15 +41,15 @@ class MessageBacklog {
   MessageBacklog(const Subscriptions& subscriptions, Send send)
       : subscriptions_(subscriptions), send_(std::move(send)) {}
 
-  // Returns whether new messages have to wait for next_turn().
-  [[nodiscard]] bool is_busy() const { return steps_ >= kStepsPerTurn || !waiting_.empty(); }
+  // Returns whether new messages have to wait for next_iteration().
+  [[nodiscard]] bool is_busy() const { return steps_ >= kStepsPerIteration || !waiting_.empty(); }
 
   // Sends the message to its subscribers, or queues it while is_busy(). Returns the number of
   // receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver(const PublishedMessage& message) {
     Subscriptions::Search search;
     const std::size_t receivers = is_busy() ? direct_subscribers(message) : send(message, search);
-    if (!search.has_ended) keep(message, std::move(search));
+    if (!search.has_ended) enqueue(message, std::move(search));
     return receivers;
   }
   // Returns the number of receivers that deliver() would report, without sending the message.
@@ -57,16 +57,16 @@ class MessageBacklog {
     if (is_busy()) return direct_subscribers(message);
     Subscriptions::Search search;
     std::size_t receivers = 0;
-    steps_ += subscriptions_.match(message, search, kStepsPerTurn,
+    steps_ += subscriptions_.match(message, search, kStepsPerIteration,
                                    [&](const auto*, const auto& ids) { receivers += ids.size(); });
     return receivers;
   }
 
   // Resets the work budget and delivers queued messages. Call it once per event loop iteration.
-  void next_turn() {
+  void next_iteration() {
     steps_ = 0;
-    while (!waiting_.empty() && steps_ < kStepsPerTurn) {
-      Waiting& next = waiting_.front();
+    while (!waiting_.empty() && steps_ < kStepsPerIteration) {
+      QueuedMessage& next = waiting_.front();
       const PublishedMessage message{next.channel, next.text, next.is_sharded, next.by_tls};
       steps_ += Subscriptions::kStepsToSend;
       (void)send(message, next.search);
@@ -79,7 +79,7 @@ class MessageBacklog {
   [[nodiscard]] std::uint64_t take_lost() { return std::exchange(lost_, 0); }
 
  private:
-  struct Waiting {
+  struct QueuedMessage {
     std::string channel;
     std::string text;
     bool is_sharded;
@@ -88,7 +88,7 @@ class MessageBacklog {
   };
 
   [[nodiscard]] static std::size_t size_of(const PublishedMessage& message) {
-    return sizeof(Waiting) + message.channel.size() + message.text.size();
+    return sizeof(QueuedMessage) + message.channel.size() + message.text.size();
   }
   [[nodiscard]] std::size_t direct_subscribers(const PublishedMessage& message) const {
     return subscriptions_.subscribers(message.kind(), message.channel);
@@ -100,10 +100,10 @@ class MessageBacklog {
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
       receivers += send_(message, pattern, ids);
     };
-    steps_ += subscriptions_.match(message, search, kStepsPerTurn, visit);
+    steps_ += subscriptions_.match(message, search, kStepsPerIteration, visit);
     return receivers;
   }
-  void keep(const PublishedMessage& message, Subscriptions::Search search) {
+  void enqueue(const PublishedMessage& message, Subscriptions::Search search) {
     if (size_bytes_ >= kMaxBytes) {
       ++lost_;
       return;
@@ -115,7 +115,7 @@ class MessageBacklog {
 
   const Subscriptions& subscriptions_;
   const Send send_;
-  std::deque<Waiting> waiting_;
+  std::deque<QueuedMessage> waiting_;
   std::size_t size_bytes_ = 0;
   std::uint64_t steps_ = 0;  // matching steps spent in this iteration
   std::uint64_t lost_ = 0;

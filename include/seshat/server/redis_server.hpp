@@ -101,8 +101,8 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kLastRepliesMs = 500;  // part of the timeout kept for replies
-  static constexpr std::uint64_t kQuietWaitMs = 1000;   // shorter startup waits are not logged
+  static constexpr std::uint64_t kLastRepliesMs = 500;     // part of the timeout kept for replies
+  static constexpr std::uint64_t kMinLoggedWaitMs = 1000;  // shorter startup waits are not logged
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
@@ -135,14 +135,14 @@ class RedisServer final : public Server,
   // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
   // that waited for it continue.
   void note_election() {
-    if (routing().is_known() && layout_ != routing().layout())
-      clients_->use_map(live_, !std::exchange(layout_, routing().layout()));
+    if (routing().is_known() && map_epoch_ != routing().layout())
+      clients_->use_map(live_, !std::exchange(map_epoch_, routing().layout()));
     const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
   void announce_leaders();
   // Disconnects blocked and subscribed clients, which would never notice that the node is cut off.
-  void disconnect_listeners() {
+  void disconnect_passive_clients() {
     Session nobody;
     const std::uint64_t count = kill_sessions(
         [](const Session& each) { return each.is_blocked || each.subscriber.has_any(); }, nobody);
@@ -166,7 +166,7 @@ class RedisServer final : public Server,
   void flush() override;
   void iteration_ended(std::uint64_t duration_us) override {
     stats.longest_iteration_us = std::max(stats.longest_iteration_us, duration_us);
-    if (http_) http_->worked(now_ms());
+    if (http_) http_->record_loop_activity(now_ms());
     if (stats.latency.wants(duration_us)) {
       stats.latency.add("event-loop", wall_us() / 1'000'000, duration_us);
     }
@@ -178,7 +178,7 @@ class RedisServer final : public Server,
   [[nodiscard]] bool is_done() const override {
     if (node_->failure()) return true;
     if (!is_shutting_down) return false;
-    return clock_ms() >= shutdown_deadline_ms_ || (clients_->have_left() && node_->may_stop());
+    return clock_ms() >= shutdown_deadline_ms_ || (clients_->are_drained() && node_->may_stop());
   }
   [[nodiscard]] bool is_stopping() const override {
     return is_shutting_down || node_->failure() || node_->was_removed();
@@ -246,9 +246,11 @@ class RedisServer final : public Server,
     node_->publishing().published_in(group, entry);
   }
   [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
-  [[nodiscard]] bool hear_other_nodes() override { return node_->publishing().ask_for_all(); }
-  void ask_other_nodes(const std::string& rpc,
-                       const std::function<void(const Answers&)>& done) override {
+  [[nodiscard]] bool subscribe_to_other_nodes() override {
+    return node_->publishing().try_resume_all_peers();
+  }
+  void query_other_nodes(const std::string& rpc,
+                         const std::function<void(const Answers&)>& done) override {
     node_->publishing().ask(rpc, done);
   }
 
@@ -267,18 +269,18 @@ class RedisServer final : public Server,
   // Loads the users of client.acl_file. The file is short, so the event loop can read it.
   [[nodiscard]] Result<void> read_own_users() {
     if (config_.client.acl_file.empty()) return {};
-    const Result<OwnUsers> users = read_acl_file(config_.client.acl_file, all_commands());
+    const Result<AclFileUsers> users = read_acl_file(config_.client.acl_file, all_commands());
     if (!users) return users.error();
-    access.users.set_own(*users, all_commands());
+    access.users.set_acl_file_users(*users, all_commands());
     clients_->renew_permissions();
     return {};
   }
-  void allow_clients(std::size_t wanted);
+  void set_client_limit(std::size_t wanted);
   void reload();
   // Switches to new certificates and secrets. Returns the number of changes.
-  std::size_t use_credentials(Credentials now) {
-    if (http_ && now.http != credentials_.http) http_->set_tls(now.http);
-    const std::size_t changes = renew_credentials(logger_, credentials_, std::move(now));
+  std::size_t use_credentials(Credentials reloaded) {
+    if (http_ && reloaded.http != credentials_.http) http_->set_tls(reloaded.http);
+    const std::size_t changes = renew_credentials(logger_, credentials_, std::move(reloaded));
     if (sql_) sql_->set_tls(credentials_.sql_clients);
     node_->set_security(credentials_.peers);
     return changes;
@@ -316,12 +318,12 @@ class RedisServer final : public Server,
   const std::string run_id_ = random_id();  // lets clients detect a restart
   bool accepts_clients_ = false;
   bool was_ready_ = false;
-  std::optional<std::uint64_t> layout_;  // epoch of the shard map that clients_ uses
-  std::string logged_wait_;              // last logged reason why the node is not ready
+  std::optional<std::uint64_t> map_epoch_;  // epoch of the shard map that clients_ uses
+  std::string logged_wait_;                 // last logged reason why the node is not ready
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;
-  RateLimit disconnections_{1};
+  RateLimit disconnect_rate_limit_{1};
   std::optional<CertificateWatch> certificates_;  // set while the loop runs
 };
 
@@ -358,8 +360,8 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
       logger_(logger.with({{"node", config.node.id}})),
       reload_(std::move(reload)),
       credentials_(credentials) {
-  allow_clients(config.limits.max_concurrent_client_connections);
-  if (file_shares(config).store < FileShares::kSafeForStore) {
+  set_client_limit(config.limits.max_concurrent_client_connections);
+  if (file_shares(config).store < FileShares::kSafeStoreFiles) {
     logger_.warn(
         "the limit of open files is too low for the store, which may fail when it has more data: "
         "raise it (ulimit -n, or LimitNOFILE= of the service)",
@@ -483,9 +485,10 @@ inline void RedisServer::flush() {
   note_election();
   const bool may_write = node_->end_write_pause();
   const bool was_busy = backlog_.is_busy();
-  backlog_.next_turn();
+  backlog_.next_iteration();
   const bool has_caught_up = was_busy && !backlog_.is_busy();
-  if (node_->publishing().take_change() || may_write || has_caught_up) clients_->resume_paused();
+  if (node_->publishing().take_all_resumed() || may_write || has_caught_up)
+    clients_->resume_paused();
   clients_->serve();
   node_->end_iteration();  // sent replies may have made room for further requests
   clients_->end_iteration();
@@ -514,7 +517,7 @@ inline void RedisServer::announce_leaders() {
     const MasterChanges::Texts texts = master_changes.new_leader(routing(), shard, *node);
     for (const bool by_tls : {false, true}) {
       for (const std::string& text : by_tls ? texts.tls : texts.plain)
-        (void)backlog_.deliver({kMasterChannel, text, false, by_tls});
+        (void)backlog_.deliver({kSwitchMasterChannel, text, false, by_tls});
     }
   }
 }
@@ -530,7 +533,8 @@ inline void RedisServer::tick() {
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();
-  if (node_->view().is_cut_off() && disconnections_.try_take(now_us())) disconnect_listeners();
+  if (node_->view().is_cut_off() && disconnect_rate_limit_.try_take(now_us()))
+    disconnect_passive_clients();
   if (is_shutting_down) tick_shutdown();
   if (live_events_) live_events_->tick(now_ms());
   accept_clients();
@@ -543,7 +547,7 @@ inline void RedisServer::tick_sql() {
       static_cast<tls::Verify>(config_.client.tls_auth_clients) == tls::Verify::kYes;
   const bool is_restricted = access.needs_password() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access if_open = node_->store().check_users() ? Access::kOpen : Access::kUnknown;
+  const Access if_open = node_->store().has_cluster_users() ? Access::kOpen : Access::kUnknown;
   sql_keys_->tick(is_restricted ? Access::kRestricted : if_open);
   if (awaits_sql_handover_) begin_shutdown();
 }
@@ -579,7 +583,7 @@ inline void RedisServer::report_readiness() {
                                        {"data", config_.node.data_dir}});
   } else {
     if (wait == logged_wait_) return;
-    if (now_ms() < std::max(started_ms_, logged_wait_ms_) + kQuietWaitMs) return;
+    if (now_ms() < std::max(started_ms_, logged_wait_ms_) + kMinLoggedWaitMs) return;
     logged_wait_ = wait;
     logged_wait_ms_ = now_ms();
     logger_.info("not ready yet: waiting for " + wait);
@@ -595,7 +599,7 @@ inline void RedisServer::await_client(ClientListener& listener) {
   const auto accept = [this, &listener](asio::error_code error) {
     if (!listener.acceptor.is_open()) return;
     if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
-    if (!error || ClientListener::is_gone(error)) return await_client(listener);
+    if (!error || ClientListener::is_client_gone(error)) return await_client(listener);
     // Usually the system lacks memory. The next tick tries again.
     logger_.warn("could not accept a client", {{"reason", error.message()}});
     listener.is_accepting = false;
@@ -677,7 +681,7 @@ inline void RedisServer::use_settings() {
 }
 
 // Sets the connection limit to `wanted`, or lower if there are too few file descriptors.
-inline void RedisServer::allow_clients(std::size_t wanted) {
+inline void RedisServer::set_client_limit(std::size_t wanted) {
   const std::size_t allowed = clients_ ? clients_->max_clients() : 0;
   const std::size_t possible = wanted > allowed ? reserve_files(config_, wanted) : wanted;
   if (possible < wanted) {
@@ -689,27 +693,28 @@ inline void RedisServer::allow_clients(std::size_t wanted) {
 
 inline void RedisServer::reload() {
   systemd::notify_reloading();
-  Settings now = reload_();  // outside of an iteration, because it reads files
+  Settings reloaded = reload_();  // outside of an iteration, because it reads files
   loop_.bind([&] {
-    const CommandLine& line = now.line;
+    const CommandLine& line = reloaded.line;
     for (const Problem& problem : line.problems) {
       logger_.error("the new configuration is invalid; nothing was changed",
                     {{"reason", problem.text()}});
     }
     if (!line.problems.empty()) return;
     for (const Problem& warning : line.warnings) logger_.warn(warning.text());
-    ReadAgain read = read_again(config_, last_read_, line.config, std::move(live_));
+    ReloadResult read = merge_reloaded(config_, last_read_, line.config, std::move(live_));
     last_read_ = line.config;
     live_ = std::move(read.live);
     log_changes(logger_, live_, read);
-    allow_clients(live_.limits.max_concurrent_client_connections);
+    set_client_limit(live_.limits.max_concurrent_client_connections);
     use_settings();
     node_->set_dial(live_.cluster.dial);
     if (Result<void> users = read_own_users(); !users) {
       logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
     }
     certificates_->use(live_);
-    const std::size_t changes = read.changed.size() + use_credentials(std::move(now.credentials));
+    const std::size_t changes =
+        read.changed.size() + use_credentials(std::move(reloaded.credentials));
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
     logger_.set_levels(log_levels(live_));
   })();
@@ -722,7 +727,7 @@ inline std::optional<std::string> RedisServer::change_settings(
   std::vector<std::string_view> others;
   if (auto problem = ignored.change(names_and_values, others)) return problem;
   Config changed = live_;
-  if (auto problem = change_live(changed, others)) return problem;
+  if (auto problem = change_live_settings(changed, others)) return problem;
   const std::size_t clients = changed.limits.max_concurrent_client_connections;
   if (clients > clients_->max_clients()) {
     const std::size_t possible = reserve_files(config_, clients);
@@ -782,7 +787,7 @@ Result<std::unique_ptr<Server>> open_server(const Config& config, const Credenti
 template <class>
 Settings load_server_settings(const Arguments& arguments, const Environment& environment) {
   return load_settings(arguments, environment, [](const std::string& path) -> Result<void> {
-    const Result<OwnUsers> users = read_users(path, all_commands());
+    const Result<AclFileUsers> users = read_users(path, all_commands());
     if (!users) return users.error();
     return {};
   });

@@ -12,7 +12,7 @@
 
 namespace seshat {
 
-inline void log_changes(const Logger& logger, const Config& live, const ReadAgain& read) {
+inline void log_changes(const Logger& logger, const Config& live, const ReloadResult& read) {
   for (const config::Key* key : read.changed) {
     const bool is_secret = key->is_secret || key->path == "client.requirepass";
     const config::Value value = key->get(live);
@@ -29,35 +29,36 @@ inline void log_changes(const Logger& logger, const Config& live, const ReadAgai
 
 // Updates `used` with reloaded certificates and secrets, and logs the changes. Returns their
 // number. TLS can't be switched on or off while the node runs.
-inline std::size_t renew_credentials(const Logger& logger, Credentials& used, Credentials now) {
+inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
+                                     Credentials reloaded) {
   std::size_t changes = 0;
   const auto note = [&](bool has_changed, std::string_view what) {
     if (has_changed) logger.info(what);
     changes += has_changed ? 1 : 0;
   };
-  if (used.clients && now.clients && now.clients_hash != used.clients_hash) {
+  if (used.clients && reloaded.clients && reloaded.clients_hash != used.clients_hash) {
     note(true, "new client connections use the new certificate, key and authorities");
-    used.clients = std::move(now.clients);
-    used.clients_hash = now.clients_hash;
+    used.clients = std::move(reloaded.clients);
+    used.clients_hash = reloaded.clients_hash;
   }
-  if (used.sql_clients && now.sql_clients) {
-    used.sql_clients = std::move(now.sql_clients);
+  if (used.sql_clients && reloaded.sql_clients) {
+    used.sql_clients = std::move(reloaded.sql_clients);
   }
-  if (now.http != used.http) {
+  if (reloaded.http != used.http) {
     note(true, "the HTTP endpoint uses the new certificate, key and authorities");
-    used.http = now.http;
+    used.http = reloaded.http;
   }
   PeerSecurity peers = used.peers;
-  peers.secrets = std::move(now.peers.secrets);
+  peers.secrets = std::move(reloaded.peers.secrets);
   note(
       peers.secrets != used.peers.secrets,
       "new connections between nodes use the new secrets: the first one is sent, all are accepted");
-  if (peers.has_tls() && now.peers.has_tls()) {
-    now.peers.secrets = peers.secrets;
-    note(now.peers != peers,
+  if (peers.has_tls() && reloaded.peers.has_tls()) {
+    reloaded.peers.secrets = peers.secrets;
+    note(reloaded.peers != peers,
          "new connections between nodes use the new certificate, key and authorities");
-    peers = std::move(now.peers);
-    used.peers_expire_at_secs = now.peers_expire_at_secs;
+    peers = std::move(reloaded.peers);
+    used.peers_expire_at_secs = reloaded.peers_expire_at_secs;
   }
   used.peers = peers;
   return changes;

@@ -28,14 +28,13 @@
 namespace seshat {
 
 struct QueuedReply {
-  explicit QueuedReply(resp::Protocol of_request) : protocol(of_request) {}
+  explicit QueuedReply(resp::Protocol request_protocol) : protocol(request_protocol) {}
   [[nodiscard]] resp::Writer writer() { return resp::Writer(reply, protocol); }
 
   std::string reply;
   // The protocol at the time of the request. HELLO may change the session's protocol before the
   // reply is written.
-  resp::Protocol
-      protocol;
+  resp::Protocol protocol;
   bool is_complete = false;
   bool is_muted = false;             // CLIENT REPLY suppresses this reply
   bool ends_output = false;          // neither this reply nor any later one is sent
@@ -55,7 +54,7 @@ class ReplyQueue {
   // Output is sent in blocks of about this size.
   static constexpr std::size_t kBlockSizeBytes = 1 << 20;
   // Messages and replies up to this size are copied, so that one block contains many of them.
-  static constexpr std::size_t kCopiedSizeBytes = 16 << 10;
+  static constexpr std::size_t kMaxCopiedBytes = 16 << 10;
 
   [[nodiscard]] bool empty() const { return replies_.empty(); }
   [[nodiscard]] std::size_t size() const { return added_ - answered_; }
@@ -97,15 +96,15 @@ class ReplyQueue {
   }
 
   // ---- Messages
-  // Sends a Pub/Sub message as soon as possible, but after any reply passed to precedes_messages().
+  // Sends a Pub/Sub message as soon as possible, but after any reply passed to order_before_messages().
   void add_message(SharedText message) {
-    if (discards_) return;
-    if (last_notice_ == nullptr) return append_message(std::move(message));
+    if (is_discarding_) return;
+    if (message_barrier_ == nullptr) return append_message(std::move(message));
     shared_bytes_ += message->size();
-    last_notice_->messages.push_back(std::move(message));
+    message_barrier_->messages.push_back(std::move(message));
   }
   // Makes all messages added from now on wait for `reply`, which must be the last in the queue.
-  void precedes_messages(Reply& reply) { last_notice_ = &reply; }
+  void order_before_messages(Reply& reply) { message_barrier_ = &reply; }
 
   // ---- Output
   // Returns the output buffer. While the queue is empty, a reply may be appended to it without
@@ -125,7 +124,7 @@ class ReplyQueue {
   void take_output(std::string& into) {
     into.clear();
     if (blocks_.empty()) return std::swap(into, output_);
-    if (!blocks_.front().shared && blocks_.front().text.size() > kCopiedSizeBytes) {
+    if (!blocks_.front().shared && blocks_.front().text.size() > kMaxCopiedBytes) {
       into = std::move(blocks_.front().text);
       blocks_bytes_ -= into.capacity();
       return blocks_.pop_front();
@@ -136,8 +135,8 @@ class ReplyQueue {
       blocks_bytes_ -= block.shared ? 0 : block.text.capacity();
       shared_bytes_ -= block.shared ? block.shared->size() : 0;
       blocks_.pop_front();
-    } while (!blocks_.empty() && into.size() + output().size() <= kCopiedSizeBytes);
-    if (!blocks_.empty() || into.size() + output_.size() > kCopiedSizeBytes) return;
+    } while (!blocks_.empty() && into.size() + output().size() <= kMaxCopiedBytes);
+    if (!blocks_.empty() || into.size() + output_.size() > kMaxCopiedBytes) return;
     into += output_;
     output_.clear();
   }
@@ -145,7 +144,7 @@ class ReplyQueue {
   // otherwise.
   [[nodiscard]] SharedText take_shared_output() {
     const bool is_long = !blocks_.empty() && blocks_.front().shared &&
-                         blocks_.front().shared->size() > kCopiedSizeBytes;
+                         blocks_.front().shared->size() > kMaxCopiedBytes;
     if (!is_long) return nullptr;
     SharedText message = std::move(blocks_.front().shared);
     shared_bytes_ -= message->size();
@@ -157,7 +156,7 @@ class ReplyQueue {
   }
   // Discards all current and future output. Call it when the client has disconnected.
   void discard() {
-    discards_ = true;
+    is_discarding_ = true;
     blocks_.clear();
     blocks_bytes_ = shared_bytes_ = 0;
     for (const auto& reply : replies_) reply->messages.clear();
@@ -188,27 +187,27 @@ class ReplyQueue {
   void move_to_output() {
     while (!replies_.empty() && replies_.front()->is_complete) {
       Reply& next = *replies_.front();
-      discards_ = discards_ || next.ends_output;
+      is_discarding_ = is_discarding_ || next.ends_output;
       // A large reply is moved instead of copied, if the output is empty.
       const bool is_moved = output_.empty() && next.reply.size() > kBlockSizeBytes;
-      if (is_moved && !discards_) output_.swap(next.reply);
-      if (!is_moved && !discards_) output_ += next.reply;
+      if (is_moved && !is_discarding_) output_.swap(next.reply);
+      if (!is_moved && !is_discarding_) output_ += next.reply;
       reserved_bytes_ -= next.reserved_bytes;
       set_memory(next, 0);
-      if (last_notice_ == &next) last_notice_ = nullptr;
+      if (message_barrier_ == &next) message_barrier_ = nullptr;
       const std::vector<SharedText> messages = std::move(next.messages);
       replies_.pop_front();
       ++answered_;
       for (const SharedText& message : messages) {
         shared_bytes_ -= message->size();
-        if (!discards_) append_message(message);
+        if (!is_discarding_) append_message(message);
       }
     }
   }
   // Appends a message to the output. While little output is waiting, a short message is copied into
   // the current block. Otherwise the message becomes a shared block of its own.
   void append_message(SharedText message) {
-    if (blocks_.empty() && output_.size() + message->size() <= kCopiedSizeBytes) {
+    if (blocks_.empty() && output_.size() + message->size() <= kMaxCopiedBytes) {
       output_ += *message;
       return;
     }
@@ -231,8 +230,8 @@ class ReplyQueue {
   std::size_t blocks_bytes_ = 0;
   std::size_t shared_bytes_ = 0;
   std::string output_;
-  Reply* last_notice_ = nullptr;  // the reply that new messages must wait for, if any
-  bool discards_ = false;
+  Reply* message_barrier_ = nullptr;  // the reply that new messages must wait for, if any
+  bool is_discarding_ = false;
 };
 
 }  // namespace seshat

@@ -48,11 +48,11 @@ class RequestTraces {
   static constexpr std::size_t kMaxPending = 256;
   static constexpr std::uint64_t kMaxPerSecond = 100;
   // How long a trace waits for the responses of slow peers after its request is complete.
-  static constexpr std::uint64_t kPatienceUs = 10'000;
-  static constexpr std::uint64_t kPatienceIfAskedUs = 1'000'000;
+  static constexpr std::uint64_t kPeerTimeoutUs = 10'000;
+  static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
   // The initial delay between checks of a pending trace. The delay doubles, because each check
   // reads all recorded events.
-  static constexpr std::uint64_t kFirstPauseUs = 500;
+  static constexpr std::uint64_t kFirstCheckDelayUs = 500;
 
   // Called with each complete trace.
   std::function<void(const RequestTrace&)> on_complete;
@@ -75,18 +75,18 @@ class RequestTraces {
   [[nodiscard]] std::uint64_t new_id() { return recorder_->new_id(); }
 
   // Decides whether to trace a request, and starts recording if so; end() must then follow. Call it
-  // for each request while is_on(), and whenever a client has asked for a trace. `asked_id` is the
+  // for each request while is_on(), and whenever a client has asked for a trace. `requested_id` is the
   // id from SESHAT.TRACE NEXT, or 0.
-  [[nodiscard]] Traced begin(std::uint64_t asked_id) {
+  [[nodiscard]] Traced begin(std::uint64_t requested_id) {
     const bool is_sample = one_in_ != 0 && ++requests_ % one_in_ == 0;
-    if (asked_id == 0 && !is_sample) {
+    if (requested_id == 0 && !is_sample) {
       if (slower_than_us_ == 0) return {};
       return {new_id(),
               static_cast<std::uint32_t>(std::min<std::uint64_t>(slower_than_us_, UINT32_MAX))};
     }
     recorder_->begin();
-    if (asked_id != 0) return {asked_id, kAnyTime, true};
-    return {new_id(), kAnyTime};
+    if (requested_id != 0) return {requested_id, kAnyDuration, true};
+    return {new_id(), kAnyDuration};
   }
   // Records that a step of the traced request begins.
   void note(const Traced& traced, RequestEvent::Kind kind) {
@@ -94,12 +94,12 @@ class RequestTraces {
   }
   void end(const Traced& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_us - request.began_us;
-    if (traced.min_us != kAnyTime) {
+    if (traced.min_us != kAnyDuration) {
       if (slower_than_us_ == 0 || took_us < slower_than_us_) return recorder_->forget(traced.id);
       recorder_->begin();
     }
     const bool is_full = pending_.size() >= kMaxPending;
-    if (!traced.is_asked && (is_full || !limit_.try_take(request.ended_us))) {
+    if (!traced.is_requested_by_client && (is_full || !limit_.try_take(request.ended_us))) {
       recorder_->forget(traced.id);
       return recorder_->end();
     }
@@ -111,7 +111,9 @@ class RequestTraces {
     pending.trace.group = request.group;
     pending.trace.index = request.index;
     pending.request = request;
-    pending.until_us = request.ended_us + (traced.is_asked ? kPatienceIfAskedUs : kPatienceUs);
+    pending.until_us =
+        request.ended_us +
+        (traced.is_requested_by_client ? kExplicitTracePeerTimeoutUs : kPeerTimeoutUs);
     pending_.push_back(std::move(pending));
   }
 
@@ -123,7 +125,7 @@ class RequestTraces {
     std::erase_if(pending_, [&](Pending& pending) {
       if (now_us < std::min(pending.next_check_us, pending.until_us)) return false;
       const AnsweredRequest& request = pending.request;
-      pending.next_check_us = now_us + std::max(kFirstPauseUs, now_us - request.ended_us);
+      pending.next_check_us = now_us + std::max(kFirstCheckDelayUs, now_us - request.ended_us);
       const RequestTimes times = recorder_->times_of(pending.trace.id, request);
       if (now_us < pending.until_us && !times.all_answered()) return false;
       pending.trace.steps = recorder_->steps_of(request, times);
@@ -147,7 +149,7 @@ class RequestTraces {
 
   // The value of Traced::min_us for traces that are kept however fast the request was: samples, and
   // traces that a client asked for.
-  static constexpr std::uint32_t kAnyTime = 1;
+  static constexpr std::uint32_t kAnyDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;
   std::uint64_t one_in_ = 0;

@@ -73,7 +73,7 @@ class ConnectionHost {
   [[nodiscard]] virtual const kv::Limits& limits() const = 0;
   // Tells the server that the connection has replies to send or can take more requests. The server
   // handles the connection at the end of this iteration of the event loop.
-  virtual void wants_attention(std::uint64_t connection_id) = 0;
+  virtual void schedule_connection(std::uint64_t connection_id) = 0;
   // Returns false if clients use too much memory. Reads should then wait for the next iteration.
   [[nodiscard]] virtual bool has_memory() const { return true; }
   // Returns the maximum size of a reply.
@@ -98,7 +98,7 @@ void count_command(ServerControl& server, const Session& session, const Command&
   }
   if (failed) {
     stats.count_error(reply.substr(1));
-    server.note_limit(session, command.name, reply);
+    server.record_limit_error(session, command.name, reply);
   }
   if (failed && command.has(kScripting) && session.permissions != nullptr) {
     acl_commands::log_script_denial(server, session, command, reply.substr(1));
@@ -139,7 +139,7 @@ class CommandTimer {
  private:
   const Command* command_;
   std::uint64_t began_us_;
-  KeptArguments arguments_;
+  SavedArguments arguments_;
 };
 
 class Request;
@@ -152,7 +152,7 @@ using ScriptTracking = std::optional<std::uint64_t>;
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
 class RequestPart {
  public:
-  [[nodiscard]] virtual Request& whole() const = 0;
+  [[nodiscard]] virtual Request& parent_request() const = 0;
   // Returns whether the sub-request may wait in the connection's queue. If not, it is refused
   // instead, and its parent request waits.
   [[nodiscard]] virtual bool may_be_queued() const { return false; }
@@ -164,9 +164,9 @@ class RequestPart {
 
 // Why a request is in the queue of its connection.
 enum class WaitReason : std::uint8_t {
-  kLeader,  // no leader has accepted the request
-  kGuard,   // a key is locked, or has moved (kv/shards/guard.hpp)
-  kTurn,    // the request would overtake an earlier one
+  kLeader,          // no leader has accepted the request
+  kGuard,           // a key is locked, or has moved (kv/shards/guard.hpp)
+  kEarlierRequest,  // the request would overtake an earlier one
 };
 
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
@@ -197,11 +197,11 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] std::uint64_t waited_ms() const;
   // Returns the request's position among those of its connection. A sub-request has the position of
   // its parent.
-  [[nodiscard]] std::uint64_t turn() const {
-    return part != nullptr ? part->whole().turn() : number_;
+  [[nodiscard]] std::uint64_t sequence_number() const {
+    return part != nullptr ? part->parent_request().sequence_number() : number_;
   }
   // Releases what the request holds. Requests::finish() calls it before it completes the reply.
-  virtual void ending() {}
+  virtual void on_finish() {}
 
   // ---- For requests that may wait for keys, see WaitingRequest
   [[nodiscard]] virtual bool may_wait() const { return false; }
@@ -255,10 +255,10 @@ class Request : public Waiter, public QueuedReply {
 
   State state_ = State::kRunning;
   bool runs_alone_ = false;
-  bool delays_later_ = false;        // see Requests::delay_later()
-  std::optional<Wait> wait_;         // the current or most recent wait in the queue
-  std::uint64_t number_ = 0;         // position among the requests of the connection
-  std::size_t reserved_values_ = 0;  // number of stored values that the reply may contain
+  bool delays_later_requests_ = false;  // see Requests::delay_later_requests()
+  std::optional<Wait> wait_;            // the current or most recent wait in the queue
+  std::uint64_t number_ = 0;            // position among the requests of the connection
+  std::size_t reserved_values_ = 0;     // number of stored values that the reply may contain
 };
 
 // Estimates how many bytes to reserve for each stored value in a reply, before its size is known.
@@ -266,57 +266,57 @@ class Request : public Waiter, public QueuedReply {
 // estimate follows the client's recent replies: it grows at once, and halves with each smaller
 // reply, down to 1/32 of the maximum. The values in flight thus take at most 32 times
 // ReplyQueue::kMaxReservedBytes, which is half of the usual limit for a client's replies.
-class ValueRoom {
+class ValueSizeEstimate {
  public:
-  explicit ValueRoom(std::size_t largest_bytes)
-      : largest_bytes_(largest_bytes), room_bytes_(largest_bytes) {}
-  [[nodiscard]] std::size_t bytes() const { return room_bytes_; }
+  explicit ValueSizeEstimate(std::size_t largest_bytes)
+      : largest_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
+  [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
   void learn(std::size_t reply_bytes, std::size_t values) {
     const std::size_t least_bytes =
-        std::min(largest_bytes_, std::max(kUsualBytes, largest_bytes_ / 32));
-    room_bytes_ =
-        std::clamp(std::max(reply_bytes / values, room_bytes_ / 2), least_bytes, largest_bytes_);
+        std::min(largest_bytes_, std::max(kMinEstimateBytes, largest_bytes_ / 32));
+    estimate_bytes_ = std::clamp(std::max(reply_bytes / values, estimate_bytes_ / 2), least_bytes,
+                                 largest_bytes_);
   }
 
  private:
-  static constexpr std::size_t kUsualBytes = 65'536;
+  static constexpr std::size_t kMinEstimateBytes = 65'536;
   std::size_t largest_bytes_;
-  std::size_t room_bytes_;
+  std::size_t estimate_bytes_;
 };
 
 // Limits how many writes a connection may have in flight, because the writes of other clients wait
 // for them. For writes that may be slow, such as scripts, the limit starts at 1 and grows with each
 // quick one. After any slow write, writes run one at a time until one is quick.
-class SlowWrites {
+class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
     const bool is_simple = command.has(kFast) || command.plain != OperationType::kCommand;
     return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
   }
   [[nodiscard]] bool has_room(const Command& command) const {
-    if (last_was_slow_) return all_ == 0;
-    return under_way_ < most_ || !may_be_slow(command);
+    if (last_was_slow_) return writes_in_flight_ == 0;
+    return maybe_slow_in_flight_ < slow_limit_ || !may_be_slow(command);
   }
   void begin(bool may_be_slow) {
-    ++all_;
-    if (may_be_slow) ++under_way_;
+    ++writes_in_flight_;
+    if (may_be_slow) ++maybe_slow_in_flight_;
   }
   void end(bool may_be_slow) {
-    --all_;
-    if (may_be_slow) --under_way_;
+    --writes_in_flight_;
+    if (may_be_slow) --maybe_slow_in_flight_;
   }
   void learn(bool may_be_slow, bool was_slow) {
     last_was_slow_ = was_slow;
-    if (was_slow) most_ = 1;
-    if (!was_slow && may_be_slow) most_ = std::min(most_ + 1, kMost);
+    if (was_slow) slow_limit_ = 1;
+    if (!was_slow && may_be_slow) slow_limit_ = std::min(slow_limit_ + 1, kMaxSlowLimit);
   }
 
  private:
   // The highest limit. With a lower one, a connection could not saturate a node with short scripts.
-  static constexpr std::size_t kMost = 32;
-  std::size_t all_ = 0;        // all writes in flight
-  std::size_t under_way_ = 0;  // writes in flight that may be slow
-  std::size_t most_ = 1;
+  static constexpr std::size_t kMaxSlowLimit = 32;
+  std::size_t writes_in_flight_ = 0;      // all writes in flight
+  std::size_t maybe_slow_in_flight_ = 0;  // writes in flight that may be slow
+  std::size_t slow_limit_ = 1;
   bool last_was_slow_ = false;
 };
 
@@ -329,7 +329,7 @@ class Requests {
         session(its_session),
         replies(its_replies),
         routing(its_host.store().routing()),
-        value_room_(its_host.limits().max_value_size_bytes) {}
+        value_size_estimate_(its_host.limits().max_value_size_bytes) {}
   Requests(const Requests&) = delete;
   Requests& operator=(const Requests&) = delete;
 
@@ -351,14 +351,14 @@ class Requests {
   // Refuses a request that would have to wait while the node is stopping. If the session is
   // configured for it, closes the connection instead of sending an error, as applications expect.
   void refuse_while_stopping(resp::Writer reply) {
-    if (!session.ends_when_unknown) {
+    if (!session.closes_on_unknown_outcome) {
       return reply.error("CLUSTERDOWN this node is stopping; nothing was done");
     }
     session.close_after_reply = true;
   }
   // Makes the next added request a sub-request, whose reply goes to `part`.
   void begin_part(RequestPart& part) { next_part_ = &part; }
-  [[nodiscard]] std::size_t value_room_bytes() const { return value_room_.bytes(); }
+  [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
   // ---- Routing
   // Finds the group that must execute the command (server/requests/routing.hpp). On failure,
@@ -406,22 +406,22 @@ class Requests {
     if (!queue_.empty()) schedule_queue(std::nullopt);
   }
   [[nodiscard]] bool has_queued_before(const Request& request) const {
-    return !queue_.empty() && queue_.begin()->first < request.turn();
+    return !queue_.empty() && queue_.begin()->first < request.sequence_number();
   }
   // Keeps later requests from starting until `request` is answered.
-  void delay_later(Request& request) {
-    if (!std::exchange(request.delays_later_, true)) ++delaying_;
+  void delay_later_requests(Request& request) {
+    if (!std::exchange(request.delays_later_requests_, true)) ++delaying_requests_;
   }
   // Returns whether the next request must wait for all earlier ones. That is so after
-  // delay_later(), and after a change of the shard map, when a new route could let it overtake
+  // delay_later_requests(), and after a change of the shard map, when a new route could let it overtake
   // them.
   [[nodiscard]] bool must_drain() {
-    if (replies.empty()) layout_ = routing.layout();
-    return delaying_ != 0 || layout_ != routing.layout();
+    if (replies.empty()) map_epoch_ = routing.layout();
+    return delaying_requests_ != 0 || map_epoch_ != routing.layout();
   }
   // Returns whether no earlier request is in flight.
   [[nodiscard]] bool is_first(const Request& request) const {
-    return request.runs_alone() || request.turn() == replies.front().number_;
+    return request.runs_alone() || request.sequence_number() == replies.front().number_;
   }
   // For each group, the index of this connection's last entry that the group's Guard has refused.
   std::map<GroupId, Index> refused_at;
@@ -449,13 +449,13 @@ class Requests {
   // Tracks the keys that a script has read. `report` is its CalledCommands::report().
   void remember_script_keys(ScriptTracking tracking, std::string_view report) {
     if (tracking)
-      host.control().tracked_keys.remember_read(session.id, CalledCommands::keys_in(report),
-                                                *tracking);
+      host.control().tracked_keys.remember_script_reads(session.id, CalledCommands::keys_in(report),
+                                                        *tracking);
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain old
   // values, which the client would keep cached if their invalidation arrived first.
   void keep_before_messages(Request& request) {
-    if (session.tracking.is_on()) replies.precedes_messages(request);
+    if (session.tracking.is_on()) replies.order_before_messages(request);
   }
 
   // ---- The client has stopped sending, or is gone
@@ -485,19 +485,19 @@ class Requests {
   Replies& replies;
   const RoutingTable& routing;
   // Counts of requests in flight. Admission delays some new requests while a count is not 0.
-  std::size_t reads_under_way = 0;
-  std::size_t watches_under_way = 0;  // included in reads_under_way
+  std::size_t reads_in_flight = 0;
+  std::size_t watches_in_flight = 0;  // included in reads_in_flight
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
-  std::size_t selects_under_way = 0;
-  SlowWrites slow_writes;
+  std::size_t session_changes_in_flight = 0;
+  SlowWriteLimiter slow_writes;
   std::string_view remote_permissions;  // for a remote read: the client's ACL permissions
   Request* blocked = nullptr;           // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
 
  private:
-  using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::turn()
+  using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
   // How long a request waits for a leader, not counting the time of elections. Each attempt counts
   // as kAttemptMs, however long it takes.
@@ -520,17 +520,17 @@ class Requests {
   void note_executed(const Request& request) {
     if (&request == &replies.front()) return;  // the usual case: it has overtaken nothing
     std::uint64_t& last = last_executed_[request.route.group];
-    last = std::max(last, request.turn());
+    last = std::max(last, request.sequence_number());
   }
 
   RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
-  // For each group, the highest turn() of an executed request; see refuse_overtaken().
+  // For each group, the highest sequence_number() of an executed request; see refuse_overtaken().
   std::map<GroupId, std::uint64_t> last_executed_;
-  ValueRoom value_room_;
+  ValueSizeEstimate value_size_estimate_;
   Queue queue_;
-  std::size_t delaying_ = 0;
-  std::uint64_t layout_ = 0;  // epoch of the shard map that routed the requests in flight
+  std::size_t delaying_requests_ = 0;
+  std::uint64_t map_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
   std::uint64_t restarted_ms_ = 0;
   bool has_new_in_queue_ = false;  // if set, serve_queue() restarts only the first request
   bool is_queue_scheduled_ = false;
@@ -556,10 +556,10 @@ inline void Request::refuse(Refusal refusal) {
   writer().error(requests.refusal_text(route, refusal));
   refused = refusal;
   // A client that can't be redirected connects to another node when its connection has ended.
-  const bool must_move =
+  const bool must_reconnect =
       refusal == Refusal::kNotLeader && host.control().is_shutting_down && requests.forwards(route);
   const bool ends_connection =
-      (leaves_outcome_open(refusal) || must_move) && session.ends_when_unknown;
+      (is_outcome_unknown(refusal) || must_reconnect) && session.closes_on_unknown_outcome;
   // Act as if the connection had broken before this reply. Earlier replies are still sent.
   if (ends_connection) ends_output = session.close_after_reply = true;
   Requests& all = requests;
@@ -574,7 +574,7 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
                     Arguments&&... arguments) {
   Type& request =
       replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
-                  reserved_bytes + values * value_room_.bytes());
+                  reserved_bytes + values * value_size_estimate_.bytes());
   request.number_ = replies.added();
   request.reserved_values_ = values;
   request.is_muted = session.is_muted();
@@ -584,8 +584,8 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
 
 inline void Requests::finish(Request& request) {
   raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
-  request.ending();
-  if (request.delays_later_) --delaying_;
+  request.on_finish();
+  if (request.delays_later_requests_) --delaying_requests_;
   serve_queue_soon();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
   if (was_for_group && request.refused != Refusal::kNotLeader && request.refused != Refusal::kRetry)
@@ -600,18 +600,18 @@ inline void Requests::finish(Request& request) {
     }
   }
   if (request.reserved_values_ != 0) {
-    value_room_.learn(request.reply.size(), request.reserved_values_);
+    value_size_estimate_.learn(request.reply.size(), request.reserved_values_);
   }
   if (RequestPart* const part = request.part) {
     // The parent precedes this sub-request in the reply queue, so complete() deletes neither.
-    part->whole().ends_output = part->whole().ends_output || request.ends_output;
+    part->parent_request().ends_output = part->parent_request().ends_output || request.ends_output;
     std::string reply = std::exchange(request.reply, {});
     const std::optional<Refusal> refusal = request.refused;
     replies.complete(request);
     return part->done(std::move(reply), refusal);
   }
   replies.complete(request);
-  host.wants_attention(session.id);
+  host.schedule_connection(session.id);
 }
 
 template <class Write>
@@ -621,7 +621,7 @@ void Requests::reply_at_once(Write write, bool is_notice) {
   write(request.reply);
   // Check for muting again, because `write` may have executed CLIENT REPLY.
   request.is_muted = session.is_muted() && !is_notice;
-  if (is_notice) replies.precedes_messages(request);
+  if (is_notice) replies.order_before_messages(request);
   finish(request);
 }
 
@@ -692,9 +692,9 @@ inline bool Requests::enqueue(Request& request, WaitReason reason) {
   const bool would_fail_again = request.runs_alone() && request.route.layout == routing.layout();
   request.wait_ = {reason, since_ms, deadline_ms};
   request.set_state(Request::State::kQueued);
-  queue_[request.turn()] = &request;
+  queue_[request.sequence_number()] = &request;
   has_new_in_queue_ = true;
-  delay_later(request);
+  delay_later_requests(request);
   schedule_queue(would_fail_again ? std::optional(request.route.group) : std::nullopt);
   return true;
 }
@@ -726,14 +726,14 @@ inline void Requests::serve_queue() {
 // Returns whether a request for a group or for keys is running. A request that has blocked does not
 // count, because it may never end.
 inline bool Requests::has_in_flight() {
-  bool has = false;
+  bool found = false;
   replies.for_each([&](const Request& other) {
     if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
         other.has_waited())
       return;
-    has = has || other.route.group != kSystemGroup || other.command->is_about_keys();
+    found = found || other.route.group != kSystemGroup || other.command->accesses_keys();
   });
-  return has;
+  return found;
 }
 
 // Refuses queued writes that a later request has overtaken, because a retry would reorder them.
@@ -753,12 +753,12 @@ inline void Requests::refuse_overtaken() {
 
 inline bool Requests::wait_for_election() {
   const Request& first = *queue_.begin()->second;
-  const auto elects = [this](GroupId group) { return host.store().awaits_leader(group); };
+  const auto is_electing = [this](GroupId group) { return host.store().awaits_leader(group); };
   if (first.wait_->reason != WaitReason::kLeader || !host.control().access.awaits_leader ||
-      !first.route.any_group(elects))
+      !first.route.any_group(is_electing))
     return false;
   const std::uint64_t deadline_ms = host.control().now_ms() + kLeaderWaitMs;
-  for (const auto& [turn, request] : queue_) {
+  for (const auto& [sequence_number, request] : queue_) {
     if (request->wait_->reason == WaitReason::kLeader) request->wait_->deadline_ms = deadline_ms;
   }
   schedule_queue(first.route.group);

@@ -38,17 +38,17 @@ namespace seshat {
 
 // The arguments of a request in flight, saved in case it turns out to be slow. Few requests are
 // slow, so this only copies bytes, and needs no allocation for a short request.
-class KeptArguments {
+class SavedArguments {
  public:
-  explicit KeptArguments(std::span<const std::string_view> args);
+  explicit SavedArguments(std::span<const std::string_view> args);
   // Returns the saved arguments in the format of logged_arguments().
   [[nodiscard]] std::vector<std::string> logged() const;
 
  private:
-  // The size and the first bytes of each argument. They are in `few_` if they fit, or else in
-  // `many_`.
-  std::array<char, 256> few_;
-  std::string many_;
+  // The size and the first bytes of each argument. They are in `inline_bytes_` if they fit, or else in
+  // `heap_bytes_`.
+  std::array<char, 256> inline_bytes_;
+  std::string heap_bytes_;
   std::size_t count_;
 };
 
@@ -60,7 +60,7 @@ class SlowLog {
     std::uint64_t took_us = 0;
     std::vector<std::string> arguments;
     std::string address;  // the client's address
-    std::string name;  // the client's name
+    std::string name;     // the client's name
   };
 
   std::int64_t slower_than_us = 10'000;  // 0: every command; negative: none
@@ -108,14 +108,14 @@ class LatencyMonitor {
   // Records a latency sample. `event` must be one of a few fixed names.
   void add(std::string_view event, std::uint64_t at_secs, std::uint64_t took_us) {
     const std::uint64_t took_ms = took_us / 1000;
-    Event& of = events_[std::string(event)];
-    of.max_ms = std::max(of.max_ms, took_ms);
-    if (!of.samples.empty() && of.samples.back().at_secs == at_secs) {
-      of.samples.back().took_ms = std::max(of.samples.back().took_ms, took_ms);
+    Event& history = events_[std::string(event)];
+    history.max_ms = std::max(history.max_ms, took_ms);
+    if (!history.samples.empty() && history.samples.back().at_secs == at_secs) {
+      history.samples.back().took_ms = std::max(history.samples.back().took_ms, took_ms);
       return;
     }
-    of.samples.push_back({at_secs, took_ms});
-    if (of.samples.size() > kMaxSamples) of.samples.pop_front();
+    history.samples.push_back({at_secs, took_ms});
+    if (history.samples.size() > kMaxSamples) history.samples.pop_front();
   }
   // Deletes the samples of `event`. Returns whether there were any.
   bool forget(std::string_view event) { return events_.erase(std::string(event)) != 0; }
@@ -154,7 +154,7 @@ class Monitor {
             std::uint32_t database = 0) {
     last_us_ = wall_us;
     if (lines_.size() >= kMaxLinesBytes) {
-      ++left_out_;
+      ++dropped_lines_;
       return;
     }
     monitor_detail::append_origin(lines_, wall_us, address, database);
@@ -167,7 +167,7 @@ class Monitor {
   // Adds a line for a command that a script has called. In `arguments`, each argument is already
   // quoted and preceded by a space.
   void show_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
-    if (lines_.size() >= kMaxLinesBytes) return (void)++left_out_;
+    if (lines_.size() >= kMaxLinesBytes) return (void)++dropped_lines_;
     monitor_detail::append_origin(lines_, wall_us, "lua", database);
     lines_.append(arguments).append("\r\n");
   }
@@ -175,9 +175,10 @@ class Monitor {
   // Returns the lines since the last call, as complete replies. The count of dropped lines is
   // formatted like a request, because clients parse each line.
   [[nodiscard]] std::string take_lines() {
-    if (left_out_ > 0) {
+    if (dropped_lines_ > 0) {
       monitor_detail::append_origin(lines_, last_us_, "127.0.0.1:0");
-      lines_ += " \"... (" + std::to_string(std::exchange(left_out_, 0)) + " more requests)\"\r\n";
+      lines_ +=
+          " \"... (" + std::to_string(std::exchange(dropped_lines_, 0)) + " more requests)\"\r\n";
     }
     return std::exchange(lines_, std::string());
   }
@@ -185,7 +186,7 @@ class Monitor {
  private:
   std::string lines_;
   std::uint64_t last_us_ = 0;
-  std::uint64_t left_out_ = 0;
+  std::uint64_t dropped_lines_ = 0;
 };
 
 // =================================================================================================
@@ -198,8 +199,8 @@ inline constexpr std::size_t kMaxArguments = 32;
 inline constexpr std::size_t kMaxArgumentSizeBytes = 128;
 inline constexpr std::string_view kRedacted = "(redacted)";
 
-inline bool is_named(std::span<const std::string_view> args, std::size_t index,
-                     std::string_view name) {
+inline bool argument_equals(std::span<const std::string_view> args, std::size_t index,
+                            std::string_view name) {
   return index < args.size() && equals_ignoring_case(args[index], name);
 }
 
@@ -207,14 +208,16 @@ inline bool is_named(std::span<const std::string_view> args, std::size_t index,
 // requirepass.
 inline bool is_secret(std::span<const std::string_view> args, std::size_t index) {
   if (index == 0) return false;
-  if (is_named(args, 0, "auth")) return true;
-  if (is_named(args, 0, "hello")) {
-    return is_named(args, index - 1, "auth") || (index > 1 && is_named(args, index - 2, "auth"));
+  if (argument_equals(args, 0, "auth")) return true;
+  if (argument_equals(args, 0, "hello")) {
+    return argument_equals(args, index - 1, "auth") ||
+           (index > 1 && argument_equals(args, index - 2, "auth"));
   }
-  if (is_named(args, 0, "acl") && is_named(args, 1, "setuser")) return index > 1;
-  if (!is_named(args, 0, "config") || !is_named(args, 1, "set") || index < 3) return false;
-  return is_named(args, index - 1, "requirepass") ||
-         is_named(args, index - 1, "client.requirepass");
+  if (argument_equals(args, 0, "acl") && argument_equals(args, 1, "setuser")) return index > 1;
+  if (!argument_equals(args, 0, "config") || !argument_equals(args, 1, "set") || index < 3)
+    return false;
+  return argument_equals(args, index - 1, "requirepass") ||
+         argument_equals(args, index - 1, "client.requirepass");
 }
 
 // Truncates and redacts the arguments of a request that has `count` of them. `args` holds at least
@@ -241,15 +244,16 @@ inline std::vector<std::string> logged_arguments(std::span<const std::string_vie
   return slow_log_detail::logged(args, args.size(), [&](std::size_t i) { return args[i].size(); });
 }
 
-inline KeptArguments::KeptArguments(std::span<const std::string_view> args) : count_(args.size()) {
+inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
+    : count_(args.size()) {
   namespace detail = slow_log_detail;
   args = args.first(std::min(count_, detail::kMaxArguments));
   std::size_t kept_bytes = 0;
   for (const std::string_view arg : args) {
     kept_bytes += sizeof(std::size_t) + std::min(arg.size(), detail::kMaxArgumentSizeBytes);
   }
-  if (kept_bytes > few_.size()) many_.resize(kept_bytes);
-  char* next = many_.empty() ? few_.data() : many_.data();
+  if (kept_bytes > inline_bytes_.size()) heap_bytes_.resize(kept_bytes);
+  char* next = heap_bytes_.empty() ? inline_bytes_.data() : heap_bytes_.data();
   for (const std::string_view arg : args) {
     const std::size_t size_bytes = arg.size();
     std::memcpy(next, &size_bytes, sizeof(size_bytes));
@@ -258,11 +262,11 @@ inline KeptArguments::KeptArguments(std::span<const std::string_view> args) : co
   }
 }
 
-inline std::vector<std::string> KeptArguments::logged() const {
+inline std::vector<std::string> SavedArguments::logged() const {
   namespace detail = slow_log_detail;
   std::vector<std::size_t> sizes(std::min(count_, detail::kMaxArguments));
   std::vector<std::string_view> args;
-  const char* next = many_.empty() ? few_.data() : many_.data();
+  const char* next = heap_bytes_.empty() ? inline_bytes_.data() : heap_bytes_.data();
   for (std::size_t& size_bytes : sizes) {
     std::memcpy(&size_bytes, next, sizeof(size_bytes));
     next += sizeof(size_bytes);

@@ -70,10 +70,10 @@ class AsioWatch {
   // Returns whether take() has results to which running more handlers of the loop would add
   // nothing.
   [[nodiscard]] bool has_results() const { return false; }
-  // Calls tell(WatchedSocket&, Readiness) for each socket that is ready. `tell` must not destroy
+  // Calls on_ready(WatchedSocket&, Readiness) for each socket that is ready. `on_ready` must not destroy
   // any of them.
-  template <class Tell>
-  void take(const Tell& tell);
+  template <class OnReady>
+  void take(const OnReady& on_ready);
 
  private:
   struct Signal {
@@ -83,7 +83,7 @@ class AsioWatch {
 
   asio::io_context& loop_;
   std::vector<Signal> signals_;
-  std::vector<Signal> taken_;
+  std::vector<Signal> taken_signals_;
 };
 
 #if defined(__linux__)
@@ -92,14 +92,14 @@ class AsioWatch {
 class EpollWatch {
  public:
   explicit EpollWatch(asio::io_context& loop);
-  [[nodiscard]] asio::io_context& context() { return still_; }
+  [[nodiscard]] asio::io_context& context() { return idle_context_; }
 
   // Registers the socket on first use. Returns an error if the system can watch no more sockets.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
   void forget(WatchedSocket& socket);
   [[nodiscard]] bool has_results() const { return is_dirty_; }
-  template <class Tell>
-  void take(const Tell& tell);
+  template <class OnReady>
+  void take(const OnReady& on_ready);
 
  private:
   // Wakes the loop once when take() has results.
@@ -109,7 +109,7 @@ class EpollWatch {
   }
 
   // The context of the sockets. It is never run, or each socket would wake it as well.
-  asio::io_context still_{1};
+  asio::io_context idle_context_{1};
   asio::posix::stream_descriptor epoll_;
   bool is_dirty_ = false;
 };
@@ -130,23 +130,25 @@ using SocketWatch = AsioWatch;
 inline asio::error_code AsioWatch::await(WatchedSocket& socket, Awaited what) {
   using Tcp = asio::ip::tcp;
   const auto wait = what == Awaited::kBytes ? Tcp::socket::wait_read : Tcp::socket::wait_write;
-  const auto signal = [this, of = socket.weak_from_this(), what](const asio::error_code& error) {
+  const auto signal = [this, watched = socket.weak_from_this(),
+                       what](const asio::error_code& error) {
     if (error == asio::error::operation_aborted) return;
-    signals_.push_back({of, what});  // also after an error, which the read or write will then find
+    signals_.push_back(
+        {watched, what});  // also after an error, which the read or write will then find
   };
   socket.socket.async_wait(wait, signal);
   return {};
 }
 
-template <class Tell>
-void AsioWatch::take(const Tell& tell) {
-  std::swap(signals_, taken_);
-  for (const auto& [socket, what] : taken_) {
-    const std::shared_ptr<WatchedSocket> of = socket.lock();
+template <class OnReady>
+void AsioWatch::take(const OnReady& on_ready) {
+  std::swap(signals_, taken_signals_);
+  for (const auto& [socket, what] : taken_signals_) {
+    const std::shared_ptr<WatchedSocket> watched = socket.lock();
     const bool has_bytes = what == Awaited::kBytes;
-    if (of) tell(*of, Readiness{.has_bytes = has_bytes, .has_room = !has_bytes});
+    if (watched) on_ready(*watched, Readiness{.has_bytes = has_bytes, .has_room = !has_bytes});
   }
-  taken_.clear();
+  taken_signals_.clear();
 }
 
 #if defined(__linux__)
@@ -177,20 +179,21 @@ inline void EpollWatch::forget(WatchedSocket& socket) {
 }
 
 // Reports up to 256 ready sockets. The next call reports the rest.
-template <class Tell>
-void EpollWatch::take(const Tell& tell) {
+template <class OnReady>
+void EpollWatch::take(const OnReady& on_ready) {
   if (!std::exchange(is_dirty_, false)) return;
   constexpr std::uint32_t kEnded = EPOLLRDHUP | EPOLLHUP | EPOLLERR;
   constexpr std::uint32_t kMore = kEnded | EPOLLPRI;
-  std::array<epoll_event, 256> news;
-  const int count = ::epoll_wait(epoll_.native_handle(), news.data(), news.size(), 0);
+  std::array<epoll_event, 256> ready_events;
+  const int count =
+      ::epoll_wait(epoll_.native_handle(), ready_events.data(), ready_events.size(), 0);
   wake_loop();
   for (int i = 0; i < count; ++i) {
-    const epoll_event& event = news[static_cast<std::size_t>(i)];
-    tell(*static_cast<WatchedSocket*>(event.data.ptr),
-         Readiness{.has_bytes = (event.events & (EPOLLIN | kMore)) != 0,
-                   .has_room = (event.events & (EPOLLOUT | kEnded)) != 0,
-                   .may_have_more = (event.events & kMore) != 0});
+    const epoll_event& event = ready_events[static_cast<std::size_t>(i)];
+    on_ready(*static_cast<WatchedSocket*>(event.data.ptr),
+             Readiness{.has_bytes = (event.events & (EPOLLIN | kMore)) != 0,
+                       .has_room = (event.events & (EPOLLOUT | kEnded)) != 0,
+                       .may_have_more = (event.events & kMore) != 0});
   }
 }
 

@@ -57,14 +57,15 @@ class SqlKeys final : public sql::Keys {
     has_lua_ = store_.all_have_lua();
   }
   [[nodiscard]] Access access() const override { return access_; }
-  [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& asked) const override {
-    return !has_lua_ && is_script(asked);
+  [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& key_command) const override {
+    return !has_lua_ && is_script(key_command);
   }
 
-  void run(sql::KeyCommand asked, bool may_write, std::function<void(std::string)> done) override {
-    const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+  void run(sql::KeyCommand key_command, bool may_write,
+           std::function<void(std::string)> done) override {
+    const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
     std::unique_lock lock(mutex_);
-    const Result<const Command*> command = find(asked.database, args);
+    const Result<const Command*> command = find(key_command.database, args);
     lock.unlock();
     std::string problem = command ? "" : command.error().text;
     if (command && (*command)->is_write() && !may_write) {
@@ -76,7 +77,7 @@ class SqlKeys final : public sql::Keys {
       return done(std::move(bytes));
     }
     resp::append_command(bytes, {"SESHAT.FORWARD"});
-    resp::append_command(bytes, {"SELECT", std::to_string(asked.database)});
+    resp::append_command(bytes, {"SELECT", std::to_string(key_command.database)});
     resp::append_command(bytes, args);
     server_.execute(std::move(bytes), [done = std::move(done)](std::string replies) {
       constexpr std::string_view kPrepared = "+OK\r\n+OK\r\n";
@@ -86,17 +87,17 @@ class SqlKeys final : public sql::Keys {
     });
   }
 
-  [[nodiscard]] Result<GroupId> check(const sql::KeyCommand& asked) const override {
+  [[nodiscard]] Result<GroupId> check(const sql::KeyCommand& key_command) const override {
     const std::lock_guard lock(mutex_);
-    const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+    const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
     if (TransactionQueue::size_of(args) > limits_.max_request_size_bytes) {
       return Error{"ERR request too large: see limits.max_request_size_bytes"};
     }
-    if (outbox::is_publish(args) && asked.database < limits_.databases) {
+    if (outbox::is_publish(args) && key_command.database < limits_.databases) {
       if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLarge)};
-      return queues_.shard_of(asked.database, slot_of(args[1]));
+      return queues_.shard_of(key_command.database, slot_of(args[1]));
     }
-    const Result<const Command*> found = find(asked.database, args);
+    const Result<const Command*> found = find(key_command.database, args);
     if (!found) return found.error();
     const Command& command = **found;
     const std::vector<std::string_view> keys = kv::keys_of(args);
@@ -106,37 +107,38 @@ class SqlKeys final : public sql::Keys {
     }
     const kv::TooLarge too_large = kv::too_large(command, args, limits_);
     if (too_large != kv::TooLarge::kNothing) return Error{kv::too_large_text(too_large, limits_)};
-    const std::string problem = kv::check_write(command, args, limits_, asked.database, true);
+    const std::string problem = kv::check_write(command, args, limits_, key_command.database, true);
     if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
-    if (routing_.scope_of(asked.database) != KeyScope::Kind::kAll) {
+    if (routing_.scope_of(key_command.database) != KeyScope::Kind::kAll) {
       const std::string_view why =
-          key_scope::why_not_in_shard(command, args, !routing_.is_sharded(asked.database));
+          key_scope::shard_scope_error(command, args, !routing_.is_sharded(key_command.database));
       if (!why.empty()) return Error{std::string(why)};
-      if (routing_.is_sharded(asked.database) && !key_scope::is_in_slot(command, args, slot)) {
+      if (routing_.is_sharded(key_command.database) &&
+          !key_scope::is_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
             "tag, or set seshat.database to a single-shard database"};
       }
     }
-    return queues_.shard_of(asked.database, slot);
+    return queues_.shard_of(key_command.database, slot);
   }
 
-  void execute(Batch batch, std::function<void(Executed)> done) override {
+  void execute(Batch batch, std::function<void(BatchResult)> done) override {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
       tick(access_);
       if (std::ranges::any_of(batch.rows, [this](const Row& row) { return is_too_new(row); }))
         return done({});
-      const auto all =
-          std::make_shared<std::pair<Executed, std::size_t>>(Executed{Executed::Status::kDone}, 1);
-      const auto add = [all, done](Executed part) {
-        if (part.status != Executed::Status::kDone &&
-            all->first.status != Executed::Status::kTooLarge)
+      const auto all = std::make_shared<std::pair<BatchResult, std::size_t>>(
+          BatchResult{BatchResult::Status::kDone}, 1);
+      const auto add = [all, done](BatchResult part) {
+        if (part.status != BatchResult::Status::kDone &&
+            all->first.status != BatchResult::Status::kTooLarge)
           all->first.status = part.status;
         all->first.errors.merge(part.errors);
         if (--all->second == 0) done(std::move(all->first));
       };
-      std::map<GroupId, std::vector<Row>> of_shard;
+      std::map<GroupId, std::vector<Row>> rows_by_shard;
       for (const Row& row : batch.rows) {
         const std::vector<std::string_view> args(row.command.words.begin(),
                                                  row.command.words.end());
@@ -144,14 +146,14 @@ class SqlKeys final : public sql::Keys {
                                             ? batch.shard
                                             : check(row.command);  // the rules may have changed
         if (allowed)
-          of_shard[routing_.shard_of(row.command.database, outbox::slot_of_row(args))].push_back(
-              row);
+          rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_row(args))]
+              .push_back(row);
         if (!allowed) all->first.errors[row.id] = allowed.error().text;
       }
-      all->second += of_shard.size();
-      for (auto& [shard, rows] : of_shard)
+      all->second += rows_by_shard.size();
+      for (auto& [shard, rows] : rows_by_shard)
         propose({shard, batch.source, batch.number, std::move(rows)}, add);
-      add({Executed::Status::kDone});
+      add({BatchResult::Status::kDone});
     });
   }
 
@@ -162,7 +164,7 @@ class SqlKeys final : public sql::Keys {
   [[nodiscard]] static RoutingTable queues_of(const RoutingTable& routing) {
     return RoutingTable(founding_map(founding_shards(routing.map())));
   }
-  void propose(const Batch& batch, const std::function<void(Executed)>& done) {
+  void propose(const Batch& batch, const std::function<void(BatchResult)>& done) {
     const std::vector<std::string> arguments = arguments_of(batch);
     Operation operation;
     operation.type = OperationType::kOutbox;
@@ -178,11 +180,12 @@ class SqlKeys final : public sql::Keys {
     operation.layout = routing_.layout();
     operation.awaits_locks = !routing_.has_one_owner();
     operation.arguments.assign(arguments.begin(), arguments.end());
-    (void)store_.propose(batch.shard, std::move(operation),
-                         waiters_.add([done](const Outcome* outcome) { done(executed(outcome)); }));
+    (void)store_.propose(
+        batch.shard, std::move(operation),
+        waiters_.add([done](const Outcome* outcome) { done(batch_result_of(outcome)); }));
   }
-  [[nodiscard]] static bool is_script(const sql::KeyCommand& asked) {
-    const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+  [[nodiscard]] static bool is_script(const sql::KeyCommand& key_command) {
+    const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
     const Command* command = kv::find(args);
     return command != nullptr && command->has(kScripting);
   }
@@ -191,12 +194,12 @@ class SqlKeys final : public sql::Keys {
       return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
     }
     const Command* command = kv::find(args);
-    if (command == nullptr || !command->is_about_keys() || command->has(kAdmin) ||
+    if (command == nullptr || !command->accesses_keys() || command->has(kAdmin) ||
         command->kind == CommandKind::kWatch) {
       const std::string_view name = args.empty() ? "" : args[0].substr(0, 64);
       return Error{"ERR '" + std::string(name) + "' is not a command about keys"};
     }
-    if (command->first_version > cluster_version_) return Error{too_new_text(*command)};
+    if (command->first_version > cluster_version_) return Error{command_too_new_error(*command)};
     const std::string name(command->name);
     if (!arity_fits(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
@@ -225,11 +228,11 @@ class SqlKeys final : public sql::Keys {
     }
     return arguments;
   }
-  [[nodiscard]] static Executed executed(const Outcome* outcome) {
+  [[nodiscard]] static BatchResult batch_result_of(const Outcome* outcome) {
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry)
-      return {Executed::Status::kTryAgain};
-    if (outcome->kind != Outcome::Kind::kReply) return {Executed::Status::kTooLarge};
-    return {Executed::Status::kDone, outbox::errors_by_id(outcome->reply)};
+      return {BatchResult::Status::kTryAgain};
+    if (outcome->kind != Outcome::Kind::kReply) return {BatchResult::Status::kTooLarge};
+    return {BatchResult::Status::kDone, outbox::errors_by_id(outcome->reply)};
   }
 
   Server& server_;

@@ -47,14 +47,14 @@ namespace seshat::process_info {
 }
 
 // Formats `number` / 100 with two decimal places: 150 becomes "1.50".
-[[nodiscard]] inline std::string hundredths(std::uint64_t number) {
+[[nodiscard]] inline std::string format_hundredths(std::uint64_t number) {
   const std::string fraction = std::to_string(number % 100);
   return std::to_string(number / 100) + (fraction.size() == 1 ? ".0" : ".") + fraction;
 }
 
 // Formats a size in KiB with two decimal places: 1536 becomes "1.50".
 [[nodiscard]] inline std::string kilobytes(std::uint64_t size_bytes) {
-  return hundredths(size_bytes / 1024 * 100 + size_bytes % 1024 * 100 / 1024);
+  return format_hundredths(size_bytes / 1024 * 100 + size_bytes % 1024 * 100 / 1024);
 }
 
 // The memory figures that the caller supplies to append_memory().
@@ -74,21 +74,22 @@ inline void append_memory(std::string& out, const MemoryUse& use) {
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
   const std::uint64_t known_bytes =
       std::min(use.startup_bytes + data_bytes + use.clients_bytes, now.used_bytes);
-  const auto both = [&](const std::string& name, std::uint64_t size_bytes) {
+  const auto append_size = [&](const std::string& name, std::uint64_t size_bytes) {
     node_info::line(out, name, size_bytes);
     node_info::line(out, name + "_human", human_size(size_bytes));
   };
-  both("used_memory", now.used_bytes);
-  both("used_memory_rss", now.resident_bytes);
-  both("used_memory_peak", std::max(use.peak_bytes, now.used_bytes));
+  append_size("used_memory", now.used_bytes);
+  append_size("used_memory_rss", now.resident_bytes);
+  append_size("used_memory_peak", std::max(use.peak_bytes, now.used_bytes));
   node_info::line(out, "used_memory_startup", use.startup_bytes);
   node_info::line(out, "used_memory_dataset", data_bytes);
   node_info::line(out, "used_memory_overhead", now.used_bytes - data_bytes);
-  both("total_system_memory", machine_memory_bytes());
-  both("maxmemory", use.limit_bytes);
+  append_size("total_system_memory", machine_memory_bytes());
+  append_size("maxmemory", use.limit_bytes);
   node_info::line(out, "maxmemory_policy", "noeviction");
   if (known_bytes == 0) return;
-  node_info::line(out, "mem_fragmentation_ratio", hundredths(now.used_bytes * 100 / known_bytes));
+  node_info::line(out, "mem_fragmentation_ratio",
+                  format_hundredths(now.used_bytes * 100 / known_bytes));
   node_info::line(out, "mem_fragmentation_bytes", now.used_bytes - known_bytes);
 }
 
@@ -299,7 +300,8 @@ class ServerStats {
       const std::uint64_t took_us = stats.took.sum_us();
       out.append("cmdstat_").append(name);
       out += ":calls=" + std::to_string(calls) + ",usec=" + std::to_string(took_us) +
-             ",usec_per_call=" + process_info::hundredths(calls == 0 ? 0 : took_us * 100 / calls) +
+             ",usec_per_call=" +
+             process_info::format_hundredths(calls == 0 ? 0 : took_us * 100 / calls) +
              ",rejected_calls=" + std::to_string(stats.rejected) +
              ",failed_calls=" + std::to_string(stats.failed) + "\r\n";
     }

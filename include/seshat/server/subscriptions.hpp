@@ -243,7 +243,7 @@ class Subscriptions {
   std::array<Names, 3> names_;  // indexed by SubscriptionKind
 };
 
-inline constexpr std::string_view kMasterChannel = "+switch-master";
+inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 
 // Tells clients of Redis Sentinel that another node leads, on the channel +switch-master: "orders
 // 10.0.0.1 6379 10.0.0.2 6379". A client ignores messages about masters with other names. So a
@@ -261,7 +261,8 @@ class MasterChanges {
   }
   // Returns the shard for a Sentinel master name. "db3" means the shard of database 3. A name of
   // any other form means the first shard.
-  [[nodiscard]] static GroupId shard_named(const RoutingTable& routing, std::string_view name) {
+  [[nodiscard]] static GroupId shard_for_master_name(const RoutingTable& routing,
+                                                     std::string_view name) {
     const auto database =
         name.starts_with("db") ? parse_number<std::uint32_t>(name.substr(2)) : std::nullopt;
     return routing.shard_of(database.value_or(0), 0);
@@ -281,11 +282,11 @@ class MasterChanges {
     const ClusterNode before = std::exchange(leaders_[shard.value], node);
     Texts texts;
     if (before.id == NodeId{}) return texts;
-    const auto address = [](const ClusterNode& of, bool by_tls) {
-      return " " + of.host + " " + std::to_string(of.port_for(by_tls));
+    const auto address = [](const ClusterNode& master, bool by_tls) {
+      return " " + master.host + " " + std::to_string(master.port_for(by_tls));
     };
     for (const std::string& name : names_) {
-      if (shard_named(routing, name) != shard) continue;
+      if (shard_for_master_name(routing, name) != shard) continue;
       texts.plain.push_back(name + address(before, false) + address(node, false));
       texts.tls.push_back(name + address(before, true) + address(node, true));
     }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/trace_exporter.hpp - sends traces to a collector, by OTLP over HTTP.
 //
-//   event loop ── add() ──> [ at most kMaxWaiting traces ] ──> own thread ──> POST /v1/traces
+//   event loop ── add() ──> [ at most kMaxQueuedTraces traces ] ──> own thread ──> POST /v1/traces
 //
 // A trace consists of one span for each step. Spans of other nodes are sent by the node that served
 // the request, with the other node's service.instance.id.
@@ -44,7 +44,7 @@ namespace seshat {
 
 class TraceExporter {
  public:
-  static constexpr std::size_t kMaxWaiting = 1000;
+  static constexpr std::size_t kMaxQueuedTraces = 1000;
 
   TraceExporter(HostPort collector, const Logger& logger);
   // Sends the waiting traces, if that takes at most kTimeout.
@@ -142,7 +142,7 @@ inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t
     }
   }
   std::string out = "{\"resourceSpans\":[";
-  for (const auto& [node, its_spans] : spans) {
+  for (const auto& [node, node_spans] : spans) {
     if (out.back() == '}') out += ',';
     std::string attributes;
     trace_detail::append_attribute(attributes, "service.name", "seshat");
@@ -150,7 +150,7 @@ inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t
     out += "{\"resource\":{\"attributes\":[" + attributes + "]},\"scopeSpans\":[{";
     out += "\"scope\":{\"name\":\"seshat\",\"version\":";
     append_quoted(out, kVersion);
-    out += "},\"spans\":[" + its_spans + "]}]}";
+    out += "},\"spans\":[" + node_spans + "]}]}";
   }
   return out + "]}";
 }
@@ -173,7 +173,7 @@ inline TraceExporter::~TraceExporter() {
 
 inline void TraceExporter::add(RequestTrace trace) {
   const std::lock_guard lock(state_->mutex);
-  if (state_->waiting.size() >= kMaxWaiting) {
+  if (state_->waiting.size() >= kMaxQueuedTraces) {
     ++state_->dropped;
     return;
   }

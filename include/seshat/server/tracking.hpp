@@ -54,20 +54,21 @@ struct ClientTracking {
   [[nodiscard]] bool is_on() const { return mode != Mode::kOff; }
   // Returns whether the client may cache what its next request reads.
   [[nodiscard]] bool may_cache() const {
-    return is_on() && (mode != Mode::kOptIn || follows_caching) &&
-           (mode != Mode::kOptOut || !follows_caching);
+    return is_on() && (mode != Mode::kOptIn || follows_client_caching) &&
+           (mode != Mode::kOptOut || !follows_client_caching);
   }
   // Returns whether the server must remember the keys that the client's next request reads.
   [[nodiscard]] bool remembers_reads() const { return mode != Mode::kBroadcast && may_cache(); }
   // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `name`
   // is the command that has just finished.
   void end_command(std::string_view name, bool in_transaction) {
-    follows_caching = follows_caching && (in_transaction || name.starts_with("client|"));
+    follows_client_caching =
+        follows_client_caching && (in_transaction || name.starts_with("client|"));
   }
 
   Mode mode = Mode::kOff;
-  bool skips_own = false;           // NOLOOP: no invalidations for the client's own writes
-  bool follows_caching = false;     // the last request was CLIENT CACHING
+  bool skips_own_writes = false;        // NOLOOP: no invalidations for the client's own writes
+  bool follows_client_caching = false;  // the last request was CLIENT CACHING
   std::uint64_t redirect = 0;       // id of the client that gets the invalidations; 0: no redirect
   bool is_redirect_broken = false;  // the client `redirect` has disconnected
   std::set<std::string, std::less<>> prefixes;
@@ -127,8 +128,9 @@ class TrackedKeys {
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
   // `reports_before` is the value of reports() when the script was sent. A key that may have
   // changed since then is added to `uncacheable` instead.
-  void remember_read(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
-                     std::uint64_t reports_before) {
+  void remember_script_reads(std::uint64_t client,
+                             const std::optional<std::vector<std::string>>& keys,
+                             std::uint64_t reports_before) {
     if (!keys) {
       uncacheable.emplace_back(client, std::nullopt);
       return;

@@ -2,7 +2,7 @@
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
 //   ACL SETUSER ──> every node: UserChanges (kv/users.hpp) ──> Users::apply()  ─┐
-//   client.acl_file of this node ──> read_acl_file() ──────────> Users::set_own()   ─┴─> find()
+//   client.acl_file of this node ──> read_acl_file() ──────────> Users::set_acl_file_users()   ─┴─> find()
 //
 // Users of client.acl_file exist on this node alone. They take precedence over users of the cluster
 // with the same name, and commands can't change them. So an administrator whom the rules of the
@@ -47,28 +47,29 @@ struct Account {
   std::uint64_t id = 0;
 };
 using Accounts = std::map<std::string, Account, std::less<>>;
-using OwnUsers = std::map<std::string, acl::User, std::less<>>;  // users of client.acl_file
+using AclFileUsers = std::map<std::string, acl::User, std::less<>>;  // users of client.acl_file
 
 class Users {
  public:
   // At first, there is only the user "default", who needs no password and may do everything.
-  Users() { use_default(); }
+  Users() { ensure_default_user(); }
 
   // Applies changes to the users of the cluster. `commands` is this node's full command table.
   void apply(ChangedUsers changed, CommandTable commands) {
     std::erase_if(accounts_, [&](const auto& account) {
       return changed.deleted.contains(account.first) ||
-             (changed.is_all && !changed.users.contains(account.first));
+             (changed.is_full_list && !changed.users.contains(account.first));
     });
     for (auto& [name, user] : changed.users) {
       if (user) set(accounts_, name, *std::move(user), commands);
     }
-    use_default();
+    ensure_default_user();
   }
   // Replaces the users of client.acl_file.
-  void set_own(const OwnUsers& users, CommandTable commands) {
-    std::erase_if(own_, [&](const auto& account) { return !users.contains(account.first); });
-    for (const auto& [name, user] : users) set(own_, name, user, commands);
+  void set_acl_file_users(const AclFileUsers& users, CommandTable commands) {
+    std::erase_if(acl_file_accounts_,
+                  [&](const auto& account) { return !users.contains(account.first); });
+    for (const auto& [name, user] : users) set(acl_file_accounts_, name, user, commands);
   }
 
   // Restricts access while a new node waits for the users of its cluster. Until end_waiting(),
@@ -79,31 +80,33 @@ class Users {
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
         "+info +lastsave +ping +readonly +readwrite +role +select +sentinel +seshat.members "
         "+seshat.status +time";
-    newcomer_ =
+    restricted_default_ =
         Account{acl::default_user(),
                 std::make_shared<const Permissions>(*Permissions::from_text(kRules, commands))};
   }
-  void end_waiting() { newcomer_.reset(); }
-  [[nodiscard]] bool is_waiting() const { return newcomer_.has_value(); }
+  void end_waiting() { restricted_default_.reset(); }
+  [[nodiscard]] bool is_waiting() const { return restricted_default_.has_value(); }
 
   // Returns the account of a user, or null if there is none. The default user always exists.
   [[nodiscard]] const Account* find(std::string_view name) const {
-    const auto own = own_.find(name);
-    if (own != own_.end()) return &own->second;
-    if (newcomer_) return name == acl::kDefaultUser ? &*newcomer_ : nullptr;
+    const auto own = acl_file_accounts_.find(name);
+    if (own != acl_file_accounts_.end()) return &own->second;
+    if (restricted_default_) return name == acl::kDefaultUser ? &*restricted_default_ : nullptr;
     const auto found = accounts_.find(name);
     return found == accounts_.end() ? nullptr : &found->second;
   }
   [[nodiscard]] const Account& default_account() const { return *find(acl::kDefaultUser); }
   // Returns whether the user is defined in client.acl_file.
-  [[nodiscard]] bool is_own(std::string_view name) const { return own_.contains(name); }
+  [[nodiscard]] bool is_from_acl_file(std::string_view name) const {
+    return acl_file_accounts_.contains(name);
+  }
   // Returns the names of all users, sorted.
   [[nodiscard]] std::vector<std::string> names() const {
     std::vector<std::string> names;
     for (const auto& [name, account] : accounts_) {
       if (find(name) != nullptr) names.push_back(name);
     }
-    for (const auto& [name, account] : own_) {
+    for (const auto& [name, account] : acl_file_accounts_) {
       if (!accounts_.contains(name)) names.push_back(name);
     }
     std::ranges::sort(names);
@@ -129,14 +132,14 @@ class Users {
     }
     accounts.insert_or_assign(name, std::move(account));
   }
-  void use_default() {
+  void ensure_default_user() {
     if (accounts_.contains(acl::kDefaultUser)) return;
     accounts_.emplace(acl::kDefaultUser, Account{acl::default_user(), nullptr});
   }
 
-  Accounts accounts_;  // users of the cluster
-  Accounts own_;       // users of client.acl_file
-  std::optional<Account> newcomer_;
+  Accounts accounts_;           // users of the cluster
+  Accounts acl_file_accounts_;  // users of client.acl_file
+  std::optional<Account> restricted_default_;
   std::uint64_t last_id_ = 0;
 };
 
@@ -157,7 +160,7 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
   if (!rules) return Error{"the parenthesis of '" + std::string(given[unmatched]) + "' is open"};
   const std::vector<std::string_view> views(rules->begin(), rules->end());
   acl::User user;
-  if (const auto error = acl::change_user(user, views, known_names(commands))) {
+  if (const auto error = acl::change_user(user, views, acl_name_check(commands))) {
     // A password must not get into logs.
     const bool is_secret = error->rule.starts_with('>') || error->rule.starts_with('<');
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +
@@ -170,8 +173,9 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
 
 // Reads lines as ACL LIST shows them: "user alice on #2bb8... ~cache:* +@read". Empty lines and
 // those that begin with # are ignored. An error names the line.
-[[nodiscard]] inline Result<OwnUsers> parse_acl_file(std::string_view text, CommandTable commands) {
-  OwnUsers users;
+[[nodiscard]] inline Result<AclFileUsers> parse_acl_file(std::string_view text,
+                                                         CommandTable commands) {
+  AclFileUsers users;
   for (std::size_t number = 1; !text.empty(); ++number) {
     std::string_view line = text.substr(0, text.find('\n'));
     text.remove_prefix(std::min(line.size() + 1, text.size()));
@@ -186,7 +190,8 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
 }
 
 // Reads and parses an ACL file. Errors do not include the path.
-[[nodiscard]] inline Result<OwnUsers> read_users(const std::string& path, CommandTable commands) {
+[[nodiscard]] inline Result<AclFileUsers> read_users(const std::string& path,
+                                                     CommandTable commands) {
   errno = 0;
   std::ifstream stream(path, std::ios::binary);
   std::ostringstream text;
@@ -196,9 +201,9 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
   return parse_acl_file(text.str(), commands);
 }
 
-[[nodiscard]] inline Result<OwnUsers> read_acl_file(const std::string& path,
-                                                    CommandTable commands) {
-  Result<OwnUsers> users = read_users(path, commands);
+[[nodiscard]] inline Result<AclFileUsers> read_acl_file(const std::string& path,
+                                                        CommandTable commands) {
+  Result<AclFileUsers> users = read_users(path, commands);
   if (!users) return Error{"client.acl_file " + path + ": " + users.error().text};
   return users;
 }

@@ -76,7 +76,7 @@ class Keeper {
   [[nodiscard]] const View& view() const { return view_; }
   [[nodiscard]] std::uint64_t failures() const { return all_failures_; }
   // Requests that this replica be replaced with a fresh clone as soon as a primary serves.
-  void ask_for_clone() { wants_clone_ = true; }
+  void request_clone() { wants_clone_ = true; }
   // Sets the first WAL piece that this node's archive lacks.
   void set_archives_from(std::uint64_t piece) { archives_from_ = piece; }
   // Stops a server that does not answer. A later step() starts it again.
@@ -90,9 +90,9 @@ class Keeper {
   using Method = Postgres::Method;
 
   static constexpr std::uint64_t kSaveIntervalMs = 500;
-  static constexpr std::uint64_t kHandOverIntervalMs = 250;
+  static constexpr std::uint64_t kTransferIntervalMs = 250;
   // How long this node declines to lead after a failure.
-  static constexpr std::uint64_t kDeclineMs = 5'000;
+  static constexpr std::uint64_t kDeclineLeadershipMs = 5'000;
   static constexpr std::uint64_t kStuckMs = 30'000;
   static constexpr std::uint64_t kFailuresUntilClone = 5;
   static constexpr std::uint64_t kRestartsInPlace = 3;
@@ -119,7 +119,7 @@ class Keeper {
   [[nodiscard]] bool may_create() const { return view_.may_create && !view_.log.is_established; }
   [[nodiscard]] Token new_token() const { return options_.random() | 1; }
 
-  void notice(const Postgres::Status& status);
+  void handle_status(const Postgres::Status& status);
   void lead();
   void await_replicas();
   void plan_transfer();
@@ -130,18 +130,18 @@ class Keeper {
   void promote();
   void run_primary();
   void begin_feed();
-  void tend_log();
-  void watch_replay();
+  void maintain_log();
+  void check_replay();
   void make_copy(const Postgres::CopyPlan& plan);
   void adopt_copy(Lsn copied_to);
   [[nodiscard]] bool write_wal();
   [[nodiscard]] bool save(const Copy& copy);
   void save_progress();
 
-  // Transfers leadership to `to`, at most once per kHandOverIntervalMs. Returns false if `to` is 0.
+  // Transfers leadership to `to`, at most once per kTransferIntervalMs. Returns false if `to` is 0.
   bool transfer_leadership(NodeId to) {
     if (to != NodeId{} && now_ms_ >= transfer_at_ms_) {
-      transfer_at_ms_ = now_ms_ + kHandOverIntervalMs;
+      transfer_at_ms_ = now_ms_ + kTransferIntervalMs;
       group_.transfer_leadership(to);
     }
     return to != NodeId{};
@@ -154,7 +154,7 @@ class Keeper {
     if (feed_) feed_->break_off();
     feed_.reset();
     is_serving_ = false;
-    primary_in_ = {};
+    primary_term_ = {};
     if (activity_ == Activity::kStopped || activity_ == Activity::kStopping) return;
     postgres_.stop();
     activity_ = Activity::kStopping;
@@ -168,9 +168,9 @@ class Keeper {
     is_damaged_ =
         is_damaged_ || (cause == Postgres::Cause::kData && failures_ >= kFailuresUntilClone);
     if (cause == Postgres::Cause::kBackend && failures_ < kRestartsInPlace) return;
-    declines_until_ms_ = now_ms_ + kDeclineMs;
+    declines_until_ms_ = now_ms_ + kDeclineLeadershipMs;
   }
-  void succeed() {
+  void clear_failures() {
     problem_.clear();
     failures_ = 0;
     is_damaged_ = false;
@@ -185,7 +185,7 @@ class Keeper {
   // State that each step() refreshes.
   std::uint64_t now_ms_ = 0;
   View view_;
-  Result<Database> own_ = Database{};  // local version and platform, from Postgres::check
+  Result<Database> local_build_ = Database{};  // local version and platform, from Postgres::check
   Activity activity_ = Activity::kStopped;
   CopyRole role_ = CopyRole::kUnknown;
   bool is_writing_ = false;
@@ -197,28 +197,28 @@ class Keeper {
 
   // State for making a new copy.
   Method method_ = Method::kClone;
-  Copy coming_;
-  Term creates_in_;
+  Copy pending_copy_;
+  Term creation_term_;
   bool wants_clone_ = false;
   bool is_damaged_ = false;
 
   // State while the server is a replica.
   Lsn replayed_ = 0;
   bool has_caught_up_ = false;
-  Term source_in_;
+  Term clone_source_term_;
   std::uint64_t lag_bytes_ = 0;
-  std::uint64_t watch_at_ms_ = 0;
+  std::uint64_t check_replay_at_ms_ = 0;
   std::uint64_t progress_at_ms_ = 0;
 
   // State while the server is the primary.
-  Term primary_in_;  // term in which the server runs as the primary; 0: it does not
+  Term primary_term_;  // term in which the server runs as the primary; 0: it does not
   std::shared_ptr<WalFeed> feed_;
   std::uint64_t feed_at_ms_ = 0;
   Lsn serves_from_ = 0;
   bool is_serving_ = false;
   bool is_read_only_ = false;
-  std::uint64_t tend_at_ms_ = 0;
-  std::uint64_t trims_before_ = 0;  // highest proposed trim point; perhaps not applied yet
+  std::uint64_t maintain_at_ms_ = 0;
+  std::uint64_t proposed_trim_point_ = 0;  // highest proposed trim point; perhaps not applied yet
   std::optional<Transfer> transfer_;
   std::uint64_t transfer_at_ms_ = 0;
   std::uint64_t waits_since_ms_ = 0;  // when this leader began to wait for its server to serve
@@ -241,14 +241,14 @@ inline void Keeper::step(std::uint64_t now_ms) {
   view_ = group_.view();
   view_.disk_low = view_.disk_low || postgres_.is_disk_low();
   is_writing_ = false;
-  own_ = postgres_.check(view_.log.database);
-  notice(status);
-  if (!view_.leads) trims_before_ = 0;
+  local_build_ = postgres_.check(view_.log.database);
+  handle_status(status);
+  if (!view_.leads) proposed_trim_point_ = 0;
   if (transfer_ && (!view_.leads || view_.term != transfer_->term)) transfer_.reset();
-  role_ = own_ ? role_of(copy_, view_.log) : CopyRole::kUnknown;
-  if (primary_in_ != Term{} && (!view_.leads || view_.term != primary_in_)) stop();
+  role_ = local_build_ ? role_of(copy_, view_.log) : CopyRole::kUnknown;
+  if (primary_term_ != Term{} && (!view_.leads || view_.term != primary_term_)) stop();
   if (!view_.leads || is_serving_ || transfer_ || waits_since_ms_ == 0) waits_since_ms_ = now_ms_;
-  if (!own_) {
+  if (!local_build_) {
     stop();
     if (view_.leads) transfer_leadership();
   } else {
@@ -257,10 +257,10 @@ inline void Keeper::step(std::uint64_t now_ms) {
   }
   has_caught_up_ = has_caught_up_ && activity_ == Activity::kReplica;
   group_.set_has_copy(has_copy() && !is_damaged_);
-  reports_.heard(view_.self, report(), now_ms_);
+  reports_.record_report(view_.self, report(), now_ms_);
 }
 
-inline void Keeper::notice(const Postgres::Status& status) {
+inline void Keeper::handle_status(const Postgres::Status& status) {
   const Activity before = std::exchange(activity_, status.activity);
   if (before == Activity::kShuttingDown && activity_ == Activity::kStopped) {
     stop();
@@ -277,7 +277,7 @@ inline void Keeper::notice(const Postgres::Status& status) {
 
 inline Report Keeper::report() const {
   Report report;
-  if (!own_) {
+  if (!local_build_) {
     report.state = State::kUnusable;
   } else if (activity_ == Activity::kCopying) {
     constexpr std::array kStates = {State::kCreating, State::kCloning, State::kRewinding};
@@ -293,35 +293,35 @@ inline Report Keeper::report() const {
   const bool is_usable = has_copy() && !is_damaged_;
   if (is_usable) report.database = copy_.database;
   if (is_usable && role_ == CopyRole::kReplica) report.replica_in = view_.term;
-  if (view_.leads && activity_ == Activity::kReplica) report.source_in = source_in_;
+  if (view_.leads && activity_ == Activity::kReplica) report.source_in = clone_source_term_;
   report.can_resume = is_usable && role_ == CopyRole::kPrimary;
   report.is_current = is_serving_ || has_caught_up_;
   report.archives_from = archives_from_;
   report.needs_from = Report::kNeedsNothing;
-  if (activity_ == Activity::kCopying) report.needs_from = coming_.next_piece;
+  if (activity_ == Activity::kCopying) report.needs_from = pending_copy_.next_piece;
   const bool may_have_copy = role_ == CopyRole::kUnknown && copy_.kind != Copy::Kind::kNone;
   if (has_copy() || may_have_copy) report.needs_from = copy_.next_piece;
-  report.can_lead =
-      own_ && (has_copy() || may_create()) && !view_.is_stopping && now_ms_ >= declines_until_ms_;
+  report.can_lead = local_build_ && (has_copy() || may_create()) && !view_.is_stopping &&
+                    now_ms_ >= declines_until_ms_;
   report.disk_low = view_.disk_low;
   report.position = is_serving_ ? view_.log.end : replayed_;
   report.lag_bytes = activity_ == Activity::kReplica ? lag_bytes_ : 0;
   report.timeline = view_.log.current().token;
   if (!is_serving_) return report;
-  report.primary_in = primary_in_;
+  report.primary_in = primary_term_;
   report.admits_clients = view_.log.is_established;
   return report;
 }
 
 inline std::string Keeper::problem() const {
-  if (!own_) return own_.error().text;
+  if (!local_build_) return local_build_.error().text;
   if (is_serving_ && is_read_only_) {
     return "transactions are read-only, because this node or a majority has less than "
            "limits.min_free_disk_mb of free disk space";
   }
   if (commits_wait())
     return "commits wait until a majority of the nodes has a copy of the database";
-  if (view_.leads && source_in_ == view_.term && problem_.empty()) {
+  if (view_.leads && clone_source_term_ == view_.term && problem_.empty()) {
     return "its server becomes the primary when a majority of the nodes has a copy of the database";
   }
   return problem_;
@@ -330,7 +330,7 @@ inline std::string Keeper::problem() const {
 // ---- The leader ---------------------------------------------------------------------------------
 
 inline void Keeper::lead() {
-  if (activity_ == Activity::kCopying && method_ == Method::kCreate && creates_in_ == view_.term)
+  if (activity_ == Activity::kCopying && method_ == Method::kCreate && creation_term_ == view_.term)
     return;
   if (!has_copy()) {
     stop();
@@ -349,9 +349,9 @@ inline void Keeper::lead() {
       reports_.has_majority(view_, role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
   if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
-    declines_until_ms_ = now_ms_ + kDeclineMs;
+    declines_until_ms_ = now_ms_ + kDeclineLeadershipMs;
     transfer_leadership();  // the server keeps running, in case no node takes over
-  } else if (now_ms_ < declines_until_ms_ && primary_in_ == Term{} &&
+  } else if (now_ms_ < declines_until_ms_ && primary_term_ == Term{} &&
              (others_can_serve || failures_ >= kRestartsInPlace) && transfer_leadership()) {
     return;
   }
@@ -364,13 +364,14 @@ inline void Keeper::lead() {
 // reports are usually just in flight. Then transfers leadership to the old primary, unless that
 // would abort a clone. Otherwise lets the other nodes clone this replica.
 inline void Keeper::await_replicas() {
-  if (source_in_ != view_.term && now_ms_ - waits_since_ms_ < 2 * Reports::kIntervalMs) return;
+  if (clone_source_term_ != view_.term && now_ms_ - waits_since_ms_ < 2 * Reports::kIntervalMs)
+    return;
   const auto is_cloning = [](const Report& other) { return other.state == State::kCloning; };
   const auto can_resume = [](const Report& other) { return other.can_resume && other.can_lead; };
   const bool is_needed =
-      source_in_ == view_.term && reports_.find(view_, now_ms_, is_cloning) != NodeId{};
+      clone_source_term_ == view_.term && reports_.find(view_, now_ms_, is_cloning) != NodeId{};
   if (!is_needed && transfer_leadership(reports_.find(view_, now_ms_, can_resume))) return;
-  source_in_ = view_.term;
+  clone_source_term_ = view_.term;
   waits_since_ms_ = now_ms_;
 }
 
@@ -378,8 +379,8 @@ inline void Keeper::await_replicas() {
 // node could take over at once.
 inline void Keeper::plan_transfer() {
   constexpr std::uint64_t kCheckpointMs = 12'000;
-  const bool needs_room = view_.disk_low && reports_.majority_has_room(view_);
-  if (transfer_ || (!view_.transfer_to && !needs_room) || !has_majority()) return;
+  const bool needs_disk_space = view_.disk_low && reports_.majority_has_room(view_);
+  if (transfer_ || (!view_.transfer_to && !needs_disk_space) || !has_majority()) return;
   NodeId to = view_.transfer_to.value_or(NodeId{});
   if (to == NodeId{}) to = reports_.successor(view_, !view_.transfer_to, now_ms_);
   const Report* next = reports_.of(to, now_ms_);
@@ -424,10 +425,10 @@ inline void Keeper::promote() {
   if (!replay->is_complete) return postgres_.end_queries();
   if (view_.log.is_established && !has_majority()) return await_replicas();
   if (!save({Copy::Kind::kPrimary, copy_.database, new_token(), next_piece_})) return;
-  source_in_ = {};
+  clone_source_term_ = {};
   postgres_.promote();
   activity_ = Activity::kStarting;
-  primary_in_ = view_.term;
+  primary_term_ = view_.term;
 }
 
 // Starts the server as the primary, streams its WAL to the log, and then admits clients.
@@ -438,16 +439,16 @@ inline void Keeper::run_primary() {
   if (may_start() && write_wal()) {
     postgres_.start(Copy::Kind::kPrimary);
     activity_ = Activity::kStarting;
-    primary_in_ = view_.term;
+    primary_term_ = view_.term;
   }
   if (activity_ != Activity::kPrimary) return;
   if ((!feed_ || feed_->is_broken()) && now_ms_ >= feed_at_ms_) begin_feed();
   if (!feed_ || !log.has(copy_.timeline) || (!is_serving_ && log.end < serves_from_)) return;
-  if (!std::exchange(is_serving_, true)) succeed();
+  if (!std::exchange(is_serving_, true)) clear_failures();
   next_piece_ = log.next;
   save_progress();
   if (!is_serving_) return;
-  tend_log();
+  maintain_log();
   plan_transfer();
 }
 
@@ -462,7 +463,8 @@ inline void Keeper::begin_feed() {
     first.beginning = {log.database, origin->parent, origin->history};
   } else if (!log.has(copy_.timeline)) {
     first.offset = origin->checkpoint;
-    first.beginning = Beginning{Database{copy_.database, own_->major, own_->platform}};
+    first.beginning =
+        TimelineStart{Database{copy_.database, local_build_->major, local_build_->platform}};
   }
   const bool is_new_database = copy_.database != log.database.token;
   const bool continues = first.beginning ? is_new_database || origin->parent != 0
@@ -471,14 +473,14 @@ inline void Keeper::begin_feed() {
     is_damaged_ = true;
     return fail({"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
-  feed_ = std::make_shared<WalFeed>(group_, primary_in_, std::move(first));
+  feed_ = std::make_shared<WalFeed>(group_, primary_term_, std::move(first));
   feed_at_ms_ = now_ms_ + kRetryMs;
   serves_from_ = origin->flushed;
   postgres_.stream(feed_);
 }
 
-inline void Keeper::tend_log() {
-  raft::require(view_.leads && primary_in_ == view_.term && view_.log.has(copy_.timeline),
+inline void Keeper::maintain_log() {
+  raft::require(view_.leads && primary_term_ == view_.term && view_.log.has(copy_.timeline),
                 "a primary serves outside of its term (guarantee 2)");
   raft::require(copy_.kind == Copy::Kind::kPrimary,
                 "a primary serves without its record (guarantee 3)");
@@ -486,11 +488,12 @@ inline void Keeper::tend_log() {
   is_read_only_ = view_.disk_low || !reports_.majority_has_room(view_);
   postgres_.set_read_only(is_read_only_);
   const auto count_replicas = [&] {
-    group_.set_replicas(primary_in_,
-                        reports_.replicas(view_, std::max(log.first, trims_before_), now_ms_));
+    group_.set_replicas(
+        primary_term_,
+        reports_.replicas(view_, std::max(log.first, proposed_trim_point_), now_ms_));
   };
   count_replicas();
-  if (now_ms_ < tend_at_ms_) return;
+  if (now_ms_ < maintain_at_ms_) return;
   Entry entry;
   if (log.is_established) {
     constexpr std::uint64_t kMostPieces = 20'000;  // so that one entry is applied quickly
@@ -500,10 +503,10 @@ inline void Keeper::tend_log() {
     entry.establishes = log.database.token;
   }
   if (entry.trim_before <= log.first && entry.establishes == 0) return;
-  tend_at_ms_ = now_ms_ + kSaveIntervalMs;
-  trims_before_ = std::max(trims_before_, entry.trim_before);
+  maintain_at_ms_ = now_ms_ + kSaveIntervalMs;
+  proposed_trim_point_ = std::max(proposed_trim_point_, entry.trim_before);
   count_replicas();
-  group_.propose(primary_in_, encode(entry), [](bool) {});
+  group_.propose(primary_term_, encode(entry), [](bool) {});
 }
 
 // ---- The other nodes ----------------------------------------------------------------------------
@@ -540,11 +543,11 @@ inline void Keeper::run_replica() {
   }
   save_progress();
   if (activity_ != Activity::kReplica) progress_at_ms_ = now_ms_;
-  if (activity_ == Activity::kReplica && now_ms_ >= watch_at_ms_) watch_replay();
+  if (activity_ == Activity::kReplica && now_ms_ >= check_replay_at_ms_) check_replay();
 }
 
-inline void Keeper::watch_replay() {
-  watch_at_ms_ = now_ms_ + (has_caught_up_ ? kSaveIntervalMs : kSaveIntervalMs / 10);
+inline void Keeper::check_replay() {
+  check_replay_at_ms_ = now_ms_ + (has_caught_up_ ? kSaveIntervalMs : kSaveIntervalMs / 10);
   const Result<Postgres::Replay> replay = postgres_.replay(view_.log);
   if (!replay) return fail(replay.error());
   const bool has_moved = std::exchange(replayed_, replay->position) != replay->position;
@@ -552,7 +555,7 @@ inline void Keeper::watch_replay() {
   const Report* primary = reports_.of_primary(view_, now_ms_);
   has_caught_up_ =
       has_caught_up_ || (primary != nullptr && replayed_ + kSegmentBytes >= primary->position);
-  if (has_moved || replay->is_complete) succeed();
+  if (has_moved || replay->is_complete) clear_failures();
   if (has_moved || replay->is_complete || !replay->is_waiting || is_writing_)
     progress_at_ms_ = now_ms_;
   if (now_ms_ - progress_at_ms_ < kStuckMs) return;
@@ -564,10 +567,10 @@ inline void Keeper::watch_replay() {
 
 inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
   method_ = plan.method;
-  coming_ = {Copy::Kind::kReplica, view_.log.database.token, 0, view_.log.next};
+  pending_copy_ = {Copy::Kind::kReplica, view_.log.database.token, 0, view_.log.next};
   if (method_ == Method::kCreate) {
-    coming_ = {Copy::Kind::kPrimary, new_token(), new_token(), view_.log.next};
-    creates_in_ = view_.term;
+    pending_copy_ = {Copy::Kind::kPrimary, new_token(), new_token(), view_.log.next};
+    creation_term_ = view_.term;
   }
   postgres_.make_copy(plan);
   activity_ = Activity::kCopying;
@@ -578,17 +581,17 @@ inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
 // a long copy, which is harmless if the copy contains the trimmed WAL.
 inline void Keeper::adopt_copy(Lsn copied_to) {
   const WalLog& log = view_.log;
-  if (method_ != Method::kCreate && coming_.next_piece < log.first) {
+  if (method_ != Method::kCreate && pending_copy_.next_piece < log.first) {
     const bool is_covered = log.start <= copied_to && log.current().begins_at < log.start;
     if (!is_covered) return fail({"the primary has written WAL faster than this node could copy"});
-    coming_.next_piece = log.first;
+    pending_copy_.next_piece = log.first;
   }
-  const Result<void> installed = postgres_.install_copy(coming_);
+  const Result<void> installed = postgres_.install_copy(pending_copy_);
   copy_ = postgres_.load();
   next_piece_ = copy_.next_piece;
   if (!installed) return fail(installed.error());
   wants_clone_ = false;
-  succeed();
+  clear_failures();
 }
 
 // Writes the next batch of pieces to the WAL files. Returns whether they now have the whole log.

@@ -38,7 +38,7 @@ class Keys {
     std::uint64_t number = 0;
     std::vector<Row> rows;
   };
-  struct Executed {
+  struct BatchResult {
     enum class Status : std::uint8_t { kDone, kTryAgain, kTooLarge };
     Status status = Status::kTryAgain;
     std::map<std::uint64_t, std::string> errors = {};  // error text by row id
@@ -55,7 +55,7 @@ class Keys {
   // Returns whether `command` is a script and some node can't run scripts now.
   [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;
   // Executes those rows that the shard has not executed yet.
-  virtual void execute(Batch batch, std::function<void(Executed)> done) = 0;
+  virtual void execute(Batch batch, std::function<void(BatchResult)> done) = 0;
   [[nodiscard]] virtual Access access() const = 0;
 
  protected:

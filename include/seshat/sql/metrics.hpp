@@ -14,7 +14,8 @@ struct Metrics {
   std::string not_serving;  // why SQL clients of this node can't reach a primary; empty: they can
   bool is_primary = false;
   std::uint64_t primary = 0;  // node id of the primary; 0: there is none
-  std::string not_current;    // why a rolling restart must wait for this node; empty: it need not
+  std::string
+      not_current_reason;     // why a rolling restart must wait for this node; empty: it need not
   bool commits_wait = false;  // commits on this primary wait, because no majority has a copy
   bool archive_fails = false;
   std::uint64_t archive_lag_secs = 0;

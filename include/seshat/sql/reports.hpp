@@ -60,8 +60,8 @@ struct Report {
   Term replica_in = {};
   // The term in which the node leads and lets other nodes clone its replica; 0: none.
   Term source_in = {};
-  bool can_resume = false;  // the node's copy is a primary that needs no promotion
-  bool is_current = false;  // the node's server runs, and has caught up
+  bool can_resume = false;          // the node's copy is a primary that needs no promotion
+  bool is_current = false;          // the node's server runs, and has caught up
   std::uint64_t archives_from = 0;  // the first WAL piece that the node's archive lacks
   // The fields below are mainly for operators.
   Lsn position = 0;             // WAL position replayed; on the primary, the end of the log
@@ -78,17 +78,17 @@ class Reports {
   static constexpr std::uint64_t kIntervalMs = 500;
   static constexpr std::uint64_t kFreshMs = 4 * kIntervalMs;
 
-  void heard(NodeId from, Report report, std::uint64_t now_ms) {
-    heard_[from] = {std::move(report), now_ms + kFreshMs};
+  void record_report(NodeId from, Report report, std::uint64_t now_ms) {
+    latest_[from] = {std::move(report), now_ms + kFreshMs};
   }
   void disconnected(NodeId node) {
-    if (const auto found = heard_.find(node); found != heard_.end())
+    if (const auto found = latest_.find(node); found != latest_.end())
       found->second.fresh_until_ms = 0;
   }
   // Returns the latest report of `node`, or null if there is no recent one.
   [[nodiscard]] const Report* of(NodeId node, std::uint64_t now_ms) const {
-    const auto found = heard_.find(node);
-    const bool is_fresh = found != heard_.end() && now_ms < found->second.fresh_until_ms;
+    const auto found = latest_.find(node);
+    const bool is_fresh = found != latest_.end() && now_ms < found->second.fresh_until_ms;
     return is_fresh ? &found->second.report : nullptr;
   }
   // Returns the leader's report, or null if the leader's server is not the primary yet.
@@ -149,8 +149,8 @@ class Reports {
     const WalLog& log = view.log;
     std::uint64_t needed = log.next;
     for (const NodeId member : view.members) {
-      const auto found = heard_.find(member);
-      const Report* report = found == heard_.end() ? nullptr : &found->second.report;
+      const auto found = latest_.find(member);
+      const Report* report = found == latest_.end() ? nullptr : &found->second.report;
       needed =
           report == nullptr ? 0 : std::min({needed, report->needs_from, report->archives_from});
     }
@@ -181,19 +181,19 @@ class Reports {
   // enough until it reports otherwise.
   [[nodiscard]] bool majority_has_room(const View& view) const {
     const auto with_room = std::ranges::count_if(view.voters, [this](NodeId voter) {
-      const auto found = heard_.find(voter);
-      return found == heard_.end() || !found->second.report.disk_low;
+      const auto found = latest_.find(voter);
+      return found == latest_.end() || !found->second.report.disk_low;
     });
     return static_cast<std::size_t>(with_room) >= raft::majority_of(view.voters.size());
   }
 
  private:
-  struct Heard {
+  struct ReceivedReport {
     Report report;
     std::uint64_t fresh_until_ms = 0;
   };
 
-  std::map<NodeId, Heard> heard_;
+  std::map<NodeId, ReceivedReport> latest_;
 };
 
 }  // namespace seshat::sql

@@ -51,8 +51,9 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     next_ = {next_.number + 1, next_.token, next_.timeline, entry.piece->end()};
     const Lsn end = next_.offset;
     lock.unlock();
-    group_.propose(term_, encode(entry),
-                   [self = shared_from_this(), end](bool counts) { self->ended(counts, end); });
+    group_.propose(term_, encode(entry), [self = shared_from_this(), end](bool counts) {
+      self->on_proposal_done(counts, end);
+    });
   }
   // Waits up to `time` until more WAL may be added. Returns false on timeout or if the feed is
   // broken.
@@ -70,14 +71,14 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   }
 
   // Marks the feed as broken. When this returns, the `acknowledge` callback is no longer called.
-  void break_off() { ended(false, 0); }
+  void break_off() { on_proposal_done(false, 0); }
   [[nodiscard]] bool is_broken() const {
     const std::lock_guard lock(mutex_);
     return is_broken_;
   }
 
  private:
-  void ended(bool counts, Lsn end) {
+  void on_proposal_done(bool counts, Lsn end) {
     const std::lock_guard lock(mutex_);
     is_broken_ = is_broken_ || !counts;
     changed_.notify_all();

@@ -58,7 +58,7 @@ struct Timeline {
 };
 
 // The additional fields in the first piece of a timeline.
-struct Beginning {
+struct TimelineStart {
   Database database;
   std::uint32_t parent = 0;  // number of the parent timeline; 0: the database is new
   std::string history = {};  // contents of PostgreSQL's timeline history file
@@ -70,7 +70,7 @@ struct Piece {
   std::uint32_t timeline = 0;
   Lsn offset = 0;
   std::string bytes = {};
-  std::optional<Beginning> beginning = {};
+  std::optional<TimelineStart> beginning = {};
 
   [[nodiscard]] Lsn end() const { return offset + bytes.size(); }
 };

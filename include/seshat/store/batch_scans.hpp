@@ -36,7 +36,7 @@ class BatchScans final : private OrderedMap {
     written_.insert(static_cast<std::size_t>(&row - changes_.begin()));
   }
 
-  // Visits the rows in a key range, including the batch's changes. See OrderedMap::scan_parts().
+  // Visits the rows in a key range, including the batch's changes. See OrderedMap::scan_with_skips().
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
     const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
       for (auto at = written_.lower_bound(key); at != written_.end(); at = written_.erase(at)) {
@@ -50,7 +50,7 @@ class BatchScans final : private OrderedMap {
 
  private:
   using Clock = std::chrono::steady_clock;
-  static constexpr std::chrono::microseconds kSlow{20};
+  static constexpr std::chrono::microseconds kSlowSearchTime{20};
   static constexpr std::size_t kMaxGapsBytes = 16 << 20;
 
   // Orders the positions of rows by their keys.
@@ -68,8 +68,8 @@ class BatchScans final : private OrderedMap {
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return changes_.find(key) != nullptr ? Lookup::kAbsent : disk_.get(key, value);
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     std::string begin(from);  // key at which the search for the next row began
     Clock::time_point began = Clock::now();
     bool continues = true;
@@ -89,7 +89,7 @@ class BatchScans final : private OrderedMap {
     };
     std::string first(from);
     skip_gap(from, first);
-    const Lookup lookup = disk_.scan_parts(first, to, visit_unchanged);
+    const Lookup lookup = disk_.scan_with_skips(first, to, visit_unchanged);
     if (lookup == Lookup::kFound && continues) note_gap(begin, to, began);
     return lookup;
   }
@@ -100,7 +100,7 @@ class BatchScans final : private OrderedMap {
     if (gap != gaps_.end() && gap->second <= key) skip_to = gap->first;
   }
   void note_gap(std::string_view begin, std::string_view end, Clock::time_point began) const {
-    if (Clock::now() - began < kSlow || begin >= end) return;
+    if (Clock::now() - began < kSlowSearchTime || begin >= end) return;
     gaps_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
     if (gaps_bytes_ > kMaxGapsBytes) {
       gaps_.clear();

@@ -26,75 +26,75 @@ class CacheLimits {
 
   // Shrinks the caches to make room for `copies` more copies of a write of `write_bytes`. Does
   // nothing for a small write, which fits into the normal memory budgets.
-  void expect(std::uint64_t write_bytes, std::uint64_t copies) {
+  void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copies) {
     if (options_.memory_size_bytes == 0 || write_bytes < step_bytes_) return;
     const std::lock_guard lock(mutex_);
     expected_bytes_ =
         std::min<std::uint64_t>(expected_bytes_ + copies * write_bytes, options_.memory_size_bytes);
-    const std::uint64_t excess_bytes = excess_of(process_memory().used_bytes + expected_bytes_);
-    std::uint64_t freed_bytes = shrink_rows(excess_bytes);
-    freed_bytes += shrink_blocks(excess_bytes - freed_bytes);
+    const std::uint64_t excess_bytes = bytes_to_free(process_memory().used_bytes + expected_bytes_);
+    std::uint64_t freed_bytes = shrink_row_caches(excess_bytes);
+    freed_bytes += shrink_block_cache(excess_bytes - freed_bytes);
     if (freed_bytes >= step_bytes_) give_back_free_memory();
   }
   // Adapts the caches to the memory in use. Call it once a second.
-  void adapt() {
+  void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
     expected_bytes_ /= 2;  // assume that half of the expected memory is allocated by now
     const std::uint64_t used_bytes = process_memory().used_bytes;
-    shrink_rows(excess_of(used_bytes + expected_bytes_));
+    shrink_row_caches(bytes_to_free(used_bytes + expected_bytes_));
     if (used_bytes > options_.memory_size_bytes) give_back_free_memory();
     const bool has_room =
         used_bytes + expected_bytes_ + 2 * step_bytes_ < options_.memory_size_bytes;
     if (has_room && rows_limit_bytes_ < options_.row_cache_size_bytes) {
-      limit_rows(
+      set_row_cache_limit(
           std::min<std::uint64_t>(rows_limit_bytes_ + step_bytes_, options_.row_cache_size_bytes));
     }
     // Grow the block cache back as soon as no large write is expected: reads are slow without
     // cached indexes and filters.
     if (expected_bytes_ < step_bytes_) {
-      blocks_.SetCapacity(std::min<std::uint64_t>(blocks_.GetCapacity() + step_bytes_,
-                                                  options_.block_cache_size_bytes));
+      block_cache_.SetCapacity(std::min<std::uint64_t>(block_cache_.GetCapacity() + step_bytes_,
+                                                       options_.block_cache_size_bytes));
     }
   }
 
  private:
   // Returns how many bytes the caches must free so that `needed_bytes` is within the memory limit,
   // plus a margin. Returns 0 if it is within the limit already.
-  [[nodiscard]] std::uint64_t excess_of(std::uint64_t needed_bytes) const {
+  [[nodiscard]] std::uint64_t bytes_to_free(std::uint64_t needed_bytes) const {
     if (needed_bytes <= options_.memory_size_bytes) return 0;
     return needed_bytes - options_.memory_size_bytes + step_bytes_;
   }
   // Frees up to `wanted_bytes` from the row caches. Returns the number of bytes freed.
-  std::uint64_t shrink_rows(std::uint64_t wanted_bytes) {
+  std::uint64_t shrink_row_caches(std::uint64_t wanted_bytes) {
     if (wanted_bytes == 0) return 0;
     std::uint64_t used_bytes = 0;
     for (const StoreGroup& group : groups_) used_bytes += group.data.now()->cache().size_bytes();
     const std::uint64_t freed_bytes = std::min(used_bytes, wanted_bytes);
-    limit_rows(std::min(rows_limit_bytes_, used_bytes - freed_bytes));
+    set_row_cache_limit(std::min(rows_limit_bytes_, used_bytes - freed_bytes));
     return freed_bytes;
   }
-  std::uint64_t shrink_blocks(std::uint64_t wanted_bytes) {
+  std::uint64_t shrink_block_cache(std::uint64_t wanted_bytes) {
     if (wanted_bytes == 0) return 0;
-    const std::uint64_t least_bytes = options_.block_cache_size_bytes / 8;
+    const std::uint64_t min_bytes = options_.block_cache_size_bytes / 8;
     const std::uint64_t used_bytes =
-        std::clamp<std::uint64_t>(blocks_.GetUsage(), least_bytes, blocks_.GetCapacity());
-    const std::uint64_t freed_bytes = std::min(used_bytes - least_bytes, wanted_bytes);
-    blocks_.SetCapacity(used_bytes - freed_bytes);
+        std::clamp<std::uint64_t>(block_cache_.GetUsage(), min_bytes, block_cache_.GetCapacity());
+    const std::uint64_t freed_bytes = std::min(used_bytes - min_bytes, wanted_bytes);
+    block_cache_.SetCapacity(used_bytes - freed_bytes);
     return freed_bytes;
   }
-  void limit_rows(std::uint64_t limit_bytes) {
+  void set_row_cache_limit(std::uint64_t limit_bytes) {
     rows_limit_bytes_ = limit_bytes;
     for (const StoreGroup& group : groups_) {
       if (group.kind != GroupKind::kData) continue;
-      group.data.now()->cache().set_limit_bytes(limit_bytes / database_.shares());
+      group.data.now()->cache().set_limit_bytes(limit_bytes / database_.shard_count());
     }
   }
 
   const StoreDatabase& database_;
   const StoreGroups& groups_;
   const StoreOptions& options_ = database_.options();
-  rocksdb::Cache& blocks_ = database_.block_cache();
+  rocksdb::Cache& block_cache_ = database_.block_cache();
   const std::uint64_t step_bytes_ = options_.memory_size_bytes / 32;
   std::mutex mutex_;                                                // guards the members below
   std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;  // total for all shards

@@ -78,9 +78,9 @@ namespace store_detail {
 // Creates a filter for each compaction by calling `make`, which returns null to keep all rows.
 class FilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
-  using Make = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
-  FilterFactory(const char* name, bool filters_flushes, Make make)
-      : name_(name), filters_flushes_(filters_flushes), make_(std::move(make)) {}
+  using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
+  FilterFactory(const char* name, bool filters_flushes, MakeFilter make)
+      : name_(name), filters_flushes_(filters_flushes), make_filter_(std::move(make)) {}
   const char* Name() const override { return name_; }
   bool ShouldFilterTableFileCreation(rocksdb::TableFileCreationReason reason) const override {
     return reason == rocksdb::TableFileCreationReason::kCompaction ||
@@ -88,19 +88,19 @@ class FilterFactory final : public rocksdb::CompactionFilterFactory {
   }
   std::unique_ptr<rocksdb::CompactionFilter> CreateCompactionFilter(
       const rocksdb::CompactionFilter::Context&) override {
-    return make_();
+    return make_filter_();
   }
 
  private:
   const char* const name_;
   const bool filters_flushes_;
-  const Make make_;
+  const MakeFilter make_filter_;
 };
 
 // A compaction filter that drops all log rows whose keys are below `floor`, in a single skip.
-class BelowFloor final : public rocksdb::CompactionFilter {
+class BelowFloorFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit BelowFloor(std::string floor) : floor_(std::move(floor)) {}
+  explicit BelowFloorFilter(std::string floor) : floor_(std::move(floor)) {}
   const char* Name() const override { return "seshat.BelowFloor"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string* skip_until) const override {
@@ -117,7 +117,7 @@ class BelowFloor final : public rocksdb::CompactionFilter {
     std::shared_ptr<const LogFloor> floor) {
   return std::make_shared<FilterFactory>(
       "seshat.BelowFloorFactory", true,
-      [floor = std::move(floor)] { return std::make_unique<BelowFloor>(floor->key()); });
+      [floor = std::move(floor)] { return std::make_unique<BelowFloorFilter>(floor->key()); });
 }
 
 // Estimates how many bytes of the tables of `log` are below `floor`. Returns 0 after an error.
@@ -146,17 +146,17 @@ inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log
   if (!dead.empty()) db.CompactFiles(options, &log, dead, 0).PermitUncheckedError();
 }
 
-// Frees the disk space of the rows of `log` below `floor`. Less than `worth_compacting_bytes` may
+// Frees the disk space of the rows of `log` below `floor`. Less than `min_compaction_bytes` may
 // remain. What can't be deleted now is left to the next call. Disk errors are reported to the
 // database's listener.
 inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std::string& floor,
-                    std::uint64_t worth_compacting_bytes) {
+                    std::uint64_t min_compaction_bytes) {
   const rocksdb::Slice end(floor);
   rocksdb::DeleteFilesInRange(&db, &log, nullptr, &end, /*include_end=*/false)
       .PermitUncheckedError();
-  if (table_bytes_below(db, log, floor) < worth_compacting_bytes) return;
+  if (table_bytes_below(db, log, floor) < min_compaction_bytes) return;
   drop_level_0_below(db, log, floor);
-  if (table_bytes_below(db, log, floor) < worth_compacting_bytes) return;
+  if (table_bytes_below(db, log, floor) < min_compaction_bytes) return;
   // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
@@ -175,16 +175,17 @@ class DeadDatabases {
     std::uint32_t next = 0;
     std::vector<std::uint32_t> alive = {};
     // Dead initial numbers of databases 16 and up. Unlike other dead numbers, they exceed `next`.
-    std::vector<std::uint32_t> replaced = {};
+    std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
-      if (number >= next) return std::ranges::find(replaced, number) != replaced.end();
+      if (number >= next)
+        return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
       return std::ranges::find(alive, number) == alive.end();
     }
     // Returns whether any database number is dead.
-    [[nodiscard]] bool has_dead() const {
+    [[nodiscard]] bool has_dead_numbers() const {
       const auto below = [&](std::uint32_t number) { return number < next; };
-      return std::ranges::count_if(alive, below) != next || !replaced.empty();
+      return std::ranges::count_if(alive, below) != next || !dead_initial_numbers.empty();
     }
   };
 
@@ -195,11 +196,12 @@ class DeadDatabases {
     if (is_held()) return;  // a later call catches up
     numbers_.next = state.next_database_number;
     numbers_.alive.clear();
-    numbers_.replaced.clear();
+    numbers_.dead_initial_numbers.clear();
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
       numbers_.alive.push_back(database.number);
-      const std::uint32_t first = DatabaseStates::first_number(i);
-      if (i >= kDatabases && database.number != first) numbers_.replaced.push_back(first);
+      const std::uint32_t first = DatabaseStates::initial_number(i);
+      if (i >= kDatabases && database.number != first)
+        numbers_.dead_initial_numbers.push_back(first);
     });
   }
   // Returns a token that prevents further database numbers from becoming dead while it exists.
@@ -223,7 +225,7 @@ namespace store_detail {
 
 // Returns the database number in the row key `row`. Returns nullopt if the row belongs to no
 // database; the compaction filter keeps such rows.
-[[nodiscard]] inline std::optional<std::uint32_t> number_of_row(std::string_view row) {
+[[nodiscard]] inline std::optional<std::uint32_t> database_number_of_row(std::string_view row) {
   constexpr std::size_t kSlotAndCopyBytes = 6;
   const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
     if (row.size() < at + sizeof(std::uint32_t)) return std::nullopt;
@@ -246,13 +248,13 @@ namespace store_detail {
   }
 }
 
-class DeadRows final : public rocksdb::CompactionFilter {
+class DeadRowsFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit DeadRows(DeadDatabases::Numbers numbers) : numbers_(std::move(numbers)) {}
+  explicit DeadRowsFilter(DeadDatabases::Numbers numbers) : numbers_(std::move(numbers)) {}
   const char* Name() const override { return "seshat.DeadRows"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string*) const override {
-    const std::optional<std::uint32_t> number = number_of_row(key.ToStringView());
+    const std::optional<std::uint32_t> number = database_number_of_row(key.ToStringView());
     return number && numbers_.is_dead(*number) ? Decision::kRemove : Decision::kKeep;
   }
 
@@ -267,7 +269,8 @@ class DeadRows final : public rocksdb::CompactionFilter {
   return std::make_shared<FilterFactory>(
       "seshat.DeadRowsFactory", false, [databases = std::move(databases)] {
         DeadDatabases::Numbers numbers = databases->numbers();
-        return numbers.has_dead() ? std::make_unique<DeadRows>(std::move(numbers)) : nullptr;
+        return numbers.has_dead_numbers() ? std::make_unique<DeadRowsFilter>(std::move(numbers))
+                                          : nullptr;
       });
 }
 

@@ -100,7 +100,7 @@ class CompactionPicker {
     return step;
   }
 
-  [[nodiscard]] FullCompaction begin_full() const {
+  [[nodiscard]] FullCompaction begin_full_compaction() const {
     FullCompaction full;
     for (int level = 0; level <= bottom(); ++level) {
       for (const Table& table : tables(level)) {
@@ -142,9 +142,9 @@ class CompactionPicker {
     return family_.levels[static_cast<std::size_t>(level)].files;
   }
   [[nodiscard]] std::uint64_t size_of(int level) const { return size_of(tables(level)); }
-  [[nodiscard]] static std::uint64_t size_of(Tables some) {
+  [[nodiscard]] static std::uint64_t size_of(Tables table_list) {
     std::uint64_t size_bytes = 0;
-    for (const Table& table : some) size_bytes += table.size;
+    for (const Table& table : table_list) size_bytes += table.size;
     return size_bytes;
   }
   // Returns the next level that has tables, or else the bottom one.

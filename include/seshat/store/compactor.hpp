@@ -59,7 +59,7 @@ class StoreCompactor {
       name_this_thread("seshat-compact");
       lower_thread_priority();
       while (!is_stopping_) {
-        if (!run_once()) wakeup_.wait_until(Clock::now() + kPause);
+        if (!run_once()) wakeup_.wait_until(Clock::now() + kPollInterval);
       }
     });
   }
@@ -68,7 +68,7 @@ class StoreCompactor {
     is_stopping_ = true;
     wakeup_.wake();
     const std::lock_guard lock(mutex_);
-    answer(requests_.size(), Error{kStopping});
+    complete_requests(requests_.size(), Error{kStopping});
   }
   // Cancels the running step and joins the thread. Call stop() first. RocksDB can't flush
   // afterwards.
@@ -106,23 +106,23 @@ class StoreCompactor {
     database_.space().measure();
     begin_requests();
     if (Clock::now() >= next_estimate_) estimate_all();
-    bool has_worked = false;
+    bool has_run_step = false;
     bool is_complete = true;
     for (StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
-      has_worked = keep_levels(group) || has_worked;
-      has_worked = continue_full(group) || has_worked;
-      is_complete = is_complete && !of(group).full;
+      has_run_step = compact_levels(group) || has_run_step;
+      has_run_step = continue_full_compaction(group) || has_run_step;
+      is_complete = is_complete && !progress_of(group).full;
     }
-    if (running_requests_ != 0 && (is_complete || !has_worked)) end_requests(is_complete);
-    return has_worked;
+    if (running_requests_ != 0 && (is_complete || !has_run_step)) end_requests(is_complete);
+    return has_run_step;
   }
 
  private:
   using Clock = std::chrono::steady_clock;
 
   static constexpr const char* kStopping = "the node is stopping";
-  static constexpr std::chrono::seconds kPause{1};
+  static constexpr std::chrono::seconds kPollInterval{1};
   static constexpr std::uint64_t kTooManyTables = 2 * CompactionPicker::kLevel0Tables;
   // Estimated costs of a Bloom filter miss and of skipping a tombstone, expressed as the number of
   // bytes that could be compacted in the same time.
@@ -131,9 +131,9 @@ class StoreCompactor {
 
   struct Progress {
     std::optional<FullCompaction> full;
-    Clock::time_point full_began;
+    Clock::time_point full_started_at;
     // End of the cooldown after a full compaction. It lasts four times as long as the compaction.
-    Clock::time_point rested_at;
+    Clock::time_point cooldown_ends_at;
     DeadBytes estimate;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
@@ -144,16 +144,16 @@ class StoreCompactor {
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
-  [[nodiscard]] Progress& of(const StoreGroup& group) { return progress_[group.id.value]; }
+  [[nodiscard]] Progress& progress_of(const StoreGroup& group) { return progress_[group.id.value]; }
   // Returns a RocksDB counter divided by the number of shards. This estimates one shard's part,
   // because RocksDB counts for all column families together.
-  [[nodiscard]] std::uint64_t share_of(rocksdb::Tickers counter) const {
-    return database_.ticker(counter) / database_.shares();
+  [[nodiscard]] std::uint64_t counter_per_shard(rocksdb::Tickers counter) const {
+    return database_.ticker(counter) / database_.shard_count();
   }
   [[nodiscard]] CompactionPicker picker_for(const StoreGeneration& generation) const {
     rocksdb::ColumnFamilyMetaData tables;
     db().GetColumnFamilyMetaData(&generation.family(), &tables);
-    return {std::move(tables), database_.space().compaction_bytes()};
+    return {std::move(tables), database_.space().max_compaction_bytes()};
   }
 
   // ---- Steps
@@ -161,59 +161,60 @@ class StoreCompactor {
   // Runs one step of leveled compaction if `group` needs it, and returns whether it did. Nearly
   // every lookup probes all level-0 tables, so they are merged early if the data is small, or once
   // lookups have wasted as much time as the merge takes.
-  bool keep_levels(StoreGroup& group) {
-    constexpr std::size_t kWorthMergingTables = 4;
+  bool compact_levels(StoreGroup& group) {
+    constexpr std::size_t kMinTablesToMerge = 4;
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     const CompactionPicker picker = picker_for(*generation);
     if (const auto step = picker.next_step()) return run(*generation, *step);
-    const std::uint64_t misses = share_of(rocksdb::BLOOM_FILTER_USEFUL);
-    std::uint64_t& seen = of(group).filter_misses;
-    if (picker.level_0_tables() < kWorthMergingTables) {
-      seen = misses;
+    const std::uint64_t misses = counter_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
+    std::uint64_t& baseline_misses = progress_of(group).filter_misses;
+    if (picker.level_0_tables() < kMinTablesToMerge) {
+      baseline_misses = misses;
       return false;
     }
     const CompactionStep step = picker.merge_level_0();
     const bool is_small =
-        picker.size_bytes() <= database_.options().small_data_size_bytes / database_.shares();
-    if (!is_small && misses <= seen + step.size_bytes / kBytesPerFilterMiss) return false;
-    seen = misses;
+        picker.size_bytes() <= database_.options().small_data_size_bytes / database_.shard_count();
+    if (!is_small && misses <= baseline_misses + step.size_bytes / kBytesPerFilterMiss)
+      return false;
+    baseline_misses = misses;
     return run(*generation, step);
   }
 
-  void begin_full(StoreGroup& group) {
+  void begin_full_compaction(StoreGroup& group) {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    of(group).was_flushed = database_.flush_if_room({&generation->family()});
-    of(group).full = picker_for(*generation).begin_full();
-    of(group).full_began = Clock::now();
+    progress_of(group).was_flushed = database_.flush_if_room({&generation->family()});
+    progress_of(group).full = picker_for(*generation).begin_full_compaction();
+    progress_of(group).full_started_at = Clock::now();
   }
-  bool continue_full(StoreGroup& group) {
-    Progress& progress = of(group);
+  bool continue_full_compaction(StoreGroup& group) {
+    Progress& progress = progress_of(group);
     if (!progress.full) return false;
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     if (const auto step = picker_for(*generation).next_step(*progress.full))
       return run(*generation, *step);
     progress.full.reset();
-    progress.rested_at = Clock::now() + 4 * (Clock::now() - progress.full_began);
-    progress.skipped_rows = share_of(rocksdb::NUMBER_ITER_SKIP);
+    progress.cooldown_ends_at = Clock::now() + 4 * (Clock::now() - progress.full_started_at);
+    progress.skipped_rows = counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     estimate(group);
     return false;
   }
 
-  // Runs one compaction step. Returns false and sets problem_ if the step can't start or fails.
+  // Runs one compaction step. Returns false and sets last_error_ if the step can't start or fails.
   // Disk errors are also reported by the database's listener.
   bool run(const StoreGeneration& generation, const CompactionStep& step) {
     const DiskSpace& space = database_.space();
     if (is_stopping_) {
-      problem_ = kStopping;
+      last_error_ = kStopping;
     } else if (step.size_bytes > space.free_bytes() / 4 * 3) {
-      problem_ = "its next step needs " + std::to_string((step.size_bytes / 3 * 4 >> 20) + 1) +
-                 " MB of free disk space; free some space, or enlarge the disk";
+      last_error_ = "its next step needs " + std::to_string((step.size_bytes / 3 * 4 >> 20) + 1) +
+                    " MB of free disk space; free some space, or enlarge the disk";
     } else if (space.is_nearly_low() && has_checkpoint_()) {
-      problem_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
+      last_error_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
     } else {
       const rocksdb::Status status = database_.compact(generation.family(), step, table_bytes());
       if (status.ok()) return true;
-      problem_ = status.ToString();
+      last_error_ = status.ToString();
     }
     return false;
   }
@@ -229,9 +230,9 @@ class StoreCompactor {
 
   void estimate(StoreGroup& group) {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    const DeadBytes found = estimate_dead_bytes(db(), generation->family(),
-                                                database_.of(group.id).dead_databases->numbers());
-    of(group).estimate = found;
+    const DeadBytes found = estimate_dead_bytes(
+        db(), generation->family(), database_.families_of(group.id).dead_databases->numbers());
+    progress_of(group).estimate = found;
     group.dead_bytes = found.dead_bytes;
   }
   // Estimates the dead bytes of all groups, and starts full compactions where needed. It schedules
@@ -239,53 +240,54 @@ class StoreCompactor {
   // Estimating continues for a while after the last write, because flushes and emptied databases
   // take effect with a delay.
   void estimate_all() {
-    constexpr std::chrono::seconds kLongestPause{20};
-    constexpr std::chrono::seconds kSettleTime{5};
+    constexpr std::chrono::seconds kMaxEstimateInterval{20};
+    constexpr std::chrono::seconds kIdleDelay{5};
     const Clock::time_point began = Clock::now();
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
     if (std::exchange(sequence_, sequence) != sequence) changed_at_ = began;
     for (StoreGroup& group : groups_) {
-      if (database_.of(group.id).dead_databases->is_held()) changed_at_ = began;
+      if (database_.families_of(group.id).dead_databases->is_held()) changed_at_ = began;
     }
-    if (estimated_at_ < changed_at_ + 2 * kSettleTime) {
+    if (estimated_at_ < changed_at_ + 2 * kIdleDelay) {
       estimated_at_ = began;
       for (StoreGroup& group : groups_) {
         if (group.id != kSystemGroup && !is_stopping_) estimate(group);
       }
     }
     const int factor = database_.space().is_low() ? 10 : 100;
-    next_estimate_ =
-        Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began), kLongestPause);
+    next_estimate_ = Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began),
+                                                              kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
-      if (group.id != kSystemGroup && needs_full(group, began >= changed_at_ + kSettleTime))
-        begin_full(group);
+      if (group.id != kSystemGroup &&
+          needs_full_compaction(group, began >= changed_at_ + kIdleDelay))
+        begin_full_compaction(group);
     }
   }
   // Returns whether `group` should start a full compaction. Unless disk space is short, a busy node
   // waits until a quarter of the bytes are dead.
-  [[nodiscard]] bool needs_full(const StoreGroup& group, bool is_idle) {
-    constexpr std::uint64_t kWorthFreeingBytes = 16 << 20;
+  [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
+    constexpr std::uint64_t kMinBytesToFree = 16 << 20;
     // A busy node tolerates this many dead bytes, because more data may be deleted soon.
-    constexpr std::uint64_t kHarmlessBytes = 128 << 20;
-    constexpr std::uint64_t kWorthRemovingTombstones = 10'000;
-    const Progress& progress = of(group);
-    if (progress.full || database_.of(group.id).dead_databases->is_held()) return false;
+    constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
+    constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
+    const Progress& progress = progress_of(group);
+    if (progress.full || database_.families_of(group.id).dead_databases->is_held()) return false;
     const DeadBytes& found = progress.estimate;
     const DiskSpace& space = database_.space();
-    const std::uint64_t free_bytes = space.free_bytes() / database_.shares();
-    const std::uint64_t harmless_bytes =
-        std::min(kHarmlessBytes / database_.shares(), free_bytes / 32);
+    const std::uint64_t free_bytes = space.free_bytes() / database_.shard_count();
+    const std::uint64_t tolerated_bytes =
+        std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes / 32);
     const std::uint64_t usual_bytes =
-        is_idle ? found.table_bytes / 10 : std::max(found.table_bytes / 4, harmless_bytes);
+        is_idle ? found.table_bytes / 10 : std::max(found.table_bytes / 4, tolerated_bytes);
     const std::uint64_t allowed_bytes =
-        std::max(kWorthFreeingBytes / database_.shares(), std::min(usual_bytes, free_bytes / 2));
+        std::max(kMinBytesToFree / database_.shard_count(), std::min(usual_bytes, free_bytes / 2));
     if (found.dead_bytes + found.unsampled_bytes > allowed_bytes)
-      return progress.was_flushed || Clock::now() >= progress.rested_at;
-    if (Clock::now() < progress.rested_at) return false;
+      return progress.was_flushed || Clock::now() >= progress.cooldown_ends_at;
+    if (Clock::now() < progress.cooldown_ends_at) return false;
     if (space.is_low()) return found.tombstones != 0 || found.dead_bytes != 0;
     const std::uint64_t cost_rows = 4 * found.tombstones + found.table_bytes / kBytesPerSkippedRow;
-    return found.tombstones >= kWorthRemovingTombstones &&
-           share_of(rocksdb::NUMBER_ITER_SKIP) > progress.skipped_rows + cost_rows;
+    return found.tombstones >= kMinTombstonesToRemove &&
+           counter_per_shard(rocksdb::NUMBER_ITER_SKIP) > progress.skipped_rows + cost_rows;
   }
 
   // ---- Requests
@@ -297,15 +299,16 @@ class StoreCompactor {
       running_requests_ = requests_.size();
     }
     for (StoreGroup& group : groups_) {
-      if (group.id != kSystemGroup) begin_full(group);
+      if (group.id != kSystemGroup) begin_full_compaction(group);
     }
   }
   void end_requests(bool is_complete) {
     const std::lock_guard lock(mutex_);
-    answer(std::exchange(running_requests_, 0), is_complete ? Result<void>{} : Error{problem_});
+    complete_requests(std::exchange(running_requests_, 0),
+                      is_complete ? Result<void>{} : Error{last_error_});
   }
   // Completes the `count` oldest requests with `result`. The caller holds mutex_.
-  void answer(std::size_t count, const Result<void>& result) {
+  void complete_requests(std::size_t count, const Result<void>& result) {
     for (; count != 0 && !requests_.empty(); --count) {
       requests_.front()(result);
       requests_.erase(requests_.begin());
@@ -318,14 +321,14 @@ class StoreCompactor {
 
   // Only the compaction thread uses these members.
   std::array<Progress, kMaxGroups> progress_;
-  std::string problem_;
+  std::string last_error_;
   std::size_t running_requests_ = 0;
   std::uint64_t sequence_ = 0;  // latest RocksDB sequence number that estimate_all() has seen
   Clock::time_point changed_at_;
   Clock::time_point estimated_at_;
   Clock::time_point next_estimate_;
 
-  std::mutex mutex_;            // guards requests_
+  std::mutex mutex_;  // guards requests_
   // Callbacks of pending compact_all() calls; bounded by the number of client requests.
   std::vector<Done> requests_;
   std::atomic<bool> is_stopping_{false};

@@ -47,8 +47,8 @@ inline rocksdb::Status sync_directory(rocksdb::Env& env, const std::string& path
 
 // Makes `path` accessible only to its owner. Does nothing on a simulated disk, which has no
 // permissions.
-inline void keep_private(const rocksdb::Env& env, const std::string& path) {
-  if (is_real_disk(env)) seshat::keep_private(path);
+inline void restrict_to_owner(const rocksdb::Env& env, const std::string& path) {
+  if (is_real_disk(env)) seshat::restrict_to_owner(path);
 }
 
 }  // namespace store_detail
@@ -57,15 +57,15 @@ class DataDir {
  public:
   // Creates `path` durably if it is absent, and locks it while this object exists.
   [[nodiscard]] static Result<DataDir> open(rocksdb::Env& env, const std::string& path) {
-    Result<DataDir> dir = at(env, path);
+    Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
-    for (const auto step :
-         {&DataDir::make, &DataDir::check, &DataDir::lock, &DataDir::make_database}) {
+    for (const auto step : {&DataDir::create_directories, &DataDir::check, &DataDir::lock,
+                            &DataDir::create_database_directory}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
     // Restrict the subdirectories too: the top one may be a volume root that another user owns.
     for (const std::string& each : {dir->path(), dir->database(), dir->snapshots()}) {
-      store_detail::keep_private(env, each);
+      store_detail::restrict_to_owner(env, each);
     }
     return dir;
   }
@@ -73,7 +73,7 @@ class DataDir {
   // `path` contains no data of a node. A directory without the file LOCK stays unlocked, because
   // locking would create that file.
   [[nodiscard]] static Result<DataDir> open_existing(rocksdb::Env& env, const std::string& path) {
-    Result<DataDir> dir = at(env, path);
+    Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
     if (env.FileExists(dir->path_).IsNotFound()) return Error{dir->path_ + " does not exist"};
     if (Result<void> checked = dir->check(); !checked) return checked.error();
@@ -115,11 +115,11 @@ class DataDir {
   [[nodiscard]] bool has_database() const { return env_->FileExists(database() + "/CURRENT").ok(); }
 
  private:
-  static constexpr std::array<std::string_view, 7> kOurs{
+  static constexpr std::array<std::string_view, 7> kKnownFileNames{
       "LOCK", "durable-mark", "durable-mark.new", "rocksdb", "snapshots", "rejected", "lost+found"};
 
   DataDir(rocksdb::Env& env, std::string path) : env_(&env), path_(std::move(path)) {}
-  [[nodiscard]] static Result<DataDir> at(rocksdb::Env& env, const std::string& path) {
+  [[nodiscard]] static Result<DataDir> from_path(rocksdb::Env& env, const std::string& path) {
     if (path.empty()) return Error{"no data directory is given: set node.data_dir"};
     // Make the path absolute and drop a final '/', for clear logs and for finding its parents.
     std::filesystem::path absolute = std::filesystem::absolute(path).lexically_normal();
@@ -127,7 +127,7 @@ class DataDir {
     return DataDir(env, absolute.string());
   }
 
-  [[nodiscard]] Result<void> make() {
+  [[nodiscard]] Result<void> create_directories() {
     std::vector<std::string> missing;
     std::filesystem::path path = path_;
     while (path.has_relative_path() && env_->FileExists(path.string()).IsNotFound()) {
@@ -135,13 +135,13 @@ class DataDir {
       path = path.parent_path();
     }
     for (; !missing.empty(); missing.pop_back()) {
-      if (Result<void> made = make_one(missing.back()); !made) return made;
+      if (Result<void> made = create_synced_directory(missing.back()); !made) return made;
     }
     return {};
   }
   // Creates `directory` and syncs its parent. Without the sync, a power failure could remove the
   // directory with everything in it.
-  [[nodiscard]] Result<void> make_one(const std::string& directory) {
+  [[nodiscard]] Result<void> create_synced_directory(const std::string& directory) {
     rocksdb::Status status = env_->CreateDirIfMissing(directory);
     const std::string parent = std::filesystem::path(directory).parent_path().string();
     if (status.ok()) status = store_detail::sync_directory(*env_, parent);
@@ -167,17 +167,18 @@ class DataDir {
     const auto has = [&names](std::string_view name) {
       return std::find(names.begin(), names.end(), name) != names.end();
     };
-    if (has("rejected")) return rejected();
+    if (has("rejected")) return rejection_error();
     if (has("rocksdb") || has("durable-mark")) return {};
     for (const std::string& name : names) {
       if (name == "." || name == "..") continue;
-      if (std::find(kOurs.begin(), kOurs.end(), name) != kOurs.end()) continue;
+      if (std::find(kKnownFileNames.begin(), kKnownFileNames.end(), name) != kKnownFileNames.end())
+        continue;
       return Error{path_ + " contains '" + name +
                    "' but no seshat data: choose an empty or new directory as node.data_dir"};
     }
     return {};
   }
-  [[nodiscard]] Error rejected() const {
+  [[nodiscard]] Error rejection_error() const {
     std::string why;
     const rocksdb::Status status = rocksdb::ReadFileToString(env_, path_ + "/rejected", &why);
     return Error{path_ + " can't be used: " + (status.ok() ? why : status.ToString())};
@@ -200,9 +201,9 @@ class DataDir {
   }
   // Creates the directory `rocksdb` durably. RocksDB would create it without syncing the parent, so
   // a power failure could remove it.
-  [[nodiscard]] Result<void> make_database() {
+  [[nodiscard]] Result<void> create_database_directory() {
     if (env_->FileExists(database()).ok()) return {};
-    return make_one(database());
+    return create_synced_directory(database());
   }
 
   rocksdb::Env* env_;

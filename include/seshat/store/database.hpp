@@ -60,11 +60,11 @@ class StoreDatabase {
  public:
   static constexpr const char* kIdentityKey = "identity";
   // The column families that belong to no single group.
-  static constexpr std::array<store_detail::Family, 3> kFixed{
+  static constexpr std::array<store_detail::Family, 3> kSharedFamilies{
       store_detail::kDefault, store_detail::kSystemState, store_detail::kDataState};
 
   // The column families of one Raft group, their options, and the state of their filters.
-  struct OfGroup {
+  struct GroupFamilies {
     rocksdb::ColumnFamilyHandle* log = nullptr;
     // State machine data; null after take_generation().
     rocksdb::ColumnFamilyHandle* rows = nullptr;
@@ -94,11 +94,9 @@ class StoreDatabase {
   [[nodiscard]] const StoreOptions& options() const { return options_; }
   [[nodiscard]] rocksdb::Cache& block_cache() const { return *block_cache_; }
   // Returns the data directory: as configured before open(), and as an absolute path afterwards.
-  [[nodiscard]] const std::string& path() const {
-    return dir_ ? dir_->path() : options_.data_dir;
-  }
+  [[nodiscard]] const std::string& path() const { return dir_ ? dir_->path() : options_.data_dir; }
   // Returns the ReadFrom mode for lookups that must not wait for the disk.
-  [[nodiscard]] ReadFrom without_waiting() const {
+  [[nodiscard]] ReadFrom nonblocking_read_mode() const {
     return real_env_ != nullptr ? ReadFrom::kFileCache : ReadFrom::kMemory;
   }
   [[nodiscard]] const DataDir& dir() const { return *dir_; }
@@ -117,22 +115,27 @@ class StoreDatabase {
     return write_identity();
   }
   // Returns the number of shards among which the memory budgets are divided.
-  [[nodiscard]] std::size_t shares() const { return shares_; }
-  void set_shares(std::size_t shares) { shares_ = shares; }
-  [[nodiscard]] bool has(GroupId group) const { return (present_ >> group.value & 1) != 0; }
-  [[nodiscard]] const OfGroup& of(GroupId group) const { return *groups_.at(group.value); }
+  [[nodiscard]] std::size_t shard_count() const { return shard_count_; }
+  void set_shard_count(std::size_t shard_count) { shard_count_ = shard_count; }
+  [[nodiscard]] bool has(GroupId group) const {
+    return (present_groups_mask_ >> group.value & 1) != 0;
+  }
+  [[nodiscard]] const GroupFamilies& families_of(GroupId group) const {
+    return *groups_.at(group.value);
+  }
   // Creates the column families of the groups in `missing`. Blocks on the disk. Only one thread may
   // call it at a time.
   [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
-  // Returns the handle of `family`, which must be listed in kFixed.
+  // Returns the handle of `family`, which must be listed in kSharedFamilies.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
-    return *fixed_[family];
+    return *shared_families_[family];
   }
   // Returns all column families except those with state machine data, which snapshots replace.
   [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> fixed_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
-    families.reserve(kFixed.size() + groups_.size());
-    for (const store_detail::Family family : kFixed) families.push_back(fixed_[family]);
+    families.reserve(kSharedFamilies.size() + groups_.size());
+    for (const store_detail::Family family : kSharedFamilies)
+      families.push_back(shared_families_[family]);
     for (const auto& [id, group] : groups()) families.push_back(group.log);
     return families;
   }
@@ -173,7 +176,7 @@ class StoreDatabase {
     options.output_file_size_limit = table_bytes;
     split_keys_->set(step.split_keys);
     space_->set_compaction(step.size_bytes);
-    store_detail::hurry_deletion(*db_options_.sst_file_manager, *space_);
+    store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *space_);
     rocksdb::Status status = db_->CompactFiles(options, &family, step.tables, step.output_level);
     space_->set_compaction(0);
     ++compaction_steps_;
@@ -192,10 +195,10 @@ class StoreDatabase {
   }
   // Returns true if no group has a log, a vote or applied entries. Call it before
   // take_generation().
-  [[nodiscard]] bool holds_nothing() const;
+  [[nodiscard]] bool has_no_group_data() const;
 
   // Returns the error "<data directory> can't be used: <why>".
-  [[nodiscard]] Error refused(const std::string& why) const {
+  [[nodiscard]] Error unusable_error(const std::string& why) const {
     return Error{path() + " can't be used: " + why};
   }
   // Marks the data directory as unusable. Returns `why`, followed by advice for the operator.
@@ -245,9 +248,9 @@ class StoreDatabase {
     std::atomic<std::uint64_t> compactions_{0};
   };
 
-  OfGroup& add_group(GroupId id);
-  [[nodiscard]] std::vector<std::pair<GroupId, OfGroup&>> groups() const {
-    std::vector<std::pair<GroupId, OfGroup&>> groups;
+  GroupFamilies& add_group(GroupId id);
+  [[nodiscard]] std::vector<std::pair<GroupId, GroupFamilies&>> groups() const {
+    std::vector<std::pair<GroupId, GroupFamilies&>> groups;
     for (GroupId id; id.value < kMaxGroups; ++id.value) {
       if (has(id)) groups.emplace_back(id, *groups_[id.value]);
     }
@@ -259,32 +262,33 @@ class StoreDatabase {
   [[nodiscard]] Result<void> check_synced_data() {
     if (mark_->sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
-    if (!dir_->has_database()) return missing(0, dir_->database() + "/CURRENT");
+    if (!dir_->has_database()) return missing_data_error(0, dir_->database() + "/CURRENT");
     const auto families = find_families();
     if (!families) return families.error();
-    const Result<WalFinding> finding = examine_wal(db_options_, dir_->database(), *families);
-    if (!finding) return refused(finding.error().text);
-    if (finding->sequence < mark_->sequence()) return missing(finding->sequence, finding->file);
-    continuity_.follow(finding->in_tables);
+    const Result<WalCheckResult> finding = examine_wal(db_options_, dir_->database(), *families);
+    if (!finding) return unusable_error(finding.error().text);
+    if (finding->sequence < mark_->sequence())
+      return missing_data_error(finding->sequence, finding->file);
+    continuity_.expect_start_after(finding->flushed_sequence);
     return {};
   }
   [[nodiscard]] Result<void> open_rocksdb();
-  [[nodiscard]] Result<void> sort_families();
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* take(const std::string& name) {
-    const auto found = std::find_if(unused_.begin(), unused_.end(),
+  [[nodiscard]] Result<void> assign_family_handles();
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_handle(const std::string& name) {
+    const auto found = std::find_if(unassigned_handles_.begin(), unassigned_handles_.end(),
                                     [&](const auto* handle) { return handle->GetName() == name; });
-    if (found == unused_.end()) return nullptr;
+    if (found == unassigned_handles_.end()) return nullptr;
     rocksdb::ColumnFamilyHandle* handle = *found;
-    unused_.erase(found);
+    unassigned_handles_.erase(found);
     return handle;
   }
   // Drops the generations that a crash left behind, either not yet in use or not yet deleted.
   [[nodiscard]] Result<void> drop_orphans() {
     if (options_.read_only) return {};
-    for (rocksdb::ColumnFamilyHandle* handle : unused_) {
+    for (rocksdb::ColumnFamilyHandle* handle : unassigned_handles_) {
       const rocksdb::Status status = db_->DropColumnFamily(handle);
       if (!status.ok())
-        return refused(handle->GetName() + " can't be dropped: " + status.ToString());
+        return unusable_error(handle->GetName() + " can't be dropped: " + status.ToString());
     }
     return {};
   }
@@ -292,7 +296,8 @@ class StoreDatabase {
   // Creates and stores the node's identity in a new database. Its random incarnation distinguishes
   // this data directory from any other one with the same node id.
   [[nodiscard]] Result<void> make_identity() {
-    if (db_->GetLatestSequenceNumber() != 0) return refused("it contains data, but no node id");
+    if (db_->GetLatestSequenceNumber() != 0)
+      return unusable_error("it contains data, but no node id");
     identity_.id = options_.node_id;
     identity_.origin = options_.origin;
     identity_.written_by = kVersion;
@@ -310,9 +315,9 @@ class StoreDatabase {
     synced.sync = true;
     const rocksdb::Status status = db_->Put(synced, kIdentityKey, codec::encode(identity_));
     if (status.ok()) return {};
-    return refused("it can't be written: " + status.ToString());
+    return unusable_error("it can't be written: " + status.ToString());
   }
-  [[nodiscard]] Error missing(std::uint64_t found, const std::string& file) const {
+  [[nodiscard]] Error missing_data_error(std::uint64_t found, const std::string& file) const {
     const std::string where = file.empty() ? dir_->database() : file;
     return Error{"synced data is missing or damaged: " + dir_->durable_mark() +
                  " says that all changes up to " + std::to_string(mark_->sequence()) +
@@ -337,12 +342,13 @@ class StoreDatabase {
   rocksdb::DBOptions db_options_;
   std::unique_ptr<rocksdb::DB> db_;
   std::shared_mutex families_mutex_;
-  // Handles of the column families in kFixed, indexed by Family.
-  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> fixed_{};
-  std::array<std::unique_ptr<OfGroup>, kMaxGroups> groups_;
-  std::atomic<std::uint64_t> present_{0};  // bit i is set once any thread may use groups_[i]
-  std::atomic<std::size_t> shares_{1};
-  std::vector<rocksdb::ColumnFamilyHandle*> unused_;
+  // Handles of the column families in kSharedFamilies, indexed by Family.
+  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> shared_families_{};
+  std::array<std::unique_ptr<GroupFamilies>, kMaxGroups> groups_;
+  std::atomic<std::uint64_t> present_groups_mask_{
+      0};  // bit i is set once any thread may use groups_[i]
+  std::atomic<std::size_t> shard_count_{1};
+  std::vector<rocksdb::ColumnFamilyHandle*> unassigned_handles_;
   std::atomic<std::uint64_t> next_generation_{1};  // one counter for all groups
   NodeIdentity identity_;
 };
@@ -352,34 +358,36 @@ class StoreDatabase {
 // =================================================================================================
 
 inline Result<void> StoreDatabase::open(OnFailure on_failure) {
-  if (Result<void> ours = open_dir(); !ours) return ours;
+  if (Result<void> result = open_dir(); !result) return result;
   db_options_ = store_detail::database_options(options_);
-  wal_env_ = env_with_wal_room(*options_.env);
+  wal_env_ = env_with_wal_zero_fill(*options_.env);
   db_options_.env = wal_env_.get();
   outer_env_ = store_detail::omit_options_file(db_options_);
   space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
   listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
   db_options_.listeners.push_back(listener_);
   if (options_.read_only) db_options_.sst_file_manager.reset();  // the manager deletes files
-  if (Result<void> whole = check_synced_data(); !whole) return whole;
+  if (Result<void> checked = check_synced_data(); !checked) return checked;
   const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
-  if (Result<void> ours = open_identity(); !ours) return ours;
+  if (Result<void> result = open_identity(); !result) return result;
   if (options_.read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
-  merge_small_tables(*db_, *of(kSystemGroup).rows);
+  merge_small_tables(*db_, *families_of(kSystemGroup).rows);
   return {};
 }
 
 inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
-  unused_.insert(unused_.end(), fixed_.begin(), fixed_.end());
-  for (const auto& [id, group] : groups()) unused_.insert(unused_.end(), {group.log, group.rows});
-  for (rocksdb::ColumnFamilyHandle* family : unused_) {
+  unassigned_handles_.insert(unassigned_handles_.end(), shared_families_.begin(),
+                             shared_families_.end());
+  for (const auto& [id, group] : groups())
+    unassigned_handles_.insert(unassigned_handles_.end(), {group.log, group.rows});
+  for (rocksdb::ColumnFamilyHandle* family : unassigned_handles_) {
     if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
   }
-  unused_.clear();
+  unassigned_handles_.clear();
   db_->Close().PermitUncheckedError();
   db_.reset();
   db_options_ = {};  // destroys the SstFileManager, which stops deleting files
@@ -407,11 +415,11 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
   if (dir_->has_database()) {
     const rocksdb::Status status =
         rocksdb::DB::ListColumnFamilies(db_options_, dir_->database(), &existing);
-    if (!status.ok()) return refused(status.ToString());
+    if (!status.ok()) return unusable_error(status.ToString());
   }
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   descriptors.reserve(std::max(existing.size(), store_detail::kFamilyNames.size()));
-  for (const store_detail::Family family : kFixed) {
+  for (const store_detail::Family family : kSharedFamilies) {
     descriptors.emplace_back(store_detail::kFamilyNames[family],
                              store_detail::family_options(family, options_, block_cache_));
   }
@@ -424,8 +432,8 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
     if (!store_detail::has_fixed_families(id) && !has_rows &&
         std::ranges::count(existing, log) == 0)
       continue;
-    const OfGroup& group = add_group(id);
-    present_ |= std::uint64_t{1} << id.value;
+    const GroupFamilies& group = add_group(id);
+    present_groups_mask_ |= std::uint64_t{1} << id.value;
     descriptors.emplace_back(log, group.log_options);
     if (!has_rows)
       descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
@@ -437,23 +445,24 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
     }
   }
   if (descriptors.size() < existing.size()) {
-    return refused("it has unknown Raft groups: use the release of seshat that wrote it");
+    return unusable_error("it has unknown Raft groups: use the release of seshat that wrote it");
   }
   return descriptors;
 }
 
 // Returns the entry of groups_ for `id`, and creates it if needed. Each group has its own
 // compaction filters, because a database number may be dead in one group and in use in another.
-inline StoreDatabase::OfGroup& StoreDatabase::add_group(GroupId id) {
-  std::unique_ptr<OfGroup>& place = groups_.at(id.value);
-  if (place) return *place;
-  OfGroup& group = *(place = std::make_unique<OfGroup>());
-  const auto options_for = [&](store_detail::Family of_system, store_detail::Family of_data) {
+inline StoreDatabase::GroupFamilies& StoreDatabase::add_group(GroupId id) {
+  std::unique_ptr<GroupFamilies>& entry = groups_.at(id.value);
+  if (entry) return *entry;
+  GroupFamilies& group = *(entry = std::make_unique<GroupFamilies>());
+  const auto options_for = [&](store_detail::Family system_family,
+                               store_detail::Family data_family) {
     if (store_detail::has_fixed_families(id)) {
-      return store_detail::family_options(id == kSystemGroup ? of_system : of_data, options_,
-                                          block_cache_);
+      return store_detail::family_options(id == kSystemGroup ? system_family : data_family,
+                                          options_, block_cache_);
     }
-    return store_detail::shard_family_options(of_data, options_, block_cache_);
+    return store_detail::shard_family_options(data_family, options_, block_cache_);
   };
   group.log_options = options_for(store_detail::kSystemLog, store_detail::kDataLog);
   group.rows_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
@@ -473,11 +482,11 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
   for (const GroupId id : missing) {
     const std::string key = store_detail::generation_key(id);
     if (std::string name; db_->Get(rocksdb::ReadOptions(), key, &name).ok()) {
-      return refused("group " + std::to_string(id.value) + " is missing. " +
-                     rebuild_advice(path()));
+      return unusable_error("group " + std::to_string(id.value) + " is missing. " +
+                            rebuild_advice(path()));
     }
     created.Put(key, store_detail::generation_name(id, 0)).PermitUncheckedError();
-    const OfGroup& group = add_group(id);
+    const GroupFamilies& group = add_group(id);
     descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
     descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
   }
@@ -485,12 +494,12 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
   const std::unique_lock lock(families_mutex_);
   rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
   if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &created);
-  unused_.insert(unused_.end(), handles.begin(), handles.end());
-  if (!status.ok()) return refused("its Raft groups can't be created: " + status.ToString());
+  unassigned_handles_.insert(unassigned_handles_.end(), handles.begin(), handles.end());
+  if (!status.ok()) return unusable_error("its Raft groups can't be created: " + status.ToString());
   for (const GroupId id : missing) {
-    groups_.at(id.value)->log = take(store_detail::log_family_name(id));
-    groups_.at(id.value)->rows = take(store_detail::generation_name(id, 0));
-    present_ |= std::uint64_t{1} << id.value;
+    groups_.at(id.value)->log = take_handle(store_detail::log_family_name(id));
+    groups_.at(id.value)->rows = take_handle(store_detail::generation_name(id, 0));
+    present_groups_mask_ |= std::uint64_t{1} << id.value;
   }
   return {};
 }
@@ -505,31 +514,32 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   const std::string path = dir_->database();
   const rocksdb::Status status = store_detail::open_into(db_, [&](auto* db) {
     return options_.read_only
-               ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors, &unused_, db)
-               : rocksdb::DB::Open(with_filter, path, *descriptors, &unused_, db);
+               ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors, &unassigned_handles_,
+                                              db)
+               : rocksdb::DB::Open(with_filter, path, *descriptors, &unassigned_handles_, db);
   });
-  if (!status.ok()) return refused(status.ToString());
-  if (Result<void> sorted = sort_families(); !sorted) return sorted;
+  if (!status.ok()) return unusable_error(status.ToString());
+  if (Result<void> sorted = assign_family_handles(); !sorted) return sorted;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t found = db_->GetLatestSequenceNumber();
-  if (found < mark_->sequence()) return missing(found, continuity_.file());
+  if (found < mark_->sequence()) return missing_data_error(found, continuity_.file());
   return {};
 }
 
-inline Result<void> StoreDatabase::sort_families() {
-  for (const store_detail::Family family : kFixed) {
-    fixed_[family] = take(store_detail::kFamilyNames[family]);
+inline Result<void> StoreDatabase::assign_family_handles() {
+  for (const store_detail::Family family : kSharedFamilies) {
+    shared_families_[family] = take_handle(store_detail::kFamilyNames[family]);
   }
   for (auto& [id, group] : groups()) {
-    group.log = take(store_detail::log_family_name(id));
+    group.log = take_handle(store_detail::log_family_name(id));
     std::string name;
     const rocksdb::Status status =
         db_->Get(rocksdb::ReadOptions(), store_detail::generation_key(id), &name);
-    if (!status.ok() && !status.IsNotFound()) return refused(status.ToString());
+    if (!status.ok() && !status.IsNotFound()) return unusable_error(status.ToString());
     if (status.IsNotFound()) name = store_detail::generation_name(id, 0);
-    group.rows = take(name);
+    group.rows = take_handle(name);
     if (group.rows == nullptr) {
-      return refused("the state in " + name + " is missing. " + rebuild_advice(path()));
+      return unusable_error("the state in " + name + " is missing. " + rebuild_advice(path()));
     }
   }
   return drop_orphans();
@@ -539,7 +549,8 @@ inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(Group
   const std::string name = store_detail::generation_name(group, next_generation_.fetch_add(1));
   rocksdb::ColumnFamilyHandle* handle = nullptr;
   const std::unique_lock lock(families_mutex_);
-  const rocksdb::Status status = db_->CreateColumnFamily(of(group).rows_options, name, &handle);
+  const rocksdb::Status status =
+      db_->CreateColumnFamily(families_of(group).rows_options, name, &handle);
   if (!status.ok()) return Error{name + " can't be created: " + status.ToString()};
   return handle;
 }
@@ -547,23 +558,24 @@ inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(Group
 inline Result<void> StoreDatabase::open_identity() {
   std::string bytes;
   const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kIdentityKey, &bytes);
-  if (status.IsNotFound() && options_.read_only) return refused("it contains no node id");
+  if (status.IsNotFound() && options_.read_only) return unusable_error("it contains no node id");
   if (status.IsNotFound()) return make_identity();
-  if (!status.ok()) return refused("its identity can't be read: " + status.ToString());
+  if (!status.ok()) return unusable_error("its identity can't be read: " + status.ToString());
   Result<NodeIdentity> found = codec::decode_identity(bytes);
-  if (!found) return refused(found.error().text);
+  if (!found) return unusable_error(found.error().text);
   if (found->id != options_.node_id && !options_.read_only) {
-    const std::string theirs = std::to_string(found->id.value);
-    const bool was_refused = found->origin.joins() && found->cluster_id.empty() && holds_nothing();
+    const std::string stored_id = std::to_string(found->id.value);
+    const bool was_refused =
+        found->origin.joins() && found->cluster_id.empty() && has_no_group_data();
     return Error{
-        path() + " belongs to node " + theirs + ", but this node is " +
+        path() + " belongs to node " + stored_id + ", but this node is " +
         std::to_string(options_.node_id.value) +
         (was_refused
              ? ": delete this directory, which holds no data because its join never succeeded"
-             : ": give each node its own data directory, or start this one as node " + theirs)};
+             : ": give each node its own data directory, or start this one as node " + stored_id)};
   }
   if (is_older(found->written_by, kReleases.front().version))
-    return refused(std::string(kDataIsTooOld));
+    return unusable_error(std::string(kDataIsTooOld));
   identity_ = std::move(*found);
   if (options_.read_only || !is_older(identity_.written_by, kVersion)) return {};
   identity_.written_by = kVersion;  // record the upgrade before this version writes anything else
@@ -591,13 +603,14 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
   measured.skipped_rows = ticker(rocksdb::NUMBER_ITER_SKIP);
   measured.block_cache_hits = ticker(rocksdb::BLOCK_CACHE_HIT);
   measured.block_cache_misses = ticker(rocksdb::BLOCK_CACHE_MISS);
-  store_detail::hurry_deletion(*db_options_.sst_file_manager, *space_);
+  store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *space_);
 }
 
 // Checks that all column families except the default one are empty, including those of groups that
 // the caller has not opened. Logs come last, because skipping their deleted entries may be slow.
-inline bool StoreDatabase::holds_nothing() const {
-  std::vector families = {fixed_[store_detail::kSystemState], fixed_[store_detail::kDataState]};
+inline bool StoreDatabase::has_no_group_data() const {
+  std::vector families = {shared_families_[store_detail::kSystemState],
+                          shared_families_[store_detail::kDataState]};
   for (const auto& [id, group] : groups()) families.push_back(group.rows);
   for (const auto& [id, group] : groups()) families.push_back(group.log);
   for (rocksdb::ColumnFamilyHandle* family : families) {

@@ -116,7 +116,8 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   if (samples.empty()) return false;
   const auto [key, hash] =
       samples[static_cast<std::size_t>(position * static_cast<double>(samples.size()))];
-  if (const auto number = number_of_row(key); number && numbers.is_dead(*number)) return true;
+  if (const auto number = database_number_of_row(key); number && numbers.is_dead(*number))
+    return true;
   rocksdb::ReadOptions options;
   options.fill_cache = false;
   rocksdb::PinnableSlice value;

@@ -54,7 +54,7 @@ class DiskSpace {
   [[nodiscard]] bool is_nearly_low() const { return free_bytes_ / 2 < reserve_bytes_; }
 
   // Returns how many bytes the next compaction should write at most.
-  [[nodiscard]] std::uint64_t compaction_bytes() const {
+  [[nodiscard]] std::uint64_t max_compaction_bytes() const {
     const std::uint64_t free_bytes = free_bytes_;
     const std::uint64_t reserved_bytes = std::min(free_bytes, reserve_bytes_);
     return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;

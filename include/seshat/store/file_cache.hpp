@@ -37,8 +37,8 @@ namespace seshat {
 // disk.
 class OnlyFileCache {
  public:
-  explicit OnlyFileCache(bool applies = true) : before_(std::exchange(is_active_, applies)) {}
-  ~OnlyFileCache() { is_active_ = before_; }
+  explicit OnlyFileCache(bool applies = true) : was_active_(std::exchange(is_active_, applies)) {}
+  ~OnlyFileCache() { is_active_ = was_active_; }
   OnlyFileCache(const OnlyFileCache&) = delete;
   OnlyFileCache& operator=(const OnlyFileCache&) = delete;
 
@@ -46,12 +46,12 @@ class OnlyFileCache {
 
  private:
   static inline thread_local bool is_active_ = false;
-  bool before_;
+  bool was_active_;
 };
 
 namespace file_cache_detail {
 
-[[nodiscard]] inline rocksdb::IOStatus would_wait() {
+[[nodiscard]] inline rocksdb::IOStatus would_block_status() {
   return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
 }
 
@@ -69,7 +69,7 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
                          rocksdb::IODebugContext*) const override {
     *result = {};
     if (OnlyFileCache::is_active()) {
-      if (!read_cached(offset, size_bytes, to)) return would_wait();
+      if (!read_cached(offset, size_bytes, to)) return would_block_status();
       *result = {to, size_bytes};
       return {};
     }
@@ -96,13 +96,13 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
 
  private:
   // The size limit of a non-blocking read. A larger block could take too long to decompress.
-  static constexpr std::size_t kMostCachedBytes = 32 << 10;
+  static constexpr std::size_t kMaxNonblockingReadBytes = 32 << 10;
 
   [[nodiscard]] bool read_cached([[maybe_unused]] std::uint64_t offset, std::size_t size_bytes,
                                  char* to) const {
     [[maybe_unused]] const iovec buffer{to, size_bytes};
     ssize_t got = -1;
-    if (size_bytes <= kMostCachedBytes) {
+    if (size_bytes <= kMaxNonblockingReadBytes) {
 #ifdef RWF_NOWAIT
       got = ::preadv2(file_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
 #endif
@@ -125,7 +125,7 @@ class TableFiles final : public rocksdb::FileSystemWrapper {
                                         const rocksdb::FileOptions& options,
                                         std::unique_ptr<rocksdb::FSRandomAccessFile>* result,
                                         rocksdb::IODebugContext* debug) override {
-    if (OnlyFileCache::is_active()) return would_wait();
+    if (OnlyFileCache::is_active()) return would_block_status();
     const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
     // On failure, let RocksDB try to open the file, so that the caller gets its usual error.
     if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);

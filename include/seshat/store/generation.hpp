@@ -41,14 +41,14 @@ class StoreGeneration {
   // Takes ownership of the handle `family`. The row kDataStateKey is pinned in the row cache,
   // because INFO reads it and can't wait for the disk.
   StoreGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-                  std::size_t row_cache_size_bytes, ReadFrom without_waiting,
+                  std::size_t row_cache_size_bytes, ReadFrom nonblocking_read_mode,
                   StoreMap::OnDamage on_damage)
       : db_(db),
         family_(family),
         // The expiry index is not cached, because only scans read it.
         cache_(row_cache_size_bytes, kDataStateKey, {kExpiryPrefix, kNumberedExpiryPrefix}),
         in_memory_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
-        cached_(buffer_, cache_, StoreMap(db, family, without_waiting, on_damage)),
+        cached_(buffer_, cache_, StoreMap(db, family, nonblocking_read_mode, on_damage)),
         on_disk_(buffer_, cache_, StoreMap(db, family, ReadFrom::kDisk, std::move(on_damage))) {}
   StoreGeneration(const StoreGeneration&) = delete;
   StoreGeneration& operator=(const StoreGeneration&) = delete;
@@ -84,10 +84,10 @@ class GenerationMap final : public OrderedMap {
   }
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
                                const VisitRow& visit) const override {
-    constexpr std::size_t kMostFromFileCache = 128;  // this many reads take about a millisecond
+    constexpr std::size_t kMaxFileCacheKeys = 128;  // this many reads take about a millisecond
     const std::shared_ptr<const StoreGeneration> generation = now();
-    const bool are_few = keys.size() <= kMostFromFileCache;
-    return (are_few ? generation->cached() : generation->in_memory()).get_all(keys, visit);
+    const bool has_few_keys = keys.size() <= kMaxFileCacheKeys;
+    return (has_few_keys ? generation->cached() : generation->in_memory()).get_all(keys, visit);
   }
   [[nodiscard]] std::shared_ptr<const StoreGeneration> now() const {
     const std::lock_guard lock(mutex_);

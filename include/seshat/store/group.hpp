@@ -43,13 +43,13 @@ class StoreGroup {
   StoreGroup(const GroupInfo& group, StoreDatabase& database, StoreMap::OnDamage on_damage);
 
   [[nodiscard]] Result<void> load() {
-    if (Result<void> loaded = log.load(); !loaded) return inconsistent(loaded.error().text);
+    if (Result<void> loaded = log.load(); !loaded) return inconsistency_error(loaded.error().text);
     return {};
   }
   [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
                                                std::size_t tail_size_bytes) {
     const Result<MachineState> state = state_machine.restore(data.now()->on_disk());
-    if (!state) return refused(state.error().text);
+    if (!state) return unusable_error(state.error().text);
     machine = &state_machine;
     machine->committed();
     applied = written = applied_durable = state->applied_index.value;  // this state came from disk
@@ -78,7 +78,7 @@ class StoreGroup {
 
   // Removes deleted log entries from the disk. It blocks. Any thread may call it.
   void reclaim_log() {
-    log.reclaim(database_.options().write_buffer_size_bytes / 4 / database_.shares());
+    log.reclaim(database_.options().write_buffer_size_bytes / 4 / database_.shard_count());
   }
 
   // Resizes the group's row cache to its share of the memory. Call it when the shards change.
@@ -92,7 +92,7 @@ class StoreGroup {
   [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
     const auto family = database_.make_generation(id);
     if (!family) return family.error();
-    return generation_in(**family);
+    return wrap_generation(**family);
   }
   // Adds the writes that install a snapshot to `batch`: `generation` becomes current, and the log
   // restarts empty after the last entry that `state` has applied.
@@ -126,7 +126,7 @@ class StoreGroup {
   // Used by StoreWriter
   // Steady-clock time of the oldest change that waits to be written; 0 if there is none.
   std::atomic<std::int64_t> unwritten_since_ns{0};
-  std::atomic<bool> write_asked{false};
+  std::atomic<bool> is_write_requested{false};
   bool writing = false;
   bool is_sweeping = false;
   PageSweeper sweeper;  // used only on the writer's thread
@@ -137,25 +137,26 @@ class StoreGroup {
   [[nodiscard]] static store_detail::Family state_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemState : store_detail::kDataState;
   }
-  [[nodiscard]] std::shared_ptr<const StoreGeneration> generation_in(
+  [[nodiscard]] std::shared_ptr<const StoreGeneration> wrap_generation(
       rocksdb::ColumnFamilyHandle& family) const {
     return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes(),
-                                                   database_.without_waiting(), on_damage_);
+                                                   database_.nonblocking_read_mode(), on_damage_);
   }
   // Returns the size limit of the group's row cache. It is small for a group without keys, and for
   // the SQL group, whose rows are read only once.
   [[nodiscard]] std::size_t cache_bytes() const {
     constexpr std::size_t kSmallBytes = 1 << 20;
-    const std::size_t share_bytes = database_.options().row_cache_size_bytes / database_.shares();
+    const std::size_t share_bytes =
+        database_.options().row_cache_size_bytes / database_.shard_count();
     return kind == GroupKind::kSql || !has_keys_ ? std::min(kSmallBytes, share_bytes) : share_bytes;
   }
-  struct RowsAhead {
+  struct RowPrefetch {
     std::vector<std::string> keys;
     std::atomic<std::size_t> next{0};
     std::atomic<std::size_t> size_bytes{0};  // total size of the values read so far
   };
-  [[nodiscard]] std::shared_ptr<RowsAhead> read_ahead(const std::vector<raft::Entry>& entries,
-                                                      WorkPool& readers) const;
+  [[nodiscard]] std::shared_ptr<RowPrefetch> read_ahead(const std::vector<raft::Entry>& entries,
+                                                        WorkPool& readers) const;
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void commit(StoreBatch& batch, Index last) {
     batch.commit(last);
@@ -163,11 +164,11 @@ class StoreGroup {
     applied = last.value;
     machine->committed();
   }
-  [[nodiscard]] Error refused(const std::string& why) const {
-    return database_.refused("group " + std::to_string(id.value) + ": " + why);
+  [[nodiscard]] Error unusable_error(const std::string& why) const {
+    return database_.unusable_error("group " + std::to_string(id.value) + ": " + why);
   }
-  [[nodiscard]] Error inconsistent(const std::string& why) const {
-    return refused(why + ". " + StoreDatabase::rebuild_advice(database_.path()));
+  [[nodiscard]] Error inconsistency_error(const std::string& why) const {
+    return unusable_error(why + ". " + StoreDatabase::rebuild_advice(database_.path()));
   }
 
   StoreDatabase& database_;
@@ -183,30 +184,30 @@ inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
                               StoreMap::OnDamage on_damage)
     : id(group.id),
       kind(group.kind),
-      log(database.db(), *database.of(id).log, database.family(state_family(id)),
-          database.of(id).floor,
+      log(database.db(), *database.families_of(id).log, database.family(state_family(id)),
+          database.families_of(id).floor,
           store_detail::has_fixed_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
       on_damage_(std::move(on_damage)) {
-  data.switch_to(generation_in(*database.take_generation(id)));
+  data.switch_to(wrap_generation(*database.take_generation(id)));
 }
 
 inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
                                                       std::size_t tail_size_bytes) {
   Result<std::optional<raft::HardState>> hard_state = log.hard_state();
-  if (!hard_state) return refused(hard_state.error().text);
+  if (!hard_state) return unusable_error(hard_state.error().text);
   Result<raft::Restored> restored = log.restore(state.applied_index, tail_size_bytes);
-  if (!restored) return inconsistent(restored.error().text);
+  if (!restored) return inconsistency_error(restored.error().text);
   if (*hard_state) restored->hard_state = **hard_state;
   restored->configuration = state.configuration;
   restored->configuration_index = state.configuration_index;
-  if (const auto why = raft::check_restored(*restored)) return inconsistent(*why);
+  if (const auto why = raft::check_restored(*restored)) return inconsistency_error(*why);
   const std::uint64_t applied_at = state.applied_index - restored->base_index;
   const Term applied_term =
       applied_at == 0 ? restored->base_term : restored->entries[applied_at - 1].term;
   if (applied_term != state.applied_term) {
-    return inconsistent("the state machine has applied another entry " +
-                        std::to_string(state.applied_index.value) + " than the log holds");
+    return inconsistency_error("the state machine has applied another entry " +
+                               std::to_string(state.applied_index.value) + " than the log holds");
   }
   return restored;
 }
@@ -227,7 +228,7 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
   StoreBatch batch(generation->buffer(), generation->in_memory(), changes, kMaxReadBytesInMemory);
   Result<std::vector<Outcome>> outcomes =
       machine->apply(batch, entries, {awaited, kMaxProducedBytesInMemory, true});
-  if (batch.missed() || !outcomes) return std::nullopt;
+  if (batch.has_missed_read() || !outcomes) return std::nullopt;
   commit(batch, entries.back().index);
   return std::move(*outcomes);
 }
@@ -237,11 +238,11 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
     std::function<bool()> write_out) {
   const std::shared_ptr<const StoreGeneration> generation = data.now();
   StoreBatch batch(generation->buffer(), generation->cached(), changes);
-  std::shared_ptr<RowsAhead> ahead;
-  batch.fall_back_to(generation->on_disk(), [&] { ahead = read_ahead(entries, readers); });
+  std::shared_ptr<RowPrefetch> prefetch;
+  batch.fall_back_to(generation->on_disk(), [&] { prefetch = read_ahead(entries, readers); });
   batch.allow_scans(std::move(write_out));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
-  if (ahead != nullptr) ahead->next = ahead->keys.size();  // stop the prefetching threads
+  if (prefetch != nullptr) prefetch->next = prefetch->keys.size();  // stop the prefetching threads
   const std::string name = "group " + std::to_string(id.value);
   if (!batch.failure().ok()) {
     return Error{name + " could not be read: " + batch.failure().ToString()};
@@ -256,10 +257,10 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
 // Prefetches the rows that `entries` will read, in parallel on `readers`. Otherwise the entries
 // would wait for the disk one after the other. Prefetching only fills the caches, so it can't
 // change a result. Half of the readers stay free for clients.
-inline std::shared_ptr<StoreGroup::RowsAhead> StoreGroup::read_ahead(
+inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::read_ahead(
     const std::vector<raft::Entry>& entries, WorkPool& readers) const {
-  constexpr std::size_t kMostBytes = 8 << 20;
-  auto rows = std::make_shared<RowsAhead>();
+  constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
+  auto rows = std::make_shared<RowPrefetch>();
   rows->keys = machine->rows_to_read(entries);
   const std::size_t others = rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
   for (std::size_t i = 0; i < std::min(others, readers.size() / 2); ++i) {
@@ -268,7 +269,7 @@ inline std::shared_ptr<StoreGroup::RowsAhead> StoreGroup::read_ahead(
         std::string value;
         (void)generation->on_disk().get(rows->keys[at], value);
         rows->size_bytes += value.size();
-        if (rows->size_bytes > kMostBytes) return;
+        if (rows->size_bytes > kMaxPrefetchBytes) return;
       }
     });
   }

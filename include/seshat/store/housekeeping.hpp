@@ -2,7 +2,7 @@
 // seshat/store/housekeeping.hpp - tidies up a store once a second: it notes emptied databases, and
 // frees memory and disk space after the last write.
 //
-// Threads: free_at_rest(): one; otherwise any. The work itself runs where `post` puts it.
+// Threads: free_when_idle(): one; otherwise any. The work itself runs where `post` puts it.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
 
@@ -36,7 +36,7 @@ class StoreHousekeeping {
       : database_(database), groups_(groups), post_(std::move(post)) {}
 
   // Lets compactions remove the rows of emptied databases, once the FLUSHDB or FLUSHALL is durable.
-  void note_databases() {
+  void update_dead_databases() {
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       const std::shared_ptr<const StoreGeneration> generation = group.data.now();
@@ -45,7 +45,7 @@ class StoreHousekeeping {
       const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
       if (read_data_state(written, storage, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.applied_durable}) continue;  // not durable yet
-      database_.of(group.id).dead_databases->note_durable(state);
+      database_.families_of(group.id).dead_databases->note_durable(state);
     }
   }
 
@@ -60,13 +60,13 @@ class StoreHousekeeping {
 
   // Frees memory and disk space after five calls without a log write in between. Otherwise
   // memtables and malloc would keep their memory forever after a burst of writes.
-  void free_at_rest(const StoreStats& stats) {
-    constexpr int kQuietRounds = 5;
-    constexpr std::uint64_t kWorthFreeingBytes = 8 << 20;
-    const bool is_quiet = std::exchange(batches_seen_, stats.batches) == stats.batches;
-    quiet_rounds_ = is_quiet ? std::min(quiet_rounds_, kQuietRounds) + 1 : 0;
-    if (quiet_rounds_ != kQuietRounds) return;
-    post_([this, is_worth_flushing = stats.write_buffers_bytes >= kWorthFreeingBytes] {
+  void free_when_idle(const StoreStats& stats) {
+    constexpr int kIdleRounds = 5;
+    constexpr std::uint64_t kMinBytesToFree = 8 << 20;
+    const bool is_idle = std::exchange(batches_seen_, stats.batches) == stats.batches;
+    idle_rounds_ = is_idle ? std::min(idle_rounds_, kIdleRounds) + 1 : 0;
+    if (idle_rounds_ != kIdleRounds) return;
+    post_([this, is_worth_flushing = stats.write_buffers_bytes >= kMinBytesToFree] {
       if (is_worth_flushing) return flush_all();
       for (StoreGroup& group : groups_) group.reclaim_log();
     });
@@ -79,7 +79,7 @@ class StoreHousekeeping {
   const StoreGroups& groups_;
   const Post post_;
   std::uint64_t batches_seen_ = 0;
-  int quiet_rounds_ = 0;  // consecutive calls of free_at_rest() that saw no new log write
+  int idle_rounds_ = 0;  // consecutive calls of free_when_idle() that saw no new log write
 };
 
 }  // namespace seshat

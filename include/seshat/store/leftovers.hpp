@@ -45,7 +45,7 @@ namespace seshat {
 // this is quick. If RocksDB is compacting these tables right now, the next start merges them.
 inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family) {
   constexpr std::uint64_t kSmallBytes = 1 << 20;
-  constexpr std::size_t kWorthMerging = 4;
+  constexpr std::size_t kMinTablesToMerge = 4;
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kDisableCompressionOption;  // use the family's compression
   rocksdb::ColumnFamilyMetaData tables;
@@ -61,7 +61,7 @@ inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& fam
       }
     }
     for (const std::vector<std::string>& run : runs) {
-      if (run.size() < kWorthMerging) continue;
+      if (run.size() < kMinTablesToMerge) continue;
       db.CompactFiles(options, &family, run, level.level).PermitUncheckedError();
     }
   }

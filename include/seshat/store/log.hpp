@@ -78,7 +78,7 @@ struct LogKey {
                                                           rocksdb::ColumnFamilyHandle& log);
 
 // Returns the index of the last entry in the last row of `log`, or 0 if there are no rows.
-[[nodiscard]] Result<Index> last_in_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
+[[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
 
 [[nodiscard]] inline std::string name_of(Index entry) {
   return "log entry " + std::to_string(entry.value);
@@ -98,23 +98,25 @@ class LogReader {
  private:
   [[nodiscard]] Result<void> read_row();
   // Moves the iterator to the next row, and drops the entries of `row_` that this row replaces.
-  [[nodiscard]] Result<void> find_end() {
+  [[nodiscard]] Result<void> trim_row() {
     rows_->Next();
     if (!rows_->status().ok()) return unreadable();
-    knows_end_ = true;
-    const std::optional<Index> behind = rows_->Valid() ? log_index(rows_->key()) : std::nullopt;
-    if (behind && *behind - next_ < row_.size() - at_) row_.resize(at_ + (*behind - next_));
+    is_row_trimmed_ = true;
+    const std::optional<Index> next_row_start =
+        rows_->Valid() ? log_index(rows_->key()) : std::nullopt;
+    if (next_row_start && *next_row_start - next_ < row_.size() - position_)
+      row_.resize(position_ + (*next_row_start - next_));
     return {};
   }
   [[nodiscard]] Error unreadable() const {
     return Error{name_of(next_) + " can't be read: " + rows_->status().ToString()};
   }
 
-  std::unique_ptr<rocksdb::Iterator> rows_;  // at `row_`, or at the next row after find_end()
+  std::unique_ptr<rocksdb::Iterator> rows_;  // at `row_`, or at the next row after trim_row()
   Index next_;
   std::vector<raft::Entry> row_;
-  std::size_t at_ = 0;  // position of the next entry in `row_`
-  bool knows_end_ = true;
+  std::size_t position_ = 0;  // position of the next entry in `row_`
+  bool is_row_trimmed_ = true;
 };
 
 // Pads the index with zeros to a fixed width, so that keys sort by index.
@@ -174,7 +176,7 @@ inline Result<std::vector<raft::Entry>> entries_at(const rocksdb::Iterator& at) 
   return entries;
 }
 
-inline Result<Index> last_in_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log) {
+inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log) {
   const auto at = log_rows(db, log);
   at->SeekToLast();
   if (!at->status().ok()) return Error{"the log can't be read: " + at->status().ToString()};
@@ -185,14 +187,14 @@ inline Result<Index> last_in_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& 
 }
 
 inline Result<raft::Entry> LogReader::next() {
-  if (!knows_end_) {
-    if (Result<void> found = find_end(); !found) return found.error();
+  if (!is_row_trimmed_) {
+    if (Result<void> found = trim_row(); !found) return found.error();
   }
-  if (at_ == row_.size()) {
+  if (position_ == row_.size()) {
     if (Result<void> read = read_row(); !read) return read.error();
   }
   next_ = next_ + 1;
-  return std::move(row_[at_++]);
+  return std::move(row_[position_++]);
 }
 
 inline Result<void> LogReader::read_row() {
@@ -203,8 +205,8 @@ inline Result<void> LogReader::read_row() {
   row_ = std::move(*entries);
   const Index first = row_.front().index;
   if (first > next_ || next_ - first >= row_.size()) return Error{name_of(next_) + " is missing"};
-  at_ = next_ - first;
-  knows_end_ = false;
+  position_ = next_ - first;
+  is_row_trimmed_ = false;
   return {};
 }
 
@@ -232,7 +234,7 @@ class LogSize {
     const auto beyond = std::partition_point(steps_.begin(), steps_.end(), [=](const Step& step) {
       return step.end_bytes <= until_bytes;
     });
-    return before(static_cast<std::size_t>(beyond - steps_.begin())).last;
+    return step_before(static_cast<std::size_t>(beyond - steps_.begin())).last;
   }
   // Returns the size of the entries up to and including `last`.
   [[nodiscard]] std::uint64_t size_until(Index last) const {
@@ -243,7 +245,7 @@ class LogSize {
   void add(Index last, std::uint64_t size_bytes) {
     const std::size_t count = steps_.size();
     const bool full =
-        count == 0 || steps_.back().end_bytes - before(count - 1).end_bytes >= kStepSizeBytes;
+        count == 0 || steps_.back().end_bytes - step_before(count - 1).end_bytes >= kStepSizeBytes;
     const std::uint64_t end = end_bytes() + size_bytes;
     if (full) {
       steps_.push_back({last, end});
@@ -254,7 +256,7 @@ class LogSize {
   // Records that the entries after `last` were removed.
   void truncate(Index last) {
     const std::uint64_t end = bytes_at(last);
-    while (!steps_.empty() && before(steps_.size() - 1).last >= last) steps_.pop_back();
+    while (!steps_.empty() && step_before(steps_.size() - 1).last >= last) steps_.pop_back();
     if (!steps_.empty() && steps_.back().last > last) steps_.back() = {last, end};
   }
   // Records that the entries up to and including `base` were removed.
@@ -276,14 +278,14 @@ class LogSize {
     return steps_.empty() ? start_bytes_ : steps_.back().end_bytes;
   }
   // Returns the step before step `i`; for the first step, the start of the log.
-  [[nodiscard]] Step before(std::size_t i) const {
+  [[nodiscard]] Step step_before(std::size_t i) const {
     return i == 0 ? Step{base_, start_bytes_} : steps_[i - 1];
   }
   [[nodiscard]] std::uint64_t bytes_at(Index index) const {
     const auto found = std::partition_point(steps_.begin(), steps_.end(),
                                             [=](const Step& step) { return step.last < index; });
     if (found == steps_.end()) return end_bytes();
-    const Step from = before(static_cast<std::size_t>(found - steps_.begin()));
+    const Step from = step_before(static_cast<std::size_t>(found - steps_.begin()));
     if (index <= from.last) return from.end_bytes;
     const double part =
         static_cast<double>(index - from.last) / static_cast<double>(found->last - from.last);
@@ -346,23 +348,23 @@ class StoreLog {
   // once, so the batch must be written.
   [[nodiscard]] rocksdb::Status add(const raft::Write& write, rocksdb::WriteBatch& batch);
   // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
-  // first_index() changes at once; disk space is freed after cut_is_durable(). Returns false if
+  // first_index() changes at once; disk space is freed after on_cut_durable(). Returns false if
   // there is nothing to delete.
   [[nodiscard]] Result<bool> cut(Index to, rocksdb::WriteBatch& batch);
   // Adds writes to `batch` that empty the log and make it continue after `base`.
   [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
   // Allows reclaim() to remove the entries below `first` from disk.
-  void cut_is_durable(Index first) { durable_base_ = first.value - 1; }
+  void on_cut_durable(Index first) { durable_base_ = first.value - 1; }
   // Allows the rows below `first` to be removed from disk. Call it once restart() is durable.
-  void restart_is_durable(Index first) {
+  void on_restart_durable(Index first) {
     floor_->raise(store_detail::log_key(first).slice().ToString());
   }
   // Removes the deleted entries from disk. Blocks.
-  void reclaim(std::uint64_t worth_compacting_bytes) {
+  void reclaim(std::uint64_t min_compaction_bytes) {
     // Keep the row with the base entry. The row with the first live entry is no safe boundary,
     // because it may come from a write that is not durable yet.
     raise_floor_to_row_of(Index{durable_base_});
-    store_detail::reclaim(db_, log_, floor_->key(), worth_compacting_bytes);
+    store_detail::reclaim(db_, log_, floor_->key(), min_compaction_bytes);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
@@ -380,7 +382,8 @@ class StoreLog {
   }
 
  private:
-  static constexpr std::size_t kSizedParts = 64;  // number of key ranges that load_size() measures
+  static constexpr std::size_t kSizeEstimateRanges =
+      64;  // number of key ranges that load_size() measures
 
   [[nodiscard]] Base base() const {
     const std::lock_guard lock(mutex_);
@@ -407,7 +410,7 @@ class StoreLog {
   }
   // Returns the term of entry `index`, from memory if possible: reading a large entry would delay
   // the next log write. Only the writing thread may call it.
-  [[nodiscard]] Result<Term> term_to_cut(Index index) {
+  [[nodiscard]] Result<Term> term_of_new_base(Index index) {
     while (term_starts_.size() > 1 && term_starts_[1].index <= index) term_starts_.pop_front();
     const bool is_known = !term_starts_.empty() && term_starts_.front().index <= index;
     return is_known ? term_starts_.front().term : term_of(index);
@@ -430,7 +433,7 @@ class StoreLog {
     return entry->term;
   }
   [[nodiscard]] Result<Fetched> read_from(const raft::Fetch& fetch) const;
-  [[nodiscard]] Result<Index> tail_before(Index applied, std::size_t size_bytes) const;
+  [[nodiscard]] Result<Index> tail_start_index(Index applied, std::size_t size_bytes) const;
 
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& log_;
@@ -454,7 +457,7 @@ class StoreLog {
 
 inline Result<void> StoreLog::load() {
   if (Result<void> found = load_base(); !found) return found;
-  const Result<Index> last = store_detail::last_in_rows(db_, log_);
+  const Result<Index> last = store_detail::last_stored_index(db_, log_);
   if (!last) return last.error();
   last_index_ = std::max(*last, base_.index);
   if (last_index_ > base_.index) {
@@ -469,7 +472,7 @@ inline Result<void> StoreLog::load() {
 inline void StoreLog::load_size() {
   size_ = LogSize(base_.index);
   const std::uint64_t count = last_index_ - base_.index;
-  const std::uint64_t parts = std::min<std::uint64_t>(count, kSizedParts);
+  const std::uint64_t parts = std::min<std::uint64_t>(count, kSizeEstimateRanges);
   rocksdb::SizeApproximationOptions options;
   options.include_files = options.include_memtables = true;
   Index from = base_.index;
@@ -530,7 +533,7 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
 inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
   to = std::min(to, last_index_);
   if (to <= base_.index) return false;
-  const Result<Term> term = term_to_cut(to);
+  const Result<Term> term = term_of_new_base(to);
   if (!term) return term.error();
   const Base base{to, *term};
   if (const rocksdb::Status status = put_base(base, batch); !status.ok()) {
@@ -578,7 +581,7 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
 }
 
 // Returns the index from which the entries up to `applied` take about `size_bytes`.
-inline Result<Index> StoreLog::tail_before(Index applied, std::size_t size_bytes) const {
+inline Result<Index> StoreLog::tail_start_index(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;
   const auto at = store_detail::log_rows(db_, log_);
@@ -605,7 +608,7 @@ inline Result<raft::Restored> StoreLog::restore(Index applied, std::size_t tail_
     return Error{"the log begins at entry " + std::to_string(base_.index.value + 1) +
                  ", but the state machine has applied only entry " + std::to_string(applied.value)};
   }
-  const Result<Index> from = tail_before(applied, tail_size_bytes);
+  const Result<Index> from = tail_start_index(applied, tail_size_bytes);
   if (!from) return from.error();
   restored.first_index = base_.index + 1;
   restored.base_index = *from - 1;

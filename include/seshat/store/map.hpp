@@ -77,15 +77,15 @@ class StoreMap final : public OrderedMap {
   // Returns a RocksDB snapshot of the current state. Destroying the last pointer releases it.
   [[nodiscard]] std::shared_ptr<const rocksdb::Snapshot> snapshot() const {
     return {db_->GetSnapshot(),
-            [db = db_](const rocksdb::Snapshot* of) { db->ReleaseSnapshot(of); }};
+            [db = db_](const rocksdb::Snapshot* taken) { db->ReleaseSnapshot(taken); }};
   }
-  // get_some() reads up to kMaxAtOnce keys from `snapshot`. `lookups` and `values` need one element
+  // multi_get() reads up to kMaxMultiGetKeys keys from `snapshot`. `lookups` and `values` need one element
   // for each key. After 4 MB of values, the remaining keys get kNotInMemory.
-  static constexpr std::size_t kMaxAtOnce = 32;
-  void get_some(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
-                Lookup* lookups, rocksdb::PinnableSlice* values) const {
-    std::array<rocksdb::Slice, kMaxAtOnce> slices;
-    std::array<rocksdb::Status, kMaxAtOnce> statuses;
+  static constexpr std::size_t kMaxMultiGetKeys = 32;
+  void multi_get(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
+                 Lookup* lookups, rocksdb::PinnableSlice* values) const {
+    std::array<rocksdb::Slice, kMaxMultiGetKeys> slices;
+    std::array<rocksdb::Status, kMaxMultiGetKeys> statuses;
     std::transform(keys.begin(), keys.end(), slices.begin(), slice);
     rocksdb::ReadOptions options = options_;
     options.snapshot = &snapshot;
@@ -104,34 +104,35 @@ class StoreMap final : public OrderedMap {
     return map;
   }
 
-  [[nodiscard]] bool reads_memory() const { return from_ != ReadFrom::kDisk; }
+  [[nodiscard]] bool is_nonblocking() const { return from_ != ReadFrom::kDisk; }
 
   // Visits the rows in [from, to). It uses a single iterator, so the scan sees one point in time
   // even if `visit` skips ahead.
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     return scan_bounded(from, to, visit, nullptr);
   }
   [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
-                                    const VisitOrSkip& visit, const Passed& passed) const override {
-    if (reads_memory()) return Lookup::kNotInMemory;
+                                    const VisitOrSkip& visit,
+                                    const OnTombstoneRun& on_tombstone_run) const override {
+    if (is_nonblocking()) return Lookup::kNotInMemory;
     rocksdb::ReadOptions options;
     options.fill_cache = false;
     options.snapshot = options_.snapshot;
-    if (passed) options.max_skippable_internal_keys = 1024;
+    if (on_tombstone_run) options.max_skippable_internal_keys = 1024;
     const rocksdb::Slice end = slice(to);
     options.iterate_upper_bound = &end;
     const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator(options, family_));
     std::string skip_to;
     row->Seek(slice(from));
-    while (row->Valid() || (passed && row->status().IsIncomplete())) {
+    while (row->Valid() || (on_tombstone_run && row->status().IsIncomplete())) {
       if (row->Valid()) {
         if (!visit(row->key().ToStringView(), row->value().ToStringView(), skip_to))
           return Lookup::kFound;
       } else {
         if (!row->GetProperty("rocksdb.iterator.internal-key", &skip_to).ok())
           return Lookup::kFailed;
-        if (!passed(skip_to)) return Lookup::kFound;
+        if (!on_tombstone_run(skip_to)) return Lookup::kFound;
       }
       skip_to.empty() ? row->Next() : row->Seek(slice(skip_to));
       skip_to.clear();
@@ -161,7 +162,7 @@ class StoreMap final : public OrderedMap {
 class BufferedMap final : public OrderedMap {
  public:
   BufferedMap(const StoreBuffer& buffer, RowCache& cache, StoreMap below)
-      : buffer_(buffer), cache_(cache), below_(std::move(below)) {}
+      : buffer_(buffer), cache_(cache), rocksdb_map_(std::move(below)) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     rocksdb::Status status;
@@ -174,23 +175,25 @@ class BufferedMap final : public OrderedMap {
     if (const std::optional<Lookup> found = buffer_.get(key, value)) return *found;
     if (cache_.get(key, value)) return Lookup::kFound;
     const std::uint64_t version = cache_.version();
-    const Lookup lookup = below_.get(key, value, status);
-    if (lookup == Lookup::kFound && (!below_.reads_memory() || cache_.admits_cheap_row()))
-      cache_.keep(key, value, version);
+    const Lookup lookup = rocksdb_map_.get(key, value, status);
+    if (lookup == Lookup::kFound && (!rocksdb_map_.is_nonblocking() || cache_.admits_cheap_row()))
+      cache_.add_read_row(key, value, version);
     return lookup;
   }
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
                                const VisitRow& visit) const override {
-    return below_.reads_memory() ? get_all_in_memory(keys, visit) : get_all_of_disk(keys, visit);
+    return rocksdb_map_.is_nonblocking() ? get_all_in_memory(keys, visit)
+                                         : get_all_from_disk(keys, visit);
   }
   // Visits the rows in [from, to) in RocksDB, ignoring buffered changes; see Store::scan_disk().
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return below_.scan_parts(from, to, visit);
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
+    return rocksdb_map_.scan_with_skips(from, to, visit);
   }
   [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
-                                    const VisitOrSkip& visit, const Passed& passed) const override {
-    return below_.scan_bounded(from, to, visit, passed);
+                                    const VisitOrSkip& visit,
+                                    const OnTombstoneRun& on_tombstone_run) const override {
+    return rocksdb_map_.scan_bounded(from, to, visit, on_tombstone_run);
   }
 
  private:
@@ -200,12 +203,12 @@ class BufferedMap final : public OrderedMap {
 
   [[nodiscard]] Lookup get_all_in_memory(std::span<const std::string> keys,
                                          const VisitRow& visit) const;
-  [[nodiscard]] Lookup get_all_of_disk(std::span<const std::string> keys,
-                                       const VisitRow& visit) const;
+  [[nodiscard]] Lookup get_all_from_disk(std::span<const std::string> keys,
+                                         const VisitRow& visit) const;
 
   const StoreBuffer& buffer_;
   RowCache& cache_;
-  StoreMap below_;
+  StoreMap rocksdb_map_;
 };
 
 // Reads the keys one by one, and retries if changes were applied in between, so that the result is
@@ -214,7 +217,7 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
                                              const VisitRow& visit) const {
   std::vector<std::pair<Lookup, std::string>> rows(keys.size());
   for (int tries = 0; tries < kMaxTries; ++tries) {
-    const std::uint64_t merged = buffer_.times_merged();
+    const std::uint64_t merged = buffer_.merge_count();
     std::size_t size_bytes = 0;
     for (std::size_t i = 0; i < keys.size(); ++i) {
       auto& [lookup, value] = rows[i];
@@ -224,7 +227,7 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
       size_bytes += value.size();
       if (size_bytes > kMaxInMemoryBytes) return Lookup::kNotInMemory;
     }
-    if (buffer_.times_merged() != merged) continue;
+    if (buffer_.merge_count() != merged) continue;
     for (const auto& [lookup, value] : rows) {
       if (!visit(lookup, value)) break;
     }
@@ -235,49 +238,50 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
 
 // Reads `keys` at one point in time: from the buffer, or else from a matching RocksDB snapshot. A
 // key that occurs several times is copied from the buffer only once.
-inline Lookup BufferedMap::get_all_of_disk(std::span<const std::string> keys,
-                                           const VisitRow& visit) const {
-  std::vector<std::string_view> different(keys.begin(), keys.end());
-  std::sort(different.begin(), different.end());
-  different.erase(std::unique(different.begin(), different.end()), different.end());
+inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
+                                             const VisitRow& visit) const {
+  std::vector<std::string_view> unique_keys(keys.begin(), keys.end());
+  std::sort(unique_keys.begin(), unique_keys.end());
+  unique_keys.erase(std::unique(unique_keys.begin(), unique_keys.end()), unique_keys.end());
   std::vector<StoreBuffer::Found> buffered;
   std::uint64_t version = 0;
   std::shared_ptr<const rocksdb::Snapshot> snapshot;
   std::uint64_t written = 0;
   do {
-    written = buffer_.times_written();
+    written = buffer_.write_count();
     version = cache_.version();
-    snapshot = below_.snapshot();
-  } while (!buffer_.get_all(different, written, buffered));
+    snapshot = rocksdb_map_.snapshot();
+  } while (!buffer_.get_all(unique_keys, written, buffered));
   const auto buffered_at = [&](std::string_view key) -> const StoreBuffer::Found& {
-    const auto at = std::lower_bound(different.begin(), different.end(), key);
-    return buffered[static_cast<std::size_t>(at - different.begin())];
+    const auto at = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
+    return buffered[static_cast<std::size_t>(at - unique_keys.begin())];
   };
 
-  constexpr std::size_t kAtOnce = StoreMap::kMaxAtOnce;
-  for (std::size_t first = 0; first < keys.size(); first += kAtOnce) {
-    const auto some = keys.subspan(first, std::min(kAtOnce, keys.size() - first));
-    std::array<std::string_view, kAtOnce> below;
-    std::array<Lookup, kAtOnce> lookups{};
-    std::array<rocksdb::PinnableSlice, kAtOnce> values;
+  constexpr std::size_t kBatchKeys = StoreMap::kMaxMultiGetKeys;
+  for (std::size_t first = 0; first < keys.size(); first += kBatchKeys) {
+    const auto batch_keys = keys.subspan(first, std::min(kBatchKeys, keys.size() - first));
+    std::array<std::string_view, kBatchKeys> below;
+    std::array<Lookup, kBatchKeys> lookups{};
+    std::array<rocksdb::PinnableSlice, kBatchKeys> values;
     std::size_t count = 0;
-    for (const std::string& key : some) {
+    for (const std::string& key : batch_keys) {
       if (!buffered_at(key).lookup) below[count++] = key;
     }
-    if (count > 0) below_.get_some({below.data(), count}, *snapshot, lookups.data(), values.data());
+    if (count > 0)
+      rocksdb_map_.multi_get({below.data(), count}, *snapshot, lookups.data(), values.data());
     std::size_t next = 0;
-    for (const std::string& key : some) {
+    for (const std::string& key : batch_keys) {
       const StoreBuffer::Found& found = buffered_at(key);
       const std::size_t at = found.lookup ? next : next++;
       Lookup lookup = found.lookup ? *found.lookup : lookups[at];
       std::string_view value = found.lookup ? found.value : values[at].ToStringView();
-      std::string left_over;  // holds a value that get_some() skipped at its size limit
+      std::string skipped_value;  // holds a value that multi_get() skipped at its size limit
       if (lookup == Lookup::kNotInMemory) {
-        lookup = below_.at(*snapshot).get(key, left_over);
-        value = left_over;
+        lookup = rocksdb_map_.at(*snapshot).get(key, skipped_value);
+        value = skipped_value;
       }
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      if (!found.lookup && lookup == Lookup::kFound) cache_.keep(key, value, version);
+      if (!found.lookup && lookup == Lookup::kFound) cache_.add_read_row(key, value, version);
       if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) {
         return Lookup::kFound;
       }
@@ -290,20 +294,23 @@ inline Lookup BufferedMap::get_all_of_disk(std::span<const std::string> keys,
 // batch see its own changes.
 class StoreBatch final : public Batch {
  public:
-  // Starts a batch on top of the state `before`, whose top layer is `buffer`. `changes` must be
+  // Starts a batch on top of the state `base_state`, whose top layer is `buffer`. `changes` must be
   // empty; its memory is reused. After `max_read_bytes` were read, lookups return kNotInMemory.
-  StoreBatch(StoreBuffer& buffer, const BufferedMap& before, RowTable& changes,
+  StoreBatch(StoreBuffer& buffer, const BufferedMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
-      : buffer_(buffer), before_(before), changes_(changes), left_bytes_(max_read_bytes) {}
+      : buffer_(buffer),
+        base_state_(base_state),
+        changes_(changes),
+        read_budget_bytes_(max_read_bytes) {}
   StoreBatch(const StoreBatch&) = delete;
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
 
-  // Makes lookups read from `disk` if `before` does not have a row in memory. `on_first` is called
+  // Makes lookups read from `disk` if `base_state` does not have a row in memory. `on_first_disk_read` is called
   // before the first such read.
-  void fall_back_to(const BufferedMap& disk, std::function<void()> on_first) {
+  void fall_back_to(const BufferedMap& disk, std::function<void()> on_first_disk_read) {
     disk_ = &disk;
-    on_first_ = std::move(on_first);
+    on_first_disk_read_ = std::move(on_first_disk_read);
   }
   // Allows scans after fall_back_to(). `write_out` waits until RocksDB has all earlier batches, and
   // returns false if it never will.
@@ -313,19 +320,20 @@ class StoreBatch final : public Batch {
   [[nodiscard]] const rocksdb::Status& failure() const { return failure_; }
   // Returns whether a lookup returned kNotInMemory, because it needed the disk or exceeded the read
   // limit. The caller must then discard the batch.
-  [[nodiscard]] bool missed() const { return missed_; }
+  [[nodiscard]] bool has_missed_read() const { return has_missed_read_; }
   // Makes the changes visible as the state after entry `last`.
   void commit(Index last) { buffer_.merge(changes_, last); }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    const Lookup lookup = left_bytes_ == 0 ? Lookup::kNotInMemory : look_up(key, value);
-    if (lookup == Lookup::kNotInMemory) missed_ = true;
+    const Lookup lookup = read_budget_bytes_ == 0 ? Lookup::kNotInMemory : look_up(key, value);
+    if (lookup == Lookup::kNotInMemory) has_missed_read_ = true;
     const std::size_t found_bytes = lookup == Lookup::kFound ? value.size() : 0;
-    left_bytes_ -= std::min<std::uint64_t>(left_bytes_, kLookupBytes + found_bytes);
+    read_budget_bytes_ -=
+        std::min<std::uint64_t>(read_budget_bytes_, kLookupCostBytes + found_bytes);
     return lookup;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
     if (!write_out_ || !write_out_()) return Lookup::kFailed;
     if (!scans_) scans_ = std::make_unique<BatchScans>(*disk_, changes_);
     return scans_->scan(from, to, visit);
@@ -345,9 +353,9 @@ class StoreBatch final : public Batch {
     const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
-    Lookup lookup = before_.get(key, value, status);
+    Lookup lookup = base_state_.get(key, value, status);
     if (disk_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
-      if (on_first_) std::exchange(on_first_, nullptr)();
+      if (on_first_disk_read_) std::exchange(on_first_disk_read_, nullptr)();
       lookup = disk_->get(key, value, status);
     }
     if (lookup == Lookup::kFailed) failure_ = status;
@@ -355,15 +363,15 @@ class StoreBatch final : public Batch {
   }
 
   StoreBuffer& buffer_;
-  const BufferedMap& before_;
+  const BufferedMap& base_state_;
   const BufferedMap* disk_ = nullptr;
-  mutable std::function<void()> on_first_;
+  mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
   std::function<bool()> write_out_;
   mutable std::unique_ptr<BatchScans> scans_;  // created by the first scan
-  mutable std::uint64_t left_bytes_;
+  mutable std::uint64_t read_budget_bytes_;
   mutable rocksdb::Status failure_;
-  mutable bool missed_ = false;
+  mutable bool has_missed_read_ = false;
 };
 
 }  // namespace seshat

@@ -120,7 +120,7 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
 // need, so a disk that is stuck would block the event loop. And in RocksDB 7.8.3 as Debian builds
 // it, an assertion fails after a line did not fit on a full disk. Important errors are also
 // returned as a Status.
-class Silence final : public rocksdb::Logger {
+class NullLogger final : public rocksdb::Logger {
  public:
   using rocksdb::Logger::Logv;
   void Logv(const char*, std::va_list) override {}
@@ -156,26 +156,27 @@ template <class Open>
 // The free disk space that is required to enable fallocate. RocksDB preallocates slightly more than
 // a write buffer for each new WAL, which could fill a nearly full disk. This is checked once at
 // startup; min_free_disk_mb covers disks that fill up later.
-inline constexpr std::uint64_t kRoomToReserveBytes = 512u << 20;
+inline constexpr std::uint64_t kMinFreeForFallocateBytes = 512u << 20;
 
 inline constexpr std::int64_t kDeletedPerSecondBytes = 100 << 20;
 
 // Returns a file manager that deletes large files gradually. A file system mounted with "discard"
 // blocks all writes while it frees space: deleting 40 MB at once delayed every sync by 30 ms.
-[[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> slow_deletion(rocksdb::Env& env) {
+[[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
+    rocksdb::Env& env) {
   constexpr std::uint64_t kPieceBytes = 1 << 20;
   constexpr double kNoTrashLimit = 1e9;  // allowed ratio of trash to database size
   return std::shared_ptr<rocksdb::SstFileManager>(
-      rocksdb::NewSstFileManager(&env, std::make_shared<Silence>(), "", kDeletedPerSecondBytes,
+      rocksdb::NewSstFileManager(&env, std::make_shared<NullLogger>(), "", kDeletedPerSecondBytes,
                                  true, nullptr, kNoTrashLimit, kPieceBytes));
 }
 
 // Sets the rate of file deletion: unlimited while disk space is short or many files wait for
 // deletion, and throttled otherwise. Call it regularly.
-inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& space) {
-  const std::uint64_t most_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
-  const bool hurries = space.is_nearly_low() || files.GetTotalTrashSize() > most_bytes;
-  files.SetDeleteRateBytesPerSecond(hurries ? 0 : kDeletedPerSecondBytes);
+inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace& space) {
+  const std::uint64_t max_trash_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
+  const bool is_urgent = space.is_nearly_low() || files.GetTotalTrashSize() > max_trash_bytes;
+  files.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kDeletedPerSecondBytes);
 }
 
 [[nodiscard]] inline rocksdb::DBOptions database_options(const StoreOptions& options) {
@@ -183,7 +184,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
   if (options.env != nullptr) db.env = options.env;
   std::uint64_t free_bytes = 0;
   const bool known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
-  db.allow_fallocate = !known || free_bytes >= kRoomToReserveBytes;
+  db.allow_fallocate = !known || free_bytes >= kMinFreeForFallocateBytes;
   // Recovery stops at the first damaged record. The durable mark tells whether synced data came
   // after it.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
@@ -220,8 +221,8 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& spac
   db.max_bgerror_resume_count = 0;
   db.paranoid_checks = true;
 
-  db.info_log = std::make_shared<Silence>();
-  db.sst_file_manager = slow_deletion(*db.env);
+  db.info_log = std::make_shared<NullLogger>();
+  db.sst_file_manager = make_throttled_file_manager(*db.env);
   db.statistics = rocksdb::CreateDBStatistics();
   db.statistics->set_stats_level(rocksdb::StatsLevel::kExceptHistogramOrTimers);
   db.stats_dump_period_sec = 0;

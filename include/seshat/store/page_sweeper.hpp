@@ -31,13 +31,13 @@
 namespace seshat {
 
 // One call of PageSweeper::sweep() removes at most this many rows.
-inline constexpr std::size_t kSweptRows = 2000;
+inline constexpr std::size_t kMaxRowsPerSweep = 2000;
 
 class PageSweeper {
  public:
   // Remembers the garbage rows (markers of deleted collections) among `rows`. The caller must write
   // `rows` to `generation` before the next sweep().
-  void note(const StoreGeneration& generation, const RowTable& rows) {
+  void note_garbage_rows(const StoreGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.family().GetID();
     if (std::exchange(family_, family) != family) {
       garbage_.clear();
@@ -56,13 +56,13 @@ class PageSweeper {
   // Removes one batch of pages of deleted collections. It reads RocksDB directly and ignores the
   // newer rows in the write-behind buffer.
   [[nodiscard]] rocksdb::Status sweep(StoreDatabase& database, const StoreGeneration& generation) {
-    note(generation, {});
+    note_garbage_rows(generation, {});
     const StoreMap map(database.db(), generation.family(), ReadFrom::kDisk);
     rocksdb::WriteBatch batch;
-    bool ok = !garbage_.empty() || search(map);
+    bool ok = !garbage_.empty() || find_garbage_rows(map);
     collections::Sweep found{{}, true};
-    while (ok && found.is_complete && !garbage_.empty() && batch.Count() < kSweptRows) {
-      ok = sweep_first(map, kSweptRows - batch.Count(), found);
+    while (ok && found.is_complete && !garbage_.empty() && batch.Count() < kMaxRowsPerSweep) {
+      ok = sweep_first_collection(map, kMaxRowsPerSweep - batch.Count(), found);
       for (const std::string& row : found.rows)
         ok = ok && batch.Delete(&generation.family(), row).ok();
     }
@@ -76,22 +76,24 @@ class PageSweeper {
  private:
   static constexpr std::size_t kMaxGarbageRows = 20'000;
 
-  [[nodiscard]] bool search(const StoreMap& map) {
+  [[nodiscard]] bool find_garbage_rows(const StoreMap& map) {
     if (search_from_.empty()) return true;
     const std::string end(1, collections::kGarbagePrefix + 1);
     const auto visit = [&](std::string_view row, std::string_view) {
-      if (garbage_.size() < kSweptRows) return garbage_.emplace(row, "").second;
+      if (garbage_.size() < kMaxRowsPerSweep) return garbage_.emplace(row, "").second;
       search_from_ = row;
       return false;
     };
     return map.scan(std::exchange(search_from_, {}), end, visit) == Lookup::kFound;
   }
-  [[nodiscard]] bool sweep_first(const StoreMap& map, std::size_t most, collections::Sweep& found) {
+  [[nodiscard]] bool sweep_first_collection(const StoreMap& map, std::size_t max_rows,
+                                            collections::Sweep& found) {
     auto& [row, swept_until] = *garbage_.begin();
     std::string unused;
     found = {{}, true};
     Lookup lookup = map.get(row, unused);  // a move to another shard may have erased the row
-    if (lookup == Lookup::kFound) lookup = collections::sweep(map, row, most, found, swept_until);
+    if (lookup == Lookup::kFound)
+      lookup = collections::sweep(map, row, max_rows, found, swept_until);
     if (!found.rows.empty()) swept_until = found.rows.back();
     if (found.is_complete) garbage_.erase(garbage_.begin());
     return lookup == Lookup::kFound || lookup == Lookup::kAbsent;

@@ -7,7 +7,7 @@
 // fsync carries many writes (group commit).
 //
 // Order:   log writes are taken in the order in which they were added.
-// Threads: add, wake_storage, stop: any. take, has_time: the storage thread.
+// Threads: add, wake_storage, stop: any. take, is_idle: the storage thread.
 #ifndef SESHAT_STORE_QUEUE_HPP
 #define SESHAT_STORE_QUEUE_HPP
 
@@ -99,26 +99,26 @@ class StoreQueue {
   }
   // Makes take() return, even if nothing was added.
   void wake_storage() {
-    update([&] { look_again_ = true; });
+    update([&] { is_wake_requested_ = true; });
   }
   // Stops the queue. take() still returns the work that was added before, and then returns false.
   void stop() {
     update([&] { stopping_ = true; });
   }
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
-  void forget_installs() { installs_.clear(); }
+  void drop_pending_installs() { installs_.clear(); }
 
   // Waits for work and moves it into `round`. It returns by `due` at the latest, possibly with an
   // empty round. Returns false if the queue is stopped and empty.
   [[nodiscard]] bool take(Round& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);
-    while (!stopping_ && !look_again_ && is_empty() && Clock::now() < due) {
+    while (!stopping_ && !is_wake_requested_ && is_empty() && Clock::now() < due) {
       lock.unlock();
       wakeup_.wait_until(due);
       lock.lock();
     }
-    look_again_ = false;
+    is_wake_requested_ = false;
     if (stopping_ && is_empty()) return false;
     take_writes(round);
     round.identity = std::exchange(identity_, std::nullopt);
@@ -134,7 +134,7 @@ class StoreQueue {
     return true;
   }
   // Returns whether the queue is empty and has not been stopped.
-  [[nodiscard]] bool has_time() {
+  [[nodiscard]] bool is_idle() {
     const std::lock_guard lock(mutex_);
     return is_empty() && !stopping_;
   }
@@ -175,7 +175,7 @@ class StoreQueue {
   std::deque<Install> installs_;
   std::vector<Cut> cuts_;
   std::optional<NodeIdentity> identity_;
-  bool look_again_ = false;
+  bool is_wake_requested_ = false;
   bool holds_writes_ = false;
   bool stopping_ = false;
 };

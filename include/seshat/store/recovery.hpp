@@ -54,9 +54,9 @@ class Recovery {
     return options;
   }
 
-  // Opens the database and loads all groups. With `reads_applied` and several shards, it also loads
+  // Opens the database and loads all groups. With `loads_applied_tail` and several shards, it also loads
   // their recently applied entries, which show their multi-shard transactions.
-  [[nodiscard]] Result<void> load(bool reads_applied = false) {
+  [[nodiscard]] Result<void> load(bool loads_applied_tail = false) {
     constexpr std::size_t kTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
@@ -64,11 +64,11 @@ class Recovery {
     const auto membership = read_membership(*survivor_.groups[kSystemGroup].rows);
     const Result<ShardMap> map = newest_map(survivor_);
     if (!membership || !map)
-      return database_.refused((map ? membership.error() : map.error()).text);
+      return database_.unusable_error((map ? membership.error() : map.error()).text);
     membership_ = *membership;
     shard_map_ = *map;
     for (GroupId id = kFirstDataGroup; id.value < kMaxGroups; ++id.value) {
-      const bool has_tail = reads_applied && map->shards.size() > 1 &&
+      const bool has_tail = loads_applied_tail && map->shards.size() > 1 &&
                             std::ranges::count(map->shards, id, &GroupInfo::id) != 0;
       if (!database_.has(id)) continue;
       if (Result<void> loaded = load_group(id, has_tail ? kTailBytes / map->shards.size() : 0);
@@ -83,7 +83,7 @@ class Recovery {
     if (Result<void> loaded = group.load(); !loaded) return loaded;
     const OrderedMap& rows = group.data.now()->on_disk();
     const auto state = detail::read_state(rows, store_detail::state_key(id));
-    if (!state) return database_.refused(state.error().text);
+    if (!state) return database_.unusable_error(state.error().text);
     Result<raft::Restored> log = group.restore_log(*state, tail_bytes);
     if (!log) return log.error();
     survivor_.groups[id] = {&rows, *state, *std::move(log)};
@@ -104,9 +104,9 @@ class Recovery {
     return last_ms;
   }
 
-  [[nodiscard]] bool is_stuck(const raft::Configuration& members) const;
+  [[nodiscard]] bool is_sole_survivor(const raft::Configuration& members) const;
 
-  [[nodiscard]] Result<void> found_cluster();
+  [[nodiscard]] Result<void> bootstrap_cluster();
   [[nodiscard]] Result<void> write(rocksdb::WriteBatch& batch, rocksdb::Status status);
   [[nodiscard]] static rocksdb::Status add(const RecoveryPlan& plan, StoreGroup& group,
                                            rocksdb::WriteBatch& batch);
@@ -157,8 +157,8 @@ inline Result<StoppedNode> Recovery::plan(StoreOptions options) {
   const Result<RecoveryPlan> plan = recovery.make_plan();
   if (!plan) return plan.error();
   node.losses = plan->losses;
-  std::ranges::set_intersection(plan->behind_map, node.stuck_shards,
-                                std::back_inserter(node.behind_map));
+  std::ranges::set_intersection(plan->lagging_shards, node.stuck_shards,
+                                std::back_inserter(node.lagging_shards));
   return node;
 }
 
@@ -172,7 +172,7 @@ inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
     Recovery recovery(std::move(writable));
     if (Result<void> loaded = recovery.load(true); !loaded) return loaded.error();
     recovery.database_.dir().unmark_removed();
-    if (Result<void> founded = recovery.found_cluster(); !founded) return founded.error();
+    if (Result<void> founded = recovery.bootstrap_cluster(); !founded) return founded.error();
   }
   return examine(options);
 }
@@ -221,7 +221,7 @@ inline StoppedNode Recovery::contents() const {
     node.was_learner =
         node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index last = data.last_index();
-    if (info.is_placed && data.has_replica() && is_stuck(members))
+    if (info.is_placed && data.has_replica() && is_sole_survivor(members))
       node.stuck_shards.push_back(info.id);
     node.last.value += last.value;
     node.applied.value += log.applied_index.value;
@@ -236,7 +236,7 @@ inline StoppedNode Recovery::contents() const {
 // Returns whether this node is the only survivor of a group with these `members`: it is a voter,
 // and all others, including at least one voter, were asked to leave. Learners must be gone too,
 // because they may have applied entries that this node lacks.
-inline bool Recovery::is_stuck(const raft::Configuration& members) const {
+inline bool Recovery::is_sole_survivor(const raft::Configuration& members) const {
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
     const auto member = membership_->members.find(node);
@@ -259,23 +259,23 @@ inline bool Recovery::is_only_voter() const {
     if (member == membership_->members.end()) return false;
     if (member->second.incarnation != identity_.incarnation) return false;
   }
-  const bool founded_alone =
+  const bool is_sole_founder =
       identity_.origin.founders.size() == 1 && identity_.origin.founders.contains(identity_.id);
   return std::ranges::all_of(groups_of(*shard_map_), [&](const GroupInfo& info) {
     if (!survivor_.groups.contains(info.id)) return true;
     const raft::Configuration members =
         recovery_detail::newest_configuration(survivor_.groups.at(info.id).log);
-    if (members.voters.empty()) return founded_alone || info.kind == GroupKind::kSql;
+    if (members.voters.empty()) return is_sole_founder || info.kind == GroupKind::kSql;
     return members.voters == self && !members.is_joint();
   });
 }
 
 inline Result<RecoveryPlan> Recovery::make_plan() {
-  const std::string home = database_.path() + "/sql";
-  if (struct ::stat found{}; ::stat(home.c_str(), &found) == 0) {
+  const std::string sql_path = database_.path() + "/sql";
+  if (struct ::stat found{}; ::stat(sql_path.c_str(), &found) == 0) {
     const postgres::Account owner{found.st_uid, found.st_gid};
     auto opened =
-        postgres::Directory::open(home, ::geteuid() == 0 ? std::optional(owner) : std::nullopt);
+        postgres::Directory::open(sql_path, ::geteuid() == 0 ? std::optional(owner) : std::nullopt);
     if (!opened) return opened.error();
     sql_.emplace(*std::move(opened));
     if (sql_->has("next-copy")) sql_record_ = "next-copy";
@@ -283,7 +283,7 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
     if (sql_->has(sql_files_ + "/PG_VERSION")) survivor_.sql_copy = sql_->read(sql_record_);
   }
   Result<RecoveryPlan> plan = plan_recovery(survivor_, random_hex(32), wall_clock_us() / 1000);
-  return plan ? std::move(plan) : database_.refused(plan.error().text);
+  return plan ? std::move(plan) : database_.unusable_error(plan.error().text);
 }
 
 // ---- Writing ------------------------------------------------------------------------------------
@@ -291,7 +291,7 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
 // Makes this node the only member of a new cluster. Snapshots are removed before the plan is
 // written, because they contain the old members. They can be built again, so a crash in between
 // does no harm.
-inline Result<void> Recovery::found_cluster() {
+inline Result<void> Recovery::bootstrap_cluster() {
   const Result<RecoveryPlan> plan = make_plan();
   if (!plan) return plan.error();
   // This step is safe to repeat: after a crash, the next recovery overwrites the record again.
@@ -322,7 +322,7 @@ inline Result<void> Recovery::write(rocksdb::WriteBatch& batch, rocksdb::Status 
   rocksdb::WriteOptions synced;
   synced.sync = true;
   if (status.ok()) status = database_.write(synced, batch);
-  if (!status.ok()) return database_.refused("it can't be written: " + status.ToString());
+  if (!status.ok()) return database_.unusable_error("it can't be written: " + status.ToString());
   Result<void> marked = database_.mark().advance(database_.db().GetLatestSequenceNumber());
   if (marked) marked = database_.mark().sync();
   return marked;

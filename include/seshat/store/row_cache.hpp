@@ -8,7 +8,7 @@
 // hash lookup. Readers and the writer of RocksDB add rows. A row that was read before a concurrent
 // write is not added, because it may be out of date:
 //
-//   version() ── read from RocksDB ── keep(version)     wrote(): new version, then new rows
+//   version() ── read from RocksDB ── add_read_row(version)     on_rows_written(): new version, then new rows
 //
 // Threads: any.
 // Memory:  about limit_bytes. Rows larger than an eighth of a shard's share are not cached.
@@ -142,23 +142,23 @@ class CachedRows {
 class RowCache {
  public:
   // Creates a cache of about `limit_bytes`; 0 disables it. Other rows never evict the row
-  // `kept_key`. A row is never cached if the first byte of its key is in `skipped_prefixes`.
-  explicit RowCache(std::size_t limit_bytes, std::string_view kept_key = {},
+  // `pinned_key`. A row is never cached if the first byte of its key is in `skipped_prefixes`.
+  explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
                     std::string skipped_prefixes = {})
-      : kept_key_(kept_key),
+      : pinned_key_(pinned_key),
         skipped_prefixes_(std::move(skipped_prefixes)),
-        share_bytes_(limit_bytes / kShards) {}
+        shard_limit_bytes_(limit_bytes / kShards) {}
 
   // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
-    if (share_bytes_ == 0) return false;
+    if (shard_limit_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
-    CachedRows forgotten;
+    CachedRows evicted;
     const std::lock_guard lock(shard.mutex);
     if (shard.young.get(hash, key, value)) return true;
     if (!shard.old.get(hash, key, value)) return false;
-    put(shard, hash, key, value, forgotten);
+    put(shard, hash, key, value, evicted);
     return true;
   }
 
@@ -168,50 +168,51 @@ class RowCache {
     thread_local std::minstd_rand random;
     return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }
-  // Returns the version to pass to keep(). Call it before reading the row from RocksDB.
+  // Returns the version to pass to add_read_row(). Call it before reading the row from RocksDB.
   [[nodiscard]] std::uint64_t version() const { return version_; }
   // Caches a row that was read from RocksDB, unless a write has happened since `version`.
-  void keep(std::string_view key, std::string_view value, std::uint64_t version) {
+  void add_read_row(std::string_view key, std::string_view value, std::uint64_t version) {
     if (!fits(key.size() + value.size()) || is_skipped(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
-    CachedRows forgotten;
+    CachedRows evicted;
     const std::lock_guard lock(shard.mutex);
-    // Check the size again under the lock: the limit may have dropped to 0, and then wrote() would
+    // Check the size again under the lock: the limit may have dropped to 0, and then on_rows_written() would
     // not keep this row up to date.
     const bool still_fits = fits(key.size() + value.size());
-    if (still_fits && version_ == version) put(shard, hash, key, value, forgotten);
+    if (still_fits && version_ == version) put(shard, hash, key, value, evicted);
   }
   // Updates the cache after `rows` were written to RocksDB. Until it returns, readers must find
-  // them in the write-behind buffer. A concurrent read can't leave a stale row: either keep() sees
+  // them in the write-behind buffer. A concurrent read can't leave a stale row: either add_read_row() sees
   // the new version, or this call replaces the row.
-  void wrote(const RowTable& rows) {
+  void on_rows_written(const RowTable& rows) {
     ++version_;
-    if (share_bytes_ == 0) return;
+    if (shard_limit_bytes_ == 0) return;
     for (const RowTable::Row& row : rows) {
       if (is_skipped(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Shard& shard = shard_of(hash);
-      CachedRows forgotten;
+      CachedRows evicted;
       const std::lock_guard lock(shard.mutex);
-      const bool is_wanted = row.size_bytes() <= kMaxUnreadBytes ||
+      const bool is_wanted = row.size_bytes() <= kMaxCachedOnWriteBytes ||
                              shard.young.contains(hash, row.key()) ||
                              shard.old.contains(hash, row.key());
       if (row.erased() || !is_wanted || !fits(row.size_bytes())) {
         shard.young.erase(hash, row.key());
         shard.old.erase(hash, row.key());
       } else {
-        put(shard, hash, row.key(), row.value(), forgotten);
+        put(shard, hash, row.key(), row.value(), evicted);
       }
     }
   }
 
   // Sets the memory limit, and evicts rows if the limit has dropped.
   void set_limit_bytes(std::size_t limit_bytes) {
-    // Serialize resizes: at limit 0, wrote() skips its updates, so all rows must be evicted before
+    // Serialize resizes: at limit 0, on_rows_written() skips its updates, so all rows must be evicted before
     // the limit rises again.
-    const std::lock_guard one_at_a_time(resizing_);
-    if (share_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards) shrink(share_bytes_);
+    const std::lock_guard lock(resize_mutex_);
+    if (shard_limit_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards)
+      shrink(shard_limit_bytes_);
   }
   // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const {
@@ -227,7 +228,7 @@ class RowCache {
   // The cache has many shards, so that growing or dropping one table never blocks for long.
   static constexpr std::size_t kShards = 256;
   // Rows above this size enter the cache only by a read, not by a write: they evict many others.
-  static constexpr std::size_t kMaxUnreadBytes = 16 << 10;
+  static constexpr std::size_t kMaxCachedOnWriteBytes = 16 << 10;
 
   struct Shard {
     mutable std::mutex mutex;  // guards the members below
@@ -237,44 +238,47 @@ class RowCache {
 
   // Returns the cache shard for `hash`. It uses other bits of the hash than the slot and the tag.
   [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShards]; }
-  [[nodiscard]] bool fits(std::size_t size_bytes) const { return size_bytes <= share_bytes_ / 8; }
+  [[nodiscard]] bool fits(std::size_t size_bytes) const {
+    return size_bytes <= shard_limit_bytes_ / 8;
+  }
   [[nodiscard]] bool is_skipped(std::string_view key) const {
     return !key.empty() && skipped_prefixes_.find(key.front()) != std::string::npos;
   }
-  // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `forgotten`, so
+  // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `evicted`, so
   // that the caller can free them after unlocking.
   void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
-           CachedRows& forgotten) {
-    if (2 * shard.young.size_bytes() >= share_bytes_) {
-      std::swap(forgotten, shard.old);
-      if (forgotten.size_bytes() != 0) is_full_.store(true, std::memory_order_relaxed);
+           CachedRows& evicted) {
+    if (2 * shard.young.size_bytes() >= shard_limit_bytes_) {
+      std::swap(evicted, shard.old);
+      if (evicted.size_bytes() != 0) is_full_.store(true, std::memory_order_relaxed);
       std::swap(shard.old, shard.young);
-      const std::uint64_t kept_hash = RowTable::hash_of(kept_key_);
-      std::string kept;
-      if (shard.old.get(kept_hash, kept_key_, kept)) shard.young.put(kept_hash, kept_key_, kept);
+      const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
+      std::string pinned_value;
+      if (shard.old.get(pinned_hash, pinned_key_, pinned_value))
+        shard.young.put(pinned_hash, pinned_key_, pinned_value);
     }
     shard.young.put(hash, key, value);
   }
-  // Evicts whole tables until no shard uses more than `share_bytes`.
-  void shrink(std::size_t share_bytes) {
+  // Evicts whole tables until no shard uses more than `shard_limit_bytes`.
+  void shrink(std::size_t shard_limit_bytes) {
     for (Shard& shard : shards_) {
       CachedRows young, old;  // freed after unlocking
       const std::lock_guard lock(shard.mutex);
-      if (shard.young.size_bytes() + shard.old.size_bytes() <= share_bytes) continue;
-      const std::uint64_t hash = RowTable::hash_of(kept_key_);
-      std::string kept;
-      const bool has_kept =
-          shard.young.get(hash, kept_key_, kept) || shard.old.get(hash, kept_key_, kept);
+      if (shard.young.size_bytes() + shard.old.size_bytes() <= shard_limit_bytes) continue;
+      const std::uint64_t hash = RowTable::hash_of(pinned_key_);
+      std::string pinned_value;
+      const bool has_pinned = shard.young.get(hash, pinned_key_, pinned_value) ||
+                              shard.old.get(hash, pinned_key_, pinned_value);
       std::swap(old, shard.old);
-      if (shard.young.size_bytes() > share_bytes) std::swap(young, shard.young);
-      if (has_kept && share_bytes != 0) shard.young.put(hash, kept_key_, kept);
+      if (shard.young.size_bytes() > shard_limit_bytes) std::swap(young, shard.young);
+      if (has_pinned && shard_limit_bytes != 0) shard.young.put(hash, pinned_key_, pinned_value);
     }
   }
 
-  const std::string kept_key_;
+  const std::string pinned_key_;
   const std::string skipped_prefixes_;
-  std::mutex resizing_;
-  std::atomic<std::size_t> share_bytes_;  // memory limit of one cache shard
+  std::mutex resize_mutex_;
+  std::atomic<std::size_t> shard_limit_bytes_;  // memory limit of one cache shard
   std::atomic<std::uint64_t> version_{0};
   std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
   std::array<Shard, kShards> shards_;

@@ -103,14 +103,14 @@ class RowTable {
   [[nodiscard]] Row& at(std::string_view key) { return at(hash_of(key), key); }
   [[nodiscard]] Row& at(std::uint64_t hash, std::string_view key) {
     bool is_new = false;
-    Row& row = row_of(hash, key, is_new);
+    Row& row = find_or_add_row(hash, key, is_new);
     if (is_new) row.set_key(key);
     return row;
   }
   // Sets the value of `key` and returns its row. Allocates the row's memory at most once.
   Row& put(std::string_view key, std::string_view value) {
     bool is_new = false;
-    Row& row = row_of(hash_of(key), key, is_new);
+    Row& row = find_or_add_row(hash_of(key), key, is_new);
     if (is_new) {
       row.bytes_.reserve(rounded_size(key.size() + value.size()));
       row.set_key(key);
@@ -120,13 +120,13 @@ class RowTable {
   }
   // Swaps `row` into the table without copying, and returns the stored row. `row` receives the old
   // row with that key, if any, so its memory can be reused. Sets `*made` to whether the key is new.
-  Row& replace(Row& row, bool* made = nullptr) {
+  Row& replace(Row& row, bool* was_inserted = nullptr) {
     bool is_new = false;
-    Row& mine = row_of(hash_of(row.key()), row.key(), is_new);
-    if (made != nullptr) *made = is_new;
-    if (is_new) mine.set_key({});
-    std::swap(mine, row);
-    return mine;
+    Row& stored = find_or_add_row(hash_of(row.key()), row.key(), is_new);
+    if (was_inserted != nullptr) *was_inserted = is_new;
+    if (is_new) stored.set_key({});
+    std::swap(stored, row);
+    return stored;
   }
   [[nodiscard]] Row* begin() { return rows_.data(); }
   [[nodiscard]] Row* end() { return rows_.data() + size_; }
@@ -154,13 +154,13 @@ class RowTable {
   static constexpr std::size_t kKeptRowBytes = 1024;
   static constexpr std::uint64_t kRowMask = 0xffff'ffff;
 
-  // Returns the row for `key`, and adds one if needed. For a new row it sets `made`; the caller
+  // Returns the row for `key`, and adds one if needed. For a new row it sets `was_inserted`; the caller
   // must then call set_key(), because the reused memory contains an older row.
-  [[nodiscard]] Row& row_of(std::uint64_t hash, std::string_view key, bool& made) {
+  [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
     if (2 * (size_ + 1) > slots_.size()) grow();
     std::uint64_t& slot = slots_[slot_of(hash, key)];
-    made = slot == 0;
-    if (!made) return rows_[(slot & kRowMask) - 1];
+    was_inserted = slot == 0;
+    if (!was_inserted) return rows_[(slot & kRowMask) - 1];
     if (size_ == rows_.size()) rows_.emplace_back();
     ++size_;
     slot = (hash & ~kRowMask) | size_;
@@ -187,7 +187,7 @@ class RowTable {
     }
   }
 
-  std::vector<Row> rows_;             // only the first size_ are in use
+  std::vector<Row> rows_;  // only the first size_ are in use
   // Each slot holds the upper 32 bits of the hash, then the row's position + 1. An empty slot is 0.
   std::vector<std::uint64_t> slots_;
   std::size_t size_ = 0;

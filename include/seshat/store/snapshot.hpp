@@ -63,7 +63,7 @@ namespace seshat {
 namespace store_detail {
 
 // Computes row_count, size_bytes and checksum of SnapshotMetadata.
-class RowSum {
+class RowChecksum {
  public:
   void add(std::string_view key, std::string_view value) {
     row_.clear();
@@ -133,13 +133,14 @@ class OpenCheckpoint {
 };
 
 // A complete snapshot on disk. Its files exist at least as long as this object.
-struct KeptSnapshot {
-  KeptSnapshot(rocksdb::Env& on, std::string at) : env(on), path(std::move(at)) {}
-  KeptSnapshot(const KeptSnapshot&) = delete;
-  KeptSnapshot& operator=(const KeptSnapshot&) = delete;
+struct SnapshotOnDisk {
+  SnapshotOnDisk(rocksdb::Env& environment, std::string at)
+      : env(environment), path(std::move(at)) {}
+  SnapshotOnDisk(const SnapshotOnDisk&) = delete;
+  SnapshotOnDisk& operator=(const SnapshotOnDisk&) = delete;
   // Deletes the files if `delete_files` is set. It renames the directory first, so that a partly
   // deleted snapshot is never mistaken for a complete one.
-  ~KeptSnapshot() {
+  ~SnapshotOnDisk() {
     if (!delete_files) return;
     const std::size_t slash = path.rfind('/');
     const std::string out = path.substr(0, slash) + "/removing-" + path.substr(slash + 1);
@@ -158,9 +159,9 @@ struct KeptSnapshot {
 
 class CheckpointReader final : public SnapshotReader {
  public:
-  CheckpointReader(std::shared_ptr<const KeptSnapshot> kept,
+  CheckpointReader(std::shared_ptr<const SnapshotOnDisk> stored,
                    std::unique_ptr<OpenCheckpoint> checkpoint)
-      : kept_(std::move(kept)), checkpoint_(std::move(checkpoint)) {}
+      : snapshot_(std::move(stored)), checkpoint_(std::move(checkpoint)) {}
 
   [[nodiscard]] Result<SnapshotRows> read(std::string_view after_key,
                                           std::size_t max_size_bytes) override;
@@ -168,23 +169,23 @@ class CheckpointReader final : public SnapshotReader {
  private:
   // Adds a row to the checksum, unless it was added before: after a broken connection, some rows
   // are read again.
-  void sum_up(std::string_view key, std::string_view value) {
-    if (!sums_ || (sum_.row_count() > 0 && key <= summed_key_)) return;
+  void add_to_checksum(std::string_view key, std::string_view value) {
+    if (!can_verify_checksum_ || (sum_.row_count() > 0 && key <= last_checksummed_key_)) return;
     sum_.add(key, value);
-    summed_key_ = key;
+    last_checksummed_key_ = key;
   }
-  [[nodiscard]] Error broken(const std::string& why) const {
-    return Error{kept_->path + " can't be read: " + why};
+  [[nodiscard]] Error make_error(const std::string& why) const {
+    return Error{snapshot_->path + " can't be read: " + why};
   }
 
-  std::shared_ptr<const KeptSnapshot> kept_;
+  std::shared_ptr<const SnapshotOnDisk> snapshot_;
   std::unique_ptr<OpenCheckpoint> checkpoint_;
-  std::unique_ptr<rocksdb::Iterator> at_;  // positioned at the row after last_key_
+  std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_key_
   std::string last_key_;
-  // Checksum of all rows up to summed_key_. It is valid only if the reader has skipped no rows.
-  RowSum sum_;
-  std::string summed_key_;
-  bool sums_ = true;
+  // Checksum of all rows up to last_checksummed_key_. It is valid only if the reader has skipped no rows.
+  RowChecksum sum_;
+  std::string last_checksummed_key_;
+  bool can_verify_checksum_ = true;
 };
 
 }  // namespace store_detail
@@ -206,14 +207,16 @@ class SnapshotDirectory {
                                                const Sync& sync, const std::atomic<bool>& stop);
   [[nodiscard]] std::optional<SnapshotMetadata> newest(GroupId group) const {
     const std::lock_guard lock(mutex_);
-    const auto behind = kept_.lower_bound({group + 1, Index{}});
-    if (behind == kept_.begin() || std::prev(behind)->first.first != group) return std::nullopt;
-    return std::prev(behind)->second->metadata;
+    const auto next_group = snapshots_.lower_bound({group + 1, Index{}});
+    if (next_group == snapshots_.begin() || std::prev(next_group)->first.first != group)
+      return std::nullopt;
+    return std::prev(next_group)->second->metadata;
   }
   [[nodiscard]] Result<std::shared_ptr<SnapshotReader>> read(GroupId group, Index index);
   // Removes the snapshot from the list. Its files are deleted when the result and all readers are
   // destroyed.
-  [[nodiscard]] std::shared_ptr<const store_detail::KeptSnapshot> take(GroupId group, Index index);
+  [[nodiscard]] std::shared_ptr<const store_detail::SnapshotOnDisk> take(GroupId group,
+                                                                         Index index);
 
   // Begins to receive a snapshot. Returns an error if it can't be written, or if the last attempt
   // has shown that the disk is too small.
@@ -223,13 +226,13 @@ class SnapshotDirectory {
   // Returns whether a snapshot keeps tables of the database from being deleted.
   [[nodiscard]] bool has_checkpoint() const {
     const std::lock_guard lock(mutex_);
-    return is_building_ || !kept_.empty();
+    return is_building_ || !snapshots_.empty();
   }
   // Creates an empty temporary directory and returns its path. The next open() deletes it.
   [[nodiscard]] Result<std::string> make_directory(const char* purpose);
 
  private:
-  using Kept = std::shared_ptr<store_detail::KeptSnapshot>;
+  using SnapshotPtr = std::shared_ptr<store_detail::SnapshotOnDisk>;
   using Id = std::pair<GroupId, Index>;
 
   // Returns the directory name of a snapshot, such as "1-00000000000000012345" (group and index).
@@ -247,7 +250,7 @@ class SnapshotDirectory {
     return name.size() > 1 && name.front() == '-' &&
            name.find_first_not_of("0123456789", 1) == std::string_view::npos;
   }
-  [[nodiscard]] std::string free_path(Id id) const {
+  [[nodiscard]] std::string unused_path(Id id) const {
     const std::string plain = path_ + "/" + name_of(id);
     std::string path = plain;
     for (int number = 2; env_.FileExists(path).ok(); ++number) {
@@ -257,35 +260,37 @@ class SnapshotDirectory {
   }
   // Loads the metadata of the snapshot at `path`. Returns null if it is unreadable or not a
   // snapshot; the caller then deletes it, because a new one can be built.
-  [[nodiscard]] Kept load(const std::string& path) const {
-    auto kept = std::make_shared<store_detail::KeptSnapshot>(env_, path);
+  [[nodiscard]] SnapshotPtr load(const std::string& path) const {
+    auto stored = std::make_shared<store_detail::SnapshotOnDisk>(env_, path);
     std::string record;
     if (!rocksdb::ReadFileToString(&env_, path + "/metadata", &record).ok()) return nullptr;
-    if (!rocksdb::ReadFileToString(&env_, path + "/family", &kept->family).ok()) return nullptr;
+    if (!rocksdb::ReadFileToString(&env_, path + "/family", &stored->family).ok()) return nullptr;
     Result<SnapshotMetadata> metadata = codec::decode_snapshot_metadata(record);
     if (!metadata) return nullptr;
-    kept->metadata = std::move(*metadata);
-    return kept;
+    stored->metadata = std::move(*metadata);
+    return stored;
   }
   [[nodiscard]] Result<void> fill(const std::string& directory, rocksdb::DB& db, GroupId group,
                                   const std::string& family, const Sync& sync,
                                   const std::atomic<bool>& stop, SnapshotMetadata& metadata);
-  [[nodiscard]] Result<void> store_as_complete(const std::string& directory, const Kept& kept);
-  void keep(const Kept& kept) {
-    std::vector<Kept> old;  // destroyed after unlocking, because deleting files blocks on the disk
+  [[nodiscard]] Result<void> store_as_complete(const std::string& directory,
+                                               const SnapshotPtr& stored);
+  void register_snapshot(const SnapshotPtr& stored) {
+    std::vector<SnapshotPtr>
+        old;  // destroyed after unlocking, because deleting files blocks on the disk
     const std::lock_guard lock(mutex_);
-    const GroupId group = kept->metadata.group;
-    Kept& same = kept_[{group, kept->metadata.snapshot.last_included_index}];
+    const GroupId group = stored->metadata.group;
+    SnapshotPtr& same = snapshots_[{group, stored->metadata.snapshot.last_included_index}];
     if (same != nullptr) same->delete_files = true;
-    old.push_back(std::exchange(same, kept));
-    const auto last = std::prev(kept_.upper_bound({group, Index{UINT64_MAX}}));
-    for (auto at = kept_.lower_bound({group, Index{}}); at != last;) {
+    old.push_back(std::exchange(same, stored));
+    const auto last = std::prev(snapshots_.upper_bound({group, Index{UINT64_MAX}}));
+    for (auto at = snapshots_.lower_bound({group, Index{}}); at != last;) {
       at->second->delete_files = true;
       old.push_back(at->second);
-      at = kept_.erase(at);
+      at = snapshots_.erase(at);
     }
   }
-  [[nodiscard]] Error failed(const char* doing, const rocksdb::Status& status) const {
+  [[nodiscard]] Error io_error(const char* doing, const rocksdb::Status& status) const {
     return Error{std::string("a snapshot could not be ") + doing + " in " + path_ + ": " +
                  status.ToString()};
   }
@@ -298,7 +303,7 @@ class SnapshotDirectory {
   // of disk space; 0 if that has not happened.
   std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_kb_{};
   mutable std::mutex mutex_;  // guards the members below
-  std::map<Id, Kept> kept_;
+  std::map<Id, SnapshotPtr> snapshots_;
 };
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
@@ -365,16 +370,16 @@ class IncomingSnapshot final : public SnapshotWriter {
   }
   [[nodiscard]] Result<void> check() const {
     if (!sum_.matches(metadata_))
-      return broken("does not match its metadata: rows are missing or wrong");
-    if (state_.empty()) return broken("does not contain its log position");
+      return make_error("does not match its metadata: rows are missing or wrong");
+    if (state_.empty()) return make_error("does not contain its log position");
     const Result<MachineState> state = codec::decode_machine_state(state_);
-    if (!state) return broken("can't be read: " + state.error().text);
+    if (!state) return make_error("can't be read: " + state.error().text);
     if (store_detail::snapshot_of(*state) != metadata_.snapshot) {
-      return broken("has another log position than its metadata");
+      return make_error("has another log position than its metadata");
     }
     return {};
   }
-  [[nodiscard]] Error broken(const std::string& why) const {
+  [[nodiscard]] Error make_error(const std::string& why) const {
     return Error{"the received snapshot of group " + std::to_string(metadata_.group.value) + " " +
                  why};
   }
@@ -387,7 +392,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   rocksdb::Options options_;
   std::unique_ptr<rocksdb::SstFileWriter> table_;  // null: no table has been started
   std::vector<std::string> tables_;
-  store_detail::RowSum sum_;
+  store_detail::RowChecksum sum_;
   std::string last_key_;
   std::string state_;  // the encoded MachineState, which has the snapshot's log position
   bool finished_ = false;
@@ -419,7 +424,7 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
                                                                     const std::string& family) {
   rocksdb::DBOptions options;
   options.env = &env;
-  options.info_log = std::make_shared<Silence>();
+  options.info_log = std::make_shared<NullLogger>();
   options.max_open_files = 20;  // the lowest value that RocksDB accepts
   options.table_cache_numshardbits = 0;
   options.stats_dump_period_sec = 0;
@@ -431,9 +436,9 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
   const std::vector<rocksdb::ColumnFamilyDescriptor> families{
       {rocksdb::kDefaultColumnFamilyName, family_options}, {family, family_options}};
   std::unique_ptr<OpenCheckpoint> checkpoint(new OpenCheckpoint());
-  const Result<WalFinding> finding = examine_wal(options, path, families);
+  const Result<WalCheckResult> finding = examine_wal(options, path, families);
   if (!finding) return Error{path + " can't be read: " + finding.error().text};
-  checkpoint->continuity_.follow(finding->in_tables);
+  checkpoint->continuity_.expect_start_after(finding->flushed_sequence);
   options.wal_filter = &checkpoint->continuity_;
   const rocksdb::Status status = store_detail::open_into(checkpoint->db_, [&](auto* db) {
     return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->handles_, db);
@@ -444,25 +449,26 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
 
 inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
                                                    std::size_t max_size_bytes) {
-  if (at_ == nullptr || after_key.empty() || after_key != last_key_) {
-    at_ = checkpoint_->iterate();
-    at_->Seek(StoreMap::slice(after_key));
-    if (!after_key.empty() && at_->Valid() && at_->key() == StoreMap::slice(after_key)) at_->Next();
+  if (iterator_ == nullptr || after_key.empty() || after_key != last_key_) {
+    iterator_ = checkpoint_->iterate();
+    iterator_->Seek(StoreMap::slice(after_key));
+    if (!after_key.empty() && iterator_->Valid() && iterator_->key() == StoreMap::slice(after_key))
+      iterator_->Next();
     last_key_ = after_key;
-    sums_ = sums_ && after_key <= summed_key_;
+    can_verify_checksum_ = can_verify_checksum_ && after_key <= last_checksummed_key_;
   }
   SnapshotRows rows;
-  while (at_->Valid() && (rows.rows.empty() || rows.rows.size() < max_size_bytes)) {
-    append_row(at_->key().ToStringView(), at_->value().ToStringView(), rows.rows);
-    sum_up(at_->key().ToStringView(), at_->value().ToStringView());
-    last_key_.assign(at_->key().data(), at_->key().size());
-    at_->Next();
+  while (iterator_->Valid() && (rows.rows.empty() || rows.rows.size() < max_size_bytes)) {
+    append_row(iterator_->key().ToStringView(), iterator_->value().ToStringView(), rows.rows);
+    add_to_checksum(iterator_->key().ToStringView(), iterator_->value().ToStringView());
+    last_key_.assign(iterator_->key().data(), iterator_->key().size());
+    iterator_->Next();
   }
-  if (!at_->status().ok()) return broken(at_->status().ToString());
+  if (!iterator_->status().ok()) return make_error(iterator_->status().ToString());
   rows.last_key = last_key_;
-  rows.last = !at_->Valid();
-  if (rows.last && sums_ && !sum_.matches(kept_->metadata)) {
-    return broken("its rows have changed since it was built");
+  rows.last = !iterator_->Valid();
+  if (rows.last && can_verify_checksum_ && !sum_.matches(snapshot_->metadata)) {
+    return make_error("its rows have changed since it was built");
   }
   return rows;
 }
@@ -473,18 +479,18 @@ inline Result<void> SnapshotDirectory::open() {
   std::vector<std::string> names;
   const rocksdb::Status listed = env_.GetChildren(path_, &names);
   if (listed.IsNotFound()) return {};
-  if (!listed.ok()) return failed("looked for", listed);
+  if (!listed.ok()) return io_error("looked for", listed);
   for (const std::string& name : names) {
     if (name == "." || name == "..") continue;
     const std::string path = path_ + "/" + name;
-    const Kept kept = load(path);
-    if (kept != nullptr &&
-        is_name_of({kept->metadata.group, kept->metadata.snapshot.last_included_index}, name)) {
-      keep(kept);
+    const SnapshotPtr stored = load(path);
+    if (stored != nullptr &&
+        is_name_of({stored->metadata.group, stored->metadata.snapshot.last_included_index}, name)) {
+      register_snapshot(stored);
       continue;
     }
     const rocksdb::Status removed = store_detail::remove_tree(env_, path);
-    if (!removed.ok()) return failed("removed", removed);
+    if (!removed.ok()) return io_error("removed", removed);
   }
   return {};
 }
@@ -492,10 +498,10 @@ inline Result<void> SnapshotDirectory::open() {
 inline Result<std::string> SnapshotDirectory::make_directory(const char* purpose) {
   const std::string path = path_ + "/" + purpose + "-" + std::to_string(next_number_.fetch_add(1));
   rocksdb::Status status = env_.CreateDirIfMissing(path_);
-  store_detail::keep_private(env_, path_);
+  store_detail::restrict_to_owner(env_, path_);
   if (status.ok()) status = store_detail::sync_directory(env_, path_.substr(0, path_.rfind('/')));
   if (status.ok()) status = env_.CreateDir(path);
-  if (!status.ok()) return failed("begun", status);
+  if (!status.ok()) return io_error("begun", status);
   return path;
 }
 
@@ -522,12 +528,12 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
     store_detail::remove_tree(env_, *directory).PermitUncheckedError();
     return built.error();
   }
-  auto kept = std::make_shared<store_detail::KeptSnapshot>(
-      env_, free_path({group, metadata.snapshot.last_included_index}));
-  kept->family = family;
-  kept->metadata = metadata;
-  if (Result<void> done = store_as_complete(*directory, kept); !done) return done.error();
-  keep(kept);
+  auto stored = std::make_shared<store_detail::SnapshotOnDisk>(
+      env_, unused_path({group, metadata.snapshot.last_included_index}));
+  stored->family = family;
+  stored->metadata = metadata;
+  if (Result<void> done = store_as_complete(*directory, stored); !done) return done.error();
+  register_snapshot(stored);
   return metadata;
 }
 
@@ -540,20 +546,20 @@ inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksd
   rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &maker);
   const std::unique_ptr<rocksdb::Checkpoint> checkpoint(maker);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory + "/checkpoint");
-  if (!status.ok()) return failed("built", status);
+  if (!status.ok()) return io_error("built", status);
   if (!sync()) return Error{"no snapshot was built, because the storage has failed"};
   const auto opened = store_detail::OpenCheckpoint::open(env_, directory + "/checkpoint", family);
   if (!opened) return opened.error();
   const StoreMap map((*opened)->db(), (*opened)->family(), ReadFrom::kDisk);
   const Result<MachineState> state = detail::read_state(map, store_detail::state_key(group));
   if (!state) return state.error();
-  store_detail::RowSum sum;
+  store_detail::RowChecksum sum;
   const auto at = (*opened)->iterate();
   for (at->SeekToFirst(); at->Valid() && !stop; at->Next()) {
     sum.add(at->key().ToStringView(), at->value().ToStringView());
   }
   if (stop) return Error{"no snapshot was built, because the node is stopping"};
-  if (!at->status().ok()) return failed("read", at->status());
+  if (!at->status().ok()) return io_error("read", at->status());
   sum.fill(metadata);
   metadata.snapshot = store_detail::snapshot_of(*state);
   metadata.created_at_ms = wall_clock_us() / 1000;
@@ -562,47 +568,47 @@ inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksd
 
 // Writes the snapshot's metadata, syncs it, and then renames `directory` to its final name.
 inline Result<void> SnapshotDirectory::store_as_complete(const std::string& directory,
-                                                         const Kept& kept) {
+                                                         const SnapshotPtr& stored) {
   using store_detail::sync_directory;
   const auto write = [&](const char* name, const std::string& content) {
     return rocksdb::WriteStringToFile(&env_, content, directory + "/" + name, /*sync=*/true);
   };
-  rocksdb::Status status = write("family", kept->family);
-  if (status.ok()) status = write("metadata", codec::encode(kept->metadata));
+  rocksdb::Status status = write("family", stored->family);
+  if (status.ok()) status = write("metadata", codec::encode(stored->metadata));
   if (status.ok()) status = sync_directory(env_, directory);
-  if (status.ok()) status = env_.RenameFile(directory, kept->path);
+  if (status.ok()) status = env_.RenameFile(directory, stored->path);
   if (status.ok()) status = sync_directory(env_, path_);
   if (status.ok()) return {};
   store_detail::remove_tree(env_, directory).PermitUncheckedError();
-  return failed("put away", status);
+  return io_error("put away", status);
 }
 
 inline Result<std::shared_ptr<SnapshotReader>> SnapshotDirectory::read(GroupId group, Index index) {
-  Kept kept;
+  SnapshotPtr stored;
   {
     const std::lock_guard lock(mutex_);
-    const auto found = kept_.find({group, index});
-    if (found != kept_.end()) kept = found->second;
+    const auto found = snapshots_.find({group, index});
+    if (found != snapshots_.end()) stored = found->second;
   }
-  if (kept == nullptr) {
+  if (stored == nullptr) {
     return Error{"there is no snapshot of group " + std::to_string(group.value) +
                  " as of its entry " + std::to_string(index.value) + " any more"};
   }
-  auto checkpoint = store_detail::OpenCheckpoint::open(env_, kept->checkpoint(), kept->family);
+  auto checkpoint = store_detail::OpenCheckpoint::open(env_, stored->checkpoint(), stored->family);
   if (!checkpoint) return checkpoint.error();
   return std::shared_ptr<SnapshotReader>(
-      std::make_shared<store_detail::CheckpointReader>(std::move(kept), std::move(*checkpoint)));
+      std::make_shared<store_detail::CheckpointReader>(std::move(stored), std::move(*checkpoint)));
 }
 
-inline std::shared_ptr<const store_detail::KeptSnapshot> SnapshotDirectory::take(GroupId group,
-                                                                                 Index index) {
+inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::take(GroupId group,
+                                                                                   Index index) {
   const std::lock_guard lock(mutex_);
-  const auto found = kept_.find({group, index});
-  if (found == kept_.end()) return nullptr;
+  const auto found = snapshots_.find({group, index});
+  if (found == snapshots_.end()) return nullptr;
   found->second->delete_files = true;
-  Kept kept = std::move(found->second);
-  kept_.erase(found);
-  return kept;
+  SnapshotPtr stored = std::move(found->second);
+  snapshots_.erase(found);
+  return stored;
 }
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
@@ -613,20 +619,21 @@ inline std::shared_ptr<const store_detail::KeptSnapshot> SnapshotDirectory::take
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
-  const std::uint64_t kept_bytes = std::min<std::uint64_t>(space.reserve_bytes() / 2, 256 << 20);
+  const std::uint64_t min_free_bytes =
+      std::min<std::uint64_t>(space.reserve_bytes() / 2, 256 << 20);
   const Error no_room{
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +
       " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
   std::atomic<std::uint64_t>& per_kb = disk_bytes_per_kb_.at(metadata.group.value);
   const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * per_kb;
-  if (needed_bytes != 0 && needed_bytes + kept_bytes > space.free_bytes()) return no_room;
+  if (needed_bytes != 0 && needed_bytes + min_free_bytes > space.free_bytes()) return no_room;
   const Result<std::string> directory = make_directory("incoming");
   if (!directory) return directory.error();
-  const auto check_room = [&space, &per_kb, kept_bytes, no_room](
+  const auto check_room = [&space, &per_kb, min_free_bytes, no_room](
                               std::uint64_t row_bytes, std::uint64_t disk_bytes) -> Result<void> {
     space.measure();
-    if (row_bytes == 0 || space.free_bytes() >= kept_bytes) return {};
+    if (row_bytes == 0 || space.free_bytes() >= min_free_bytes) return {};
     per_kb = disk_bytes * 1024 / row_bytes + 1;
     return no_room;
   };
@@ -640,23 +647,23 @@ inline Result<void> IncomingSnapshot::write(std::string_view rows) {
   std::string_view key;
   std::string_view value;
   while (take_row(rows, key, value)) {
-    if (key <= last_key_) return broken("has rows out of order");
+    if (key <= last_key_) return make_error("has rows out of order");
     if (const rocksdb::Status status = add(key, value); !status.ok()) {
-      return broken("could not be written to " + directory_ + ": " + status.ToString());
+      return make_error("could not be written to " + directory_ + ": " + status.ToString());
     }
     if (key == store_detail::state_key(metadata_.group)) state_ = value;
     last_key_ = key;
   }
-  if (!rows.empty()) return broken("ends with an incomplete row");
+  if (!rows.empty()) return make_error("ends with an incomplete row");
   return {};
 }
 
 inline Result<void> IncomingSnapshot::finish() {
-  if (Result<void> right = check(); !right) return right;
+  if (Result<void> checked = check(); !checked) return checked;
   rocksdb::Status status = end_table();
   if (status.ok()) status = store_detail::sync_directory(env_, directory_);
   if (!status.ok()) {
-    return broken("could not be written to " + directory_ + ": " + status.ToString());
+    return make_error("could not be written to " + directory_ + ": " + status.ToString());
   }
   finished_ = true;
   return {};

@@ -62,7 +62,7 @@ struct StoppedNode {
 
   // What a recovery would lose. Only RecoveryMode::kPlan sets this field and the next one.
   RecoveryLosses losses = {};
-  std::vector<GroupId> behind_map = {};  // those `stuck_shards` that missed the end of a move
+  std::vector<GroupId> lagging_shards = {};  // those `stuck_shards` that missed the end of a move
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
   [[nodiscard]] bool has_data() const {

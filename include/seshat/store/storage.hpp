@@ -68,7 +68,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void set_founded(Origin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   virtual void set_removed() = 0;
-  virtual void set_recovers(std::vector<GroupId> shards) = 0;
+  virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
   // Sets whether damaged data stops the node. That is useful if other nodes have a copy.
   virtual void set_ends_on_damage(bool ends) = 0;
   // Marks the data as unusable, so that all later starts with it fail. The mark is durable on
@@ -95,15 +95,15 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Runs `work` with the group's applied data, on a thread that may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskRead how,
                               std::function<void(const OrderedMap&)> work) = 0;
-  using Frozen = std::function<void(std::shared_ptr<const OrderedMap>)>;
+  using FreezeCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
   // Calls `done`, on any thread, with an immutable view of all that the group has applied. Passes
   // nullptr if the storage has failed or has no such views. Use and destroy the view on a thread
   // that may wait for the disk, and before the storage is destroyed.
-  virtual void freeze(GroupId /*group*/, const Frozen& done) { done(nullptr); }
+  virtual void freeze(GroupId /*group*/, const FreezeCallback& done) { done(nullptr); }
 
-  using Compacted = std::function<void(Result<void>)>;
+  using CompactCallback = std::function<void(Result<void>)>;
   // Frees the disk space of all data deleted so far, and then calls `done` on any thread.
-  virtual void compact(const Compacted& done) { done({}); }
+  virtual void compact(const CompactCallback& done) { done({}); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
   // Returns the approximate size of the group's applied data.

@@ -52,12 +52,14 @@ namespace seshat {
 // A WAL filter that stops RocksDB's recovery at the first gap in the sequence numbers.
 class WalContinuity final : public rocksdb::WalFilter {
  public:
-  enum class Mode : std::uint8_t { kReplay, kLookOnly };
+  enum class Mode : std::uint8_t { kReplay, kCheckOnly };
 
   explicit WalContinuity(Mode mode) : mode_(mode) {}
-  // Requires that there is no gap between `in_tables`, the last sequence number in the tables, and
+  // Requires that there is no gap between `flushed_sequence`, the last sequence number in the tables, and
   // the first WAL record.
-  void follow(std::uint64_t in_tables) { latest_first_ = in_tables + 1; }
+  void expect_start_after(std::uint64_t flushed_sequence) {
+    max_first_sequence_ = flushed_sequence + 1;
+  }
 
   const char* Name() const override { return "seshat.WalContinuity"; }
   WalProcessingOption LogRecordFound(unsigned long long log_number, const std::string& file,
@@ -73,16 +75,16 @@ class WalContinuity final : public rocksdb::WalFilter {
 
  private:
   Mode mode_;
-  std::uint64_t latest_first_ = std::numeric_limits<std::uint64_t>::max();
+  std::uint64_t max_first_sequence_ = std::numeric_limits<std::uint64_t>::max();
   std::uint64_t first_sequence_ = 0;
   std::uint64_t next_sequence_ = 0;
   std::string file_;
   bool has_gap_ = false;
 };
 
-struct WalFinding {
-  std::uint64_t sequence = 0;   // sequence number up to which no change is missing
-  std::uint64_t in_tables = 0;  // last sequence number that is contained in tables
+struct WalCheckResult {
+  std::uint64_t sequence = 0;          // sequence number up to which no change is missing
+  std::uint64_t flushed_sequence = 0;  // last sequence number that is contained in tables
   std::string file;  // the log file where the complete part ends; empty if there is no log
 };
 
@@ -96,43 +98,44 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
   // A batch starts with its sequence number (write_batch.cc in RocksDB).
   const std::uint64_t sequence = read_little_endian(std::string_view(batch.Data()).substr(0, 8));
   const std::uint64_t count = batch.Count();
-  const bool joins = next_sequence_ == 0 ? sequence <= latest_first_ : sequence == next_sequence_;
-  if (count > 0 && !joins) has_gap_ = true;
+  const bool is_contiguous =
+      next_sequence_ == 0 ? sequence <= max_first_sequence_ : sequence == next_sequence_;
+  if (count > 0 && !is_contiguous) has_gap_ = true;
   if (has_gap_) return WalProcessingOption::kStopReplay;
   file_ = file;
   if (count > 0) {  // RocksDB itself writes empty batches
     if (first_sequence_ == 0) first_sequence_ = sequence;
     next_sequence_ = sequence + count;
   }
-  return mode_ == Mode::kLookOnly ? WalProcessingOption::kIgnoreCurrentRecord
-                                  : WalProcessingOption::kContinueProcessing;
+  return mode_ == Mode::kCheckOnly ? WalProcessingOption::kIgnoreCurrentRecord
+                                   : WalProcessingOption::kContinueProcessing;
 }
 
 // Finds out how far the WAL of the database at `path` is complete, without changing anything.
-[[nodiscard]] inline Result<WalFinding> examine_wal(
+[[nodiscard]] inline Result<WalCheckResult> examine_wal(
     const rocksdb::DBOptions& options, const std::string& path,
     const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
-  WalContinuity continuity(WalContinuity::Mode::kLookOnly);
-  rocksdb::DBOptions look = options;
-  look.create_if_missing = false;
-  look.wal_filter = &continuity;
-  look.listeners.clear();
-  look.sst_file_manager.reset();
+  WalContinuity continuity(WalContinuity::Mode::kCheckOnly);
+  rocksdb::DBOptions check_options = options;
+  check_options.create_if_missing = false;
+  check_options.wal_filter = &continuity;
+  check_options.listeners.clear();
+  check_options.sst_file_manager.reset();
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   std::unique_ptr<rocksdb::DB> db;
   const rocksdb::Status status = store_detail::open_into(db, [&](auto* opened) {
-    return rocksdb::DB::OpenForReadOnly(look, path, families, &handles, opened);
+    return rocksdb::DB::OpenForReadOnly(check_options, path, families, &handles, opened);
   });
   if (!status.ok()) return Error{status.ToString()};
   for (rocksdb::ColumnFamilyHandle* handle : handles) {
     db->DestroyColumnFamilyHandle(handle).PermitUncheckedError();
   }
   // No record was replayed, so this is the last change in the tables.
-  const std::uint64_t in_tables = db->GetLatestSequenceNumber();
-  const bool joins = continuity.first_sequence() <= in_tables + 1;
-  WalFinding finding{in_tables, in_tables, continuity.file()};
-  if (continuity.next_sequence() != 0 && joins) {
-    finding.sequence = std::max(in_tables, continuity.next_sequence() - 1);
+  const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
+  const bool is_contiguous = continuity.first_sequence() <= flushed_sequence + 1;
+  WalCheckResult finding{flushed_sequence, flushed_sequence, continuity.file()};
+  if (continuity.next_sequence() != 0 && is_contiguous) {
+    finding.sequence = std::max(flushed_sequence, continuity.next_sequence() - 1);
   }
   return finding;
 }
@@ -147,20 +150,20 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // If a file grows with each write, each fdatasync must also commit the new size to the file
 // system's journal. The journal is shared, so that commit waits for others, and for the data of
 // other files such as flushed tables. Reserving space with fallocate does not help, because marking
-// it as written is a journal change too. So this writes kRoomSizeBytes of zeros ahead, and records
+// it as written is a journal change too. So this writes kZeroFillBytes of zeros ahead, and records
 // overwrite them. docs/performance.md has the effect.
 //
 // Format:  RocksDB's records are unchanged and in the same places. Recovery skips zeros up to the
 //          next block of 32 KB, and so to the end; WalContinuity detects missing records in
 //          between.
-// Cost:    everything is written twice. So it makes no room for an append above kLargestSizeBytes,
+// Cost:    everything is written twice. So it makes no room for an append above kMaxZeroFilledAppendBytes,
 //          or while the mean of recent appends is above kBulkSizeBytes.
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
 // How far the WAL is zero-filled ahead. A record that combines hundreds of log writes must fit.
-inline constexpr std::size_t kRoomSizeBytes = 256 * 1024;
-inline constexpr std::size_t kLargestSizeBytes = 128 * 1024;
+inline constexpr std::size_t kZeroFillBytes = 256 * 1024;
+inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
 inline constexpr std::size_t kBulkSizeBytes = 48 * 1024;
 inline constexpr std::size_t kReservedSizeBytes = 4 << 20;
 
@@ -171,19 +174,19 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   using Debug = rocksdb::IODebugContext;
 
   WalFile(std::unique_ptr<rocksdb::FSWritableFile> file,
-          std::unique_ptr<rocksdb::FSRandomRWFile> ahead)
-      : FSWritableFileOwnerWrapper(std::move(file)), ahead_(std::move(ahead)) {}
+          std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file)
+      : FSWritableFileOwnerWrapper(std::move(file)), zero_fill_file_(std::move(zero_fill_file)) {}
 
   Status Append(const rocksdb::Slice& bytes, const Options& options, Debug* debug) override {
-    Status room = make_room(bytes.size(), options, debug);
+    Status room = zero_fill_ahead(bytes.size(), options, debug);
     if (!room.ok()) return room;
-    return noted(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
+    return track_failure(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
   }
   Status Append(const rocksdb::Slice& bytes, const Options& options,
                 const rocksdb::DataVerificationInfo& verification, Debug* debug) override {
-    Status room = make_room(bytes.size(), options, debug);
+    Status room = zero_fill_ahead(bytes.size(), options, debug);
     if (!room.ok()) return room;
-    return noted(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
+    return track_failure(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
   // Limits preallocation to kReservedSizeBytes. RocksDB would reserve 70 MB for each WAL file, so a
   // full disk would seem to have room whenever it switched files.
@@ -192,7 +195,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   }
   // Truncates the unused zeros and closes the file.
   Status Close(const Options& options, Debug* debug) override {
-    if (room_end_ > size_) {
+    if (zeros_end_ > size_) {
       Status cut = Truncate(size_, options, debug);
       if (!cut.ok()) return cut;
     }
@@ -200,40 +203,41 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   }
 
  private:
-  Status make_room(std::size_t size_bytes, const Options& options, Debug* debug) {
-    std::uint64_t from = std::max(size_, room_end_);
+  Status zero_fill_ahead(std::size_t size_bytes, const Options& options, Debug* debug) {
+    std::uint64_t from = std::max(size_, zeros_end_);
     size_ += size_bytes;
-    mean_bytes_ = (7 * mean_bytes_ + std::min(size_bytes, kLargestSizeBytes)) / 8;
-    const bool is_bulk = size_bytes > kLargestSizeBytes || mean_bytes_ > kBulkSizeBytes;
-    if (size_ <= room_end_ || is_bulk || full_) return Status::OK();
-    const std::uint64_t end = (size_ / kRoomSizeBytes + 1) * kRoomSizeBytes;
+    mean_bytes_ = (7 * mean_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
+    const bool is_bulk = size_bytes > kMaxZeroFilledAppendBytes || mean_bytes_ > kBulkSizeBytes;
+    if (size_ <= zeros_end_ || is_bulk || is_disk_full_) return Status::OK();
+    const std::uint64_t end = (size_ / kZeroFillBytes + 1) * kZeroFillBytes;
     while (from < end) {
       // End the zeros at a block boundary: RocksDB reports a truncated record header as damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
       const std::uint64_t to = (from / kZeros.size() + 1) * kZeros.size();
-      const Status made = ahead_->Write(from, {kZeros.data(), to - from}, options, debug);
+      const Status made = zero_fill_file_->Write(from, {kZeros.data(), to - from}, options, debug);
       // A full disk is not an error here, because the record itself may still fit.
-      full_ = made.IsNoSpace();
-      if (full_) break;
-      if (!made.ok()) return noted(made);
-      from = room_end_ = to;
+      is_disk_full_ = made.IsNoSpace();
+      if (is_disk_full_) break;
+      if (!made.ok()) return track_failure(made);
+      from = zeros_end_ = to;
     }
     return Status::OK();
   }
   // Returns the status `written`. After a failed write, it keeps Close() from truncating the file.
-  Status noted(Status written) {
-    if (!written.ok()) room_end_ = 0;
+  Status track_failure(Status written) {
+    if (!written.ok()) zeros_end_ = 0;
     return written;
   }
 
-  const std::unique_ptr<rocksdb::FSRandomRWFile> ahead_;  // second handle, for writing zeros
-  std::uint64_t size_ = 0;                                // bytes appended by RocksDB
-  std::uint64_t room_end_ = 0;
+  const std::unique_ptr<rocksdb::FSRandomRWFile>
+      zero_fill_file_;      // second handle, for writing zeros
+  std::uint64_t size_ = 0;  // bytes appended by RocksDB
+  std::uint64_t zeros_end_ = 0;
   std::size_t mean_bytes_ = 0;  // moving average of the size of appends
-  bool full_ = false;           // the disk was full, so no more zeros are written
+  bool is_disk_full_ = false;   // the disk was full, so no more zeros are written
 };
 
-class WalRoom final : public rocksdb::FileSystemWrapper {
+class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
  public:
   using FileSystemWrapper::FileSystemWrapper;
 
@@ -244,9 +248,9 @@ class WalRoom final : public rocksdb::FileSystemWrapper {
                                     rocksdb::IODebugContext* debug) override {
     rocksdb::IOStatus made = FileSystemWrapper::NewWritableFile(path, options, result, debug);
     if (!made.ok() || !std::string_view(path).ends_with(".log")) return made;
-    std::unique_ptr<rocksdb::FSRandomRWFile> ahead;
-    if (FileSystemWrapper::NewRandomRWFile(path, options, &ahead, debug).ok()) {
-      *result = std::make_unique<WalFile>(std::move(*result), std::move(ahead));
+    std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file;
+    if (FileSystemWrapper::NewRandomRWFile(path, options, &zero_fill_file, debug).ok()) {
+      *result = std::make_unique<WalFile>(std::move(*result), std::move(zero_fill_file));
     }
     return made;
   }
@@ -255,8 +259,9 @@ class WalRoom final : public rocksdb::FileSystemWrapper {
 }  // namespace wal_detail
 
 // Returns an Env that zero-fills WAL files ahead of their writes. `env` must outlive it.
-[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_wal_room(rocksdb::Env& env) {
-  return rocksdb::NewCompositeEnv(std::make_shared<wal_detail::WalRoom>(env.GetFileSystem()));
+[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_wal_zero_fill(rocksdb::Env& env) {
+  return rocksdb::NewCompositeEnv(
+      std::make_shared<wal_detail::WalZeroFillFileSystem>(env.GetFileSystem()));
 }
 
 // ---- The durable mark: up to where the log is known to be on disk -------------------------------
@@ -295,7 +300,7 @@ class DurableMark {
     std::unique_ptr<rocksdb::RandomRWFile> file;
     if (status.ok()) status = env.NewRandomRWFile(path, &file, rocksdb::EnvOptions());
     DurableMark mark(path, std::move(file));
-    if (!status.ok()) return mark.failed("open", status);
+    if (!status.ok()) return mark.io_error("open", status);
     if (Result<void> loaded = mark.load(); !loaded) return loaded.error();
     return mark;
   }
@@ -319,7 +324,7 @@ class DurableMark {
   [[nodiscard]] Result<void> sync() {
     if (!dirty_) return {};
     const rocksdb::Status status = file_->Sync();
-    if (!status.ok()) return failed("sync", status);
+    if (!status.ok()) return io_error("sync", status);
     next_slot_ = 1 - next_slot_;
     dirty_ = false;
     return {};
@@ -343,7 +348,7 @@ class DurableMark {
   [[nodiscard]] Result<void> write(std::uint64_t sequence) {
     const rocksdb::Status status =
         file_->Write(next_slot_ * kSlotDistanceBytes, encode(sequence, version_));
-    if (!status.ok()) return failed("write", status);
+    if (!status.ok()) return io_error("write", status);
     sequence_ = sequence;
     dirty_ = true;
     return {};
@@ -386,12 +391,12 @@ class DurableMark {
                    " is damaged: neither of its two records can be read, so lost log entries could "
                    "not be detected"};
     }
-    const bool second =
+    const bool uses_second_slot =
         !slots[0].valid || (slots[1].valid && slots[1].sequence > slots[0].sequence);
-    sequence_ = slots[second ? 1 : 0].sequence;
-    next_slot_ = second ? 0 : 1;
+    sequence_ = slots[uses_second_slot ? 1 : 0].sequence;
+    next_slot_ = uses_second_slot ? 0 : 1;
     // Sync the mark: it may be only in the page cache if the last process was killed before sync().
-    if (const rocksdb::Status status = file_->Sync(); !status.ok()) return failed("sync", status);
+    if (const rocksdb::Status status = file_->Sync(); !status.ok()) return io_error("sync", status);
     return {};
   }
   [[nodiscard]] Result<Slot> read_slot(std::size_t number) {
@@ -399,7 +404,7 @@ class DurableMark {
     rocksdb::Slice bytes;
     const rocksdb::Status status =
         file_->Read(number * kSlotDistanceBytes, buffer.size(), &bytes, buffer.data());
-    if (!status.ok()) return failed("read", status);
+    if (!status.ok()) return io_error("read", status);
     Slot slot;
     const std::string_view record = bytes.ToStringView();
     if (record.size() != kSlotSizeBytes || !record.starts_with(kMagic)) return slot;
@@ -408,7 +413,7 @@ class DurableMark {
     slot.valid = read_little_endian(record.substr(20)) == fnv1a(record.substr(0, 20));
     return slot;
   }
-  [[nodiscard]] Error failed(const char* doing, const rocksdb::Status& status) const {
+  [[nodiscard]] Error io_error(const char* doing, const rocksdb::Status& status) const {
     return Error{"could not " + std::string(doing) + " " + path_ + ": " + status.ToString()};
   }
 

@@ -44,23 +44,23 @@ class StoreBuffer {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. Returns false if times_written() differs from the given count.
+  // Looks up all `keys` atomically. Returns false if write_count() differs from the given count.
   // The caller's RocksDB snapshot may then be too old, so it must try again.
-  [[nodiscard]] bool get_all(std::span<const std::string_view> keys, std::uint64_t written,
-                             std::vector<Found>& found) const {
+  [[nodiscard]] bool get_all(std::span<const std::string_view> keys,
+                             std::uint64_t expected_write_count, std::vector<Found>& found) const {
     found.resize(keys.size());
     const std::lock_guard lock(mutex_);
-    if (times_written_ != written) return false;
+    if (write_count_ != expected_write_count) return false;
     for (std::size_t i = 0; i < keys.size(); ++i) found[i].lookup = find(keys[i], found[i].value);
     return true;
   }
-  // These return how often written() and merge() have been called.
-  [[nodiscard]] std::uint64_t times_written() const { return times_written_; }
-  [[nodiscard]] std::uint64_t times_merged() const { return times_merged_; }
+  // These return how often release_frozen() and merge() have been called.
+  [[nodiscard]] std::uint64_t write_count() const { return write_count_; }
+  [[nodiscard]] std::uint64_t merge_count() const { return merge_count_; }
 
   // The changes between two freezes, up to the entry `last`.
   struct Frozen {
-    const RowTable* rows;  // valid until written()
+    const RowTable* rows;  // valid until release_frozen()
     Index last;
   };
 
@@ -68,14 +68,15 @@ class StoreBuffer {
   // `changes`. Only the thread that applies entries may call it.
   void merge(RowTable& changes, Index last) {
     const std::lock_guard lock(mutex_);
-    ++times_merged_;
+    ++merge_count_;
     last_ = last;
     std::size_t size_bytes = active_bytes_;
     for (RowTable::Row& row : changes) {
-      bool made = false;
-      const RowTable::Row& now = active_.replace(row, &made);
-      size_bytes += now.size_bytes() + (made ? RowTable::kRowOverheadBytes : 0);
-      if (!made) size_bytes -= row.size_bytes();  // after the swap, `row` has the old contents
+      bool was_inserted = false;
+      const RowTable::Row& stored = active_.replace(row, &was_inserted);
+      size_bytes += stored.size_bytes() + (was_inserted ? RowTable::kRowOverheadBytes : 0);
+      if (!was_inserted)
+        size_bytes -= row.size_bytes();  // after the swap, `row` has the old contents
     }
     active_bytes_ = size_bytes;
     changes.clear();
@@ -97,11 +98,11 @@ class StoreBuffer {
   // Drops the changes that freeze() returned. Call it, on any thread, once they are readable in
   // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. It
   // is freed when writes stop or become few.
-  void written() {
+  void release_frozen() {
     RowTable done, spare;  // freed after unlocking
     {
       const std::lock_guard lock(mutex_);
-      ++times_written_;
+      ++write_count_;
       std::swap(done, frozen_);
       frozen_bytes_ = 0;
       writing_ = false;
@@ -130,8 +131,8 @@ class StoreBuffer {
   std::atomic<std::size_t> active_bytes_{0};
   std::atomic<std::size_t> frozen_bytes_{0};
   // These counters change under the lock, so a reader that sees a change also sees its count.
-  std::atomic<std::uint64_t> times_written_{0};
-  std::atomic<std::uint64_t> times_merged_{0};
+  std::atomic<std::uint64_t> write_count_{0};
+  std::atomic<std::uint64_t> merge_count_{0};
 };
 
 }  // namespace seshat

@@ -8,8 +8,8 @@
 // is always consistent. A separate thread writes it, in parallel with the log writes of the storage
 // thread.
 //
-// Threads: note_applied(): the thread that applies. begin_due(), finish(): the storage thread.
-//          write_out(), wait_for_room(): any other thread. give_up(): any. start(), stop(): the owner.
+// Threads: note_applied(): the thread that applies. start_due_writes(), finish(): the storage thread.
+//          write_out(), wait_for_room(): any other thread. cancel_waits(): any. start(), stop(): the owner.
 //          write_now(): after finish(), when nothing is applied any more. The callbacks run on any
 //          of these threads.
 #ifndef SESHAT_STORE_WRITER_HPP
@@ -51,7 +51,7 @@ class StoreWriter {
     std::uint64_t interval_ms = 0;  // how long changes are collected, on average
   };
   struct Callbacks {
-    std::function<void()> wake;  // makes the storage thread call begin_due()
+    std::function<void()> wake;  // makes the storage thread call start_due_writes()
     // Called after a batch of `rows` rows was written and StoreGroup::written has advanced.
     std::function<void(std::size_t rows)> on_written;
     std::function<void(const rocksdb::Status&)> on_failed;
@@ -62,7 +62,7 @@ class StoreWriter {
   void set_limit_bytes(std::size_t limit_bytes) { limit_bytes_ = limit_bytes; }
   // Returns the value for set_limit_bytes() that keeps unwritten changes within `size_bytes` of
   // memory, including the batch that is being written.
-  [[nodiscard]] static constexpr std::size_t limit_for(std::size_t size_bytes) {
+  [[nodiscard]] static constexpr std::size_t limit_for_memory(std::size_t size_bytes) {
     return size_bytes / (3 * kMaxFillFactor);  // 3 copies: active table, frozen table, WriteBatch
   }
 
@@ -78,13 +78,13 @@ class StoreWriter {
   void note_applied(StoreGroup& group) {
     if (group.unwritten_since_ns == 0) {
       group.unwritten_since_ns = now_ns();
-      callbacks_.wake();  // begin_due() then returns the new due time
+      callbacks_.wake();  // start_due_writes() then returns the new due time
     }
     if (group.data.now()->buffer().size_bytes() >= limit_bytes_) request_write(group);
   }
   // Requests that the applied changes of `group` are written now. Any thread may call it.
   void request_write(StoreGroup& group) {
-    if (!group.write_asked.exchange(true)) callbacks_.wake();
+    if (!group.is_write_requested.exchange(true)) callbacks_.wake();
   }
   // Returns whether `group` has so many unwritten changes that applying must wait. This happens if
   // the disk is slower than the clients.
@@ -99,34 +99,34 @@ class StoreWriter {
     }
     if (!is_full(group)) return;
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return !is_full(group) || gave_up_; });
+    changed_.wait(lock, [&] { return !is_full(group) || is_cancelled_; });
   }
   // Starts to write the changes that are due. Returns the time at which to call it again.
-  [[nodiscard]] Clock::time_point begin_due(StoreDatabase& database, StoreGroups& groups);
+  [[nodiscard]] Clock::time_point start_due_writes(StoreDatabase& database, StoreGroups& groups);
   // Waits until no write of `group` is in progress.
   void finish(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return !group.writing || gave_up_; });
+    changed_.wait(lock, [&] { return !group.writing || is_cancelled_; });
   }
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
-  // give_up() ended the wait.
+  // cancel_waits() ended the wait.
   [[nodiscard]] bool write_out(StoreGroup& group);
-  // Works like write_out(group), and then calls `look` while no batch of `group` is being written.
+  // Works like write_out(group), and then calls `callback` while no batch of `group` is being written.
   // A RocksDB snapshot taken at any other time may contain part of a batch (unordered_write).
-  [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& look);
+  [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& callback);
   // Waits until the pages of the group's deleted collections are removed, after write_out().
   void wait_for_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
     constexpr std::chrono::seconds kTimeout{10};  // sweeping may never end if clients keep deleting
-    changed_.wait_for(lock, kTimeout, [&] { return !group.is_sweeping || gave_up_; });
+    changed_.wait_for(lock, kTimeout, [&] { return !group.is_sweeping || is_cancelled_; });
   }
   // Records that the state of `group` up to `index` is in RocksDB, as after installing a snapshot.
   void set_written(StoreGroup& group, Index index);
   // Ends all waits, because the store has failed or is stopping.
-  void give_up() {
+  void cancel_waits() {
     {
       const std::lock_guard lock(mutex_);
-      gave_up_ = true;
+      is_cancelled_ = true;
     }
     changed_.notify_all();
   }
@@ -142,9 +142,9 @@ class StoreWriter {
                                                           NodeId node) {
     if (interval.count() == 0) return -waited;
     const std::chrono::nanoseconds soonest = interval / 2 - waited;
-    const std::chrono::nanoseconds into =
+    const std::chrono::nanoseconds phase =
         (wall + soonest - interval / 3 * static_cast<int>(node.value % 3)) % interval;
-    return soonest + (interval - into) % interval;
+    return soonest + (interval - phase) % interval;
   }
 
  private:
@@ -177,9 +177,9 @@ class StoreWriter {
   Callbacks callbacks_;
   std::mutex mutex_;  // guards the members below, and `writing` and `is_sweeping` of each group
   std::condition_variable changed_;
-  bool gave_up_ = false;
+  bool is_cancelled_ = false;
   // The number of write_out() calls that wait to run their callback. No batch starts until it is 0.
-  std::size_t waiting_looks_ = 0;
+  std::size_t waiting_callbacks_ = 0;
   WorkPool pool_;
 };
 
@@ -189,14 +189,14 @@ class StoreWriter {
 
 // Starts the writes that are due. Changes of the system group are due at once, because they are
 // rare, and its state is read before a log is replayed.
-inline StoreWriter::Clock::time_point StoreWriter::begin_due(StoreDatabase& database,
-                                                             StoreGroups& groups) {
+inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabase& database,
+                                                                    StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
   Clock::time_point next = now + kNever;
   for (StoreGroup& group : groups) {
     const std::int64_t since_ns = group.unwritten_since_ns;
     if (since_ns == 0) continue;
-    const bool at_once = group.id == kSystemGroup || group.write_asked;
+    const bool at_once = group.id == kSystemGroup || group.is_write_requested;
     const Clock::time_point since{std::chrono::nanoseconds(since_ns)};
     const Clock::time_point due =
         at_once ? since
@@ -214,15 +214,15 @@ inline StoreWriter::Clock::time_point StoreWriter::begin_due(StoreDatabase& data
 
 // Freezes the buffer of `group` and posts its write to the writer thread. Does nothing while the
 // previous batch is being written or a callback of write_out() is waiting; the storage thread calls
-// begin_due() again afterwards.
+// start_due_writes() again afterwards.
 inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   {
     const std::lock_guard lock(mutex_);
-    if (group.writing || waiting_looks_ > 0) return;
+    if (group.writing || waiting_callbacks_ > 0) return;
     group.writing = true;
   }
   group.unwritten_since_ns = 0;
-  group.write_asked = false;
+  group.is_write_requested = false;
   const std::shared_ptr<const StoreGeneration> generation = group.data.now();
   const auto frozen = generation->buffer().freeze();
   {
@@ -241,7 +241,7 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
                                const StoreBuffer::Frozen& frozen) {
   // Use `frozen.rows` before put(), which hands their memory back to the buffer.
   const std::size_t rows_count = frozen.rows->size();
-  if (group.id != kSystemGroup) group.sweeper.note(*generation, *frozen.rows);
+  if (group.id != kSystemGroup) group.sweeper.note_garbage_rows(*generation, *frozen.rows);
   const rocksdb::Status status = put(database, *generation, frozen);
   if (status.ok() && group.sweeper.has_work() && !group.is_sweeping) sweep(database, group);
   if (status.ok()) {
@@ -259,7 +259,7 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
 
 inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
   const std::lock_guard lock(mutex_);
-  group.is_sweeping = group.sweeper.has_work() && !gave_up_;
+  group.is_sweeping = group.sweeper.has_work() && !is_cancelled_;
   if (!group.is_sweeping) return changed_.notify_all();
   pool_.post([this, &database, &group] {
     const rocksdb::Status status = group.sweeper.sweep(database, *group.data.now());
@@ -295,34 +295,34 @@ inline rocksdb::Status StoreWriter::put(StoreDatabase& database, const StoreGene
   options.memtable_insert_hint_per_batch = true;
   status = database.write(options, batch);
   if (!status.ok()) return status;
-  generation.cache().wrote(rows);  // readers still find these rows in the buffer
-  generation.buffer().written();
+  generation.cache().on_rows_written(rows);  // readers still find these rows in the buffer
+  generation.buffer().release_frozen();
   return status;
 }
 
 inline bool StoreWriter::write_out(StoreGroup& group) {
   const std::uint64_t target = group.applied;
   if (group.written >= target) return true;
-  group.write_asked = true;
+  group.is_write_requested = true;
   callbacks_.wake();
   std::unique_lock lock(mutex_);
-  changed_.wait(lock, [&] { return group.written >= target || gave_up_; });
+  changed_.wait(lock, [&] { return group.written >= target || is_cancelled_; });
   return group.written >= target;
 }
 
-inline bool StoreWriter::write_out(StoreGroup& group, const std::function<void()>& look) {
+inline bool StoreWriter::write_out(StoreGroup& group, const std::function<void()>& callback) {
   if (!write_out(group)) return false;
-  bool has_looked = false;
+  bool has_called = false;
   {
     std::unique_lock lock(mutex_);
-    ++waiting_looks_;
-    changed_.wait(lock, [&] { return !group.writing || gave_up_; });
-    --waiting_looks_;
-    has_looked = !gave_up_;
-    if (has_looked) look();
+    ++waiting_callbacks_;
+    changed_.wait(lock, [&] { return !group.writing || is_cancelled_; });
+    --waiting_callbacks_;
+    has_called = !is_cancelled_;
+    if (has_called) callback();
   }
   callbacks_.wake();
-  return has_looked;
+  return has_called;
 }
 
 inline void StoreWriter::set_written(StoreGroup& group, Index index) {

@@ -42,7 +42,7 @@ inline std::map<std::string, std::string> contents_of(const KeySet& keys, const 
   const MovedDatabases databases = databases_of(keys, state_of(kFirstDataGroup, records));
   std::map<std::string, std::string> contents;
   for (const auto& [row, bytes] : records) {
-    const std::optional<ValuePlace> place = place_of_row(row);
+    const std::optional<ValueKeyParts> place = parse_value_key(row);
     if (!place || !databases.contains(place->number)) continue;
     const KeyUnit unit = unit_of(databases.at(place->number), slot_of(place->key));
     if (keys.has(unit))

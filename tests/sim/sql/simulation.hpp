@@ -109,7 +109,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     for (const NodeId to : members_) {
       if (to == id_) continue;
       send_(to, [from = id_, sent = report](Process& other) {
-        other.keeper.reports().heard(from, sent, other.now_ms());
+        other.keeper.reports().record_report(from, sent, other.now_ms());
       });
     }
   }
@@ -273,7 +273,7 @@ class Simulation {
         return;
       case 7:
         if (world_.one_in(3)) return lose_disk(victim, until_ms);
-        if (victim.process) victim.process->keeper.ask_for_clone();
+        if (victim.process) victim.process->keeper.request_clone();
         return;
       case 8:
       case 9:

@@ -11,10 +11,10 @@ namespace seshat::event_feed_test {
 namespace {
 
 // Everything that the stream can read now.
-std::string read(const EventFeed& feed, EventFeed::Place& place) {
+std::string read(const EventFeed& feed, EventFeed::Cursor& cursor) {
   std::string all;
   std::array<char, 7> part{};  // smaller than an event
-  while (const std::size_t size = feed.read(place, part)) all.append(part.data(), size);
+  while (const std::size_t size = feed.read(cursor, part)) all.append(part.data(), size);
   return all;
 }
 
@@ -27,23 +27,23 @@ TEST_CASE("a stream begins with the latest overview", "[admin]") {
   feed.write("state");
   feed.write("new");
   CHECK(feed.take());
-  EventFeed::Place place = feed.begin();
-  CHECK(read(feed, place) == "data: state\n\ndata: new\n\n");
+  EventFeed::Cursor cursor = feed.begin();
+  CHECK(read(feed, cursor) == "data: state\n\ndata: new\n\n");
   CHECK_FALSE(feed.take());
   feed.write("newer");
-  CHECK(read(feed, place).empty());  // take() was not called
+  CHECK(read(feed, cursor).empty());  // take() was not called
   CHECK(feed.take());
-  CHECK(read(feed, place) == "data: newer\n\n");
-  feed.take_comment();
-  CHECK(read(feed, place) == ":\n\n");
+  CHECK(read(feed, cursor) == "data: newer\n\n");
+  feed.add_keepalive();
+  CHECK(read(feed, cursor) == ":\n\n");
 }
 
 TEST_CASE("a slow stream is told how many events it missed, and gets an overview", "[admin]") {
   EventFeed feed;
   feed.write("first");
   CHECK(feed.take());
-  EventFeed::Place place = feed.begin();
-  CHECK(read(feed, place) == "data: first\n\n");
+  EventFeed::Cursor cursor = feed.begin();
+  CHECK(read(feed, cursor) == "data: first\n\n");
   for (std::size_t i = 0; i < EventFeed::kMaxBatches; ++i) {
     feed.write("missed");
     CHECK(feed.take());
@@ -51,7 +51,7 @@ TEST_CASE("a slow stream is told how many events it missed, and gets an overview
   feed.begin_overview();
   feed.write("state");
   CHECK(feed.take());
-  const std::string text = read(feed, place);
+  const std::string text = read(feed, cursor);
   CHECK_THAT(text, ContainsSubstring("\"kind\":\"left_out\",\"count\":" +
                                      std::to_string(EventFeed::kMaxBatches) + "}\n\n") &&
                        EndsWith("}\n\ndata: state\n\n"));
@@ -61,14 +61,14 @@ TEST_CASE("while nobody takes events, the memory for them is bounded", "[admin]"
   EventFeed feed;
   feed.begin_overview();
   CHECK(feed.take());
-  EventFeed::Place place = feed.begin();
-  CHECK(read(feed, place).empty());
+  EventFeed::Cursor cursor = feed.begin();
+  CHECK(read(feed, cursor).empty());
   const std::string line(1000, 'x');
   for (int i = 0; i < 1000; ++i) feed.write(line);
   CHECK(feed.take());
   feed.write("next");
   CHECK(feed.take());
-  const std::string text = read(feed, place);
+  const std::string text = read(feed, cursor);
   CHECK(text.size() > EventFeed::kMaxBatchBytes / 2);
   CHECK(text.size() < EventFeed::kMaxBatchBytes + 200);
   CHECK_THAT(text, ContainsSubstring("\"kind\":\"left_out\"") && EndsWith("data: next\n\n"));
@@ -80,23 +80,23 @@ TEST_CASE("after clear(), a stream begins with what comes next", "[admin]") {
   feed.write("old");
   CHECK(feed.take());
   feed.clear();
-  EventFeed::Place place = feed.begin();
-  CHECK(read(feed, place).empty());
+  EventFeed::Cursor cursor = feed.begin();
+  CHECK(read(feed, cursor).empty());
   feed.write("new");
   CHECK(feed.take());
-  CHECK(read(feed, place) == "data: new\n\n");
+  CHECK(read(feed, cursor) == "data: new\n\n");
 }
 
 TEST_CASE("a stream that begins with a comment has missed nothing", "[admin]") {
   EventFeed feed;
   feed.write("old");
   feed.clear();
-  EventFeed::Place place = feed.begin();
-  feed.take_comment();
-  CHECK(read(feed, place) == ":\n\n");
+  EventFeed::Cursor cursor = feed.begin();
+  feed.add_keepalive();
+  CHECK(read(feed, cursor) == ":\n\n");
   feed.write("new");
   CHECK(feed.take());
-  CHECK(read(feed, place) == "data: new\n\n");
+  CHECK(read(feed, cursor) == "data: new\n\n");
 }
 
 }  // namespace seshat::event_feed_test

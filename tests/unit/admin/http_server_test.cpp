@@ -122,7 +122,7 @@ class Endpoint {
     };
     options.listen = [this](bool listens) { is_listening_ = listens; };
     server_ = std::make_unique<HttpServer>(std::move(options));
-    server_->worked(BootClock().now_ms());
+    server_->record_loop_activity(BootClock().now_ms());
     REQUIRE(server_->start());
   }
 
@@ -161,7 +161,7 @@ TEST_CASE("clients that ask often share the metrics", "[admin]") {
     REQUIRE_THAT(endpoint.connect().get("/health"), StartsWith("HTTP/1.1 200 OK\r\n"));
   }
   const auto took = std::chrono::duration_cast<std::chrono::milliseconds>(Clock::now() - began);
-  const auto most = 1 + took.count() / static_cast<long>(HttpEndpoint::kFreshMs);
+  const auto most = 1 + took.count() / static_cast<long>(HttpEndpoint::kMaxMetricsAgeMs);
   CHECK(endpoint.requests() <= most);
 }
 
@@ -173,10 +173,10 @@ TEST_CASE("while the event loop hangs, probes get an answer within a second", "[
   CHECK_THAT(endpoint.connect().get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
   CHECK_THAT(health.receive(), StartsWith("HTTP/1.1 503 ") &&
                                    EndsWith("the event loop of this node does not answer\n"));
-  CHECK(Clock::now() - began < 5s);  // kPatienceMs, with time for a busy machine
+  CHECK(Clock::now() - began < 5s);  // kMetricsTimeoutMs, with time for a busy machine
   CHECK_THAT(endpoint.connect().get("/metrics"), StartsWith("HTTP/1.1 503 "));
   CHECK(endpoint.requests() == 1);  // the event loop has not answered the first request yet
-  endpoint.server().worked(BootClock().now_ms() - 11'000);
+  endpoint.server().record_loop_activity(BootClock().now_ms() - 11'000);
   CHECK_THAT(endpoint.connect().get("/live"),
              StartsWith("HTTP/1.1 503 ") && ContainsSubstring("has not run for 11 s"));
 }

@@ -69,7 +69,7 @@ TEST_CASE("the buckets of a histogram are cumulative, in seconds, and end with +
   CHECK_THAT(out, ContainsSubstring("took_seconds_bucket{to=\"2\",le=\"+Inf\"} 4\n"));
   CHECK_THAT(out, ContainsSubstring("took_seconds_sum{to=\"2\"} 60.00511\n"));
   CHECK_THAT(out, ContainsSubstring("took_seconds_count{to=\"2\"} 4\n"));
-  CHECK(std::ranges::count(out, '\n') == 2 + Exposition::kSeriesOfHistogram);
+  CHECK(std::ranges::count(out, '\n') == 2 + Exposition::kSeriesPerHistogram);
 }
 
 TEST_CASE("each metric has the labels that dashboards expect", "[admin]") {

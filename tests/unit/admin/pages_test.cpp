@@ -112,9 +112,9 @@ TEST_CASE("with HTTPS, metrics may need a client certificate", "[admin]") {
 }
 
 TEST_CASE("/live fails only while the event loop hangs", "[admin]") {
-  CHECK(show("/live", {.silent_ms = 1000}).status == 200);
-  CHECK(show("/live", {.has_started = false, .silent_ms = 3'600'000}).status == 200);
-  const HttpAnswer hangs = show("/live", {.silent_ms = 12'000});
+  CHECK(show("/live", {.loop_inactive_ms = 1000}).status == 200);
+  CHECK(show("/live", {.has_started = false, .loop_inactive_ms = 3'600'000}).status == 200);
+  const HttpAnswer hangs = show("/live", {.loop_inactive_ms = 12'000});
   CHECK(hangs.status == 503);
   CHECK(hangs.body == "the event loop of this node has not run for 12 s\n");
 }

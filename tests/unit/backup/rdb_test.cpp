@@ -203,7 +203,7 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
     backup::RdbStreamReader reader(input, type);
     std::vector<std::string> found;
     for (std::string part; reader.next(part);) found.push_back(part);
-    CHECK(input.is_fine());
+    CHECK(input.is_valid());
     CHECK(input.find_end());
     REQUIRE(found.size() == parts.size());
     if (type == backup::kStreamOfRedis5) continue;  // it does not have all numbers
@@ -270,7 +270,7 @@ TEST_CASE("a length in an RDB file costs no memory before its bytes are there", 
     backup::RdbInput input(read_of(value));
     std::string out;
     input.read_string(out);
-    CHECK_FALSE(input.is_fine());
+    CHECK_FALSE(input.is_valid());
     CHECK(out.capacity() < 1000);
   }
 }

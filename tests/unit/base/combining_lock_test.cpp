@@ -117,7 +117,7 @@ TEST_CASE("with three threads at once, work never overlaps and no item is missed
   });
   const auto run_or_leave = [&] {
     for (int i = 0; i < kRounds; ++i) {
-      box.leave(i);
+      box.push_without_wake(i);
       while (lock.try_run(work)) {
       }
       round_ends.arrive_and_wait();

@@ -123,7 +123,7 @@ TEST_CASE("the last lines before a crash come out", "[forks]") {
     std::signal(SIGABRT, SIG_DFL);  // Catch2 has its own
     ::dup2(pipe[1], STDERR_FILENO);
     const LogQueue queue(LogFormat::kText);
-    queue.flush_in_crashes();
+    queue.flush_on_crash();
     for (int i = 0; i < 1000; ++i) queue.sink()(line(i));
     std::abort();
   }
@@ -145,7 +145,7 @@ TEST_CASE("what is written to stderr without a queue does not wait for a full pi
   REQUIRE(::pipe(pipe.data()) == 0);
   const int before = ::dup(STDERR_FILENO);
   REQUIRE(::dup2(pipe[1], STDERR_FILENO) == STDERR_FILENO);
-  seshat::never_wait_for_stderr();
+  seshat::make_stderr_nonblocking();
   const std::string page(4096, 'x');
   while (::write(STDERR_FILENO, page.data(), page.size()) > 0) {
   }

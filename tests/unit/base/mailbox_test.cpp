@@ -67,8 +67,8 @@ TEST_CASE("the owner is woken when the box was empty, and only then", "[mailbox]
   Mailbox<int> box(counted.wake(), 10);
   box.push(1);
   box.push(2);
-  CHECK(box.leave_droppable(3));
-  CHECK_FALSE(box.claim());
+  CHECK(box.push_droppable_without_wake(3));
+  CHECK_FALSE(box.claim_wake_up());
   CHECK(counted.wakes == 1);
   std::vector<int> items;
   box.take(items);
@@ -100,45 +100,45 @@ TEST_CASE(
     "[mailbox]") {
   Counted counted;
   Mailbox<int> box(counted.wake(), 1);
-  CHECK_FALSE(box.claim());
-  box.leave(1);
-  CHECK(box.leave_droppable(2));
-  CHECK_FALSE(box.leave_droppable(3));
+  CHECK_FALSE(box.claim_wake_up());
+  box.push_without_wake(1);
+  CHECK(box.push_droppable_without_wake(2));
+  CHECK_FALSE(box.push_droppable_without_wake(3));
   CHECK(counted.wakes == 0);
   box.push(4);
   CHECK(counted.wakes == 1);
-  CHECK_FALSE(box.claim());  // the owner was woken for all of it
+  CHECK_FALSE(box.claim_wake_up());  // the owner was woken for all of it
   std::vector<int> items;
   box.take(items);
   CHECK(items == std::vector<int>{1, 2, 4});
-  box.leave(5);
-  CHECK(box.claim());
+  box.push_without_wake(5);
+  CHECK(box.claim_wake_up());
   box.push(6);  // who claimed sees to this as well
   CHECK(counted.wakes == 1);
   box.take(items);
   CHECK(items == std::vector<int>{5, 6});
-  CHECK_FALSE(box.claim());
+  CHECK_FALSE(box.claim_wake_up());
 }
 
 TEST_CASE("what may be lost is refused at the bound, what may not is taken", "[mailbox]") {
   Counted counted;
   Mailbox<int> box(counted.wake(), 2);
-  CHECK(box.leave_droppable(1));
-  CHECK(box.leave_droppable(2));
-  CHECK_FALSE(box.leave_droppable(3));
+  CHECK(box.push_droppable_without_wake(1));
+  CHECK(box.push_droppable_without_wake(2));
+  CHECK_FALSE(box.push_droppable_without_wake(3));
   box.push(4);
   std::vector<int> items;
   box.take(items);
   CHECK(items == std::vector<int>{1, 2, 4});
-  CHECK(box.leave_droppable(5));  // there is room again
+  CHECK(box.push_droppable_without_wake(5));  // there is room again
 }
 
 TEST_CASE("a box with no room for what may be lost loses all of it, and wakes nobody",
           "[mailbox]") {
   Counted counted;
   Mailbox<int> box(counted.wake(), 0);
-  CHECK_FALSE(box.leave_droppable(1));
-  CHECK_FALSE(box.claim());
+  CHECK_FALSE(box.push_droppable_without_wake(1));
+  CHECK_FALSE(box.claim_wake_up());
   CHECK(counted.wakes == 0);
 }
 
@@ -198,8 +198,8 @@ TEST_CASE("from many threads, what may be lost never passes its bound", "[mailbo
   for (int who = 0; who < 4; ++who) {
     posters.emplace_back([&] {
       for (int i = 0; i < 5000; ++i) {
-        accepted += box.leave_droppable(i) ? 1 : 0;
-        if (box.claim()) wake();
+        accepted += box.push_droppable_without_wake(i) ? 1 : 0;
+        if (box.claim_wake_up()) wake();
       }
       if (--running == 0) box.push(-1);
     });

@@ -134,9 +134,9 @@ TEST_CASE("a data directory that does not fit the node is found", "[cli][doctor]
 
 TEST_CASE("before an upgrade, it is said whether there is a way back", "[cli][doctor]") {
   const std::string now(kVersion);
-  CHECK_THAT(shown(cli::check_way_back("1.0.0")), ContainsSubstring("cluster.auto_upgrade"));
-  CHECK(cli::check_way_back(now).empty());
-  CHECK_THAT(shown(cli::check_way_back("99.0.0")),
+  CHECK_THAT(shown(cli::check_downgrade("1.0.0")), ContainsSubstring("cluster.auto_upgrade"));
+  CHECK(cli::check_downgrade(now).empty());
+  CHECK_THAT(shown(cli::check_downgrade("99.0.0")),
              StartsWith("PROBLEM  the data was written by seshat 99.0.0, and this program is"));
   const Config config;
   CHECK_THAT(shown(cli::check(Result<StoppedNode>(stopped("1.0.0")), config)),

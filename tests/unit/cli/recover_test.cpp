@@ -64,17 +64,17 @@ TEST_CASE("seshat recover says what a directory contains and how old it is", "[c
 
 TEST_CASE("seshat recover says what may be missing", "[cli][recover]") {
   StoppedNode node = node_of_three();
-  std::string text = cli::detail::what_may_be_wrong(node);
+  std::string text = cli::detail::recovery_risks_text(node);
   CHECK_THAT(text, StartsWith("- Writes that had not reached this node are lost"));
   CHECK_THAT(text, ContainsSubstring("although the last 2 entries may never"));
   CHECK_THAT(text, !ContainsSubstring("had no vote"));
   node.committed = node.last;
   node.was_learner = true;
-  text = cli::detail::what_may_be_wrong(node);
+  text = cli::detail::recovery_risks_text(node);
   CHECK_THAT(text, !ContainsSubstring("may never"));
   CHECK_THAT(text, ContainsSubstring("This node had no vote"));
   node.identity.removed = true;
-  CHECK_THAT(cli::detail::what_may_be_wrong(node),
+  CHECK_THAT(cli::detail::recovery_risks_text(node),
              ContainsSubstring("This node was removed from its cluster"));
 }
 

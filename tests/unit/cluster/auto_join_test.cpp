@@ -23,8 +23,8 @@ struct Founders {
   // The first founder asks these nodes. Returns what it waits for.
   std::string ask(const std::vector<AutoFounding*>& nodes) {
     for (AutoFounding* node : nodes) {
-      first.asking();
-      first.heard(reply_with(node->report_to({1})));
+      first.begin_request();
+      first.on_reply(reply_with(node->report_to({1})));
     }
     return first.end_round(now_ms += 5000);
   }
@@ -65,8 +65,8 @@ TEST_CASE_METHOD(Founders, "only the listed incarnations become founders", "[fou
   const CallReply list = found();
   third = empty_node({3}, 23);
   for (AutoFounding* node : {&second, &third}) {
-    node->asking();
-    node->heard(list);
+    node->begin_request();
+    node->on_reply(list);
   }
   CHECK(second.origin() == first.origin());
   CHECK_FALSE(third.origin());
@@ -74,10 +74,10 @@ TEST_CASE_METHOD(Founders, "only the listed incarnations become founders", "[fou
 
 TEST_CASE_METHOD(Founders, "a late list is ignored if its maker has lost its disk", "[founding]") {
   const CallReply list = found();
-  second.asking();
+  second.begin_request();
   first = empty_node({1}, 21);
   ask({&second, &third});
-  second.heard(list);
+  second.on_reply(list);
   CHECK_FALSE(second.origin());
 }
 

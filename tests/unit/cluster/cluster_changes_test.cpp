@@ -763,7 +763,7 @@ TEST_CASE("a transfer that a group has no leader for is answered in time", "[cha
   town->run_for(2'900);
   CHECK(answered.replies.empty());
   town->run_for(200);
-  CHECK(answered.only().status == CallStatus::kUnderWay);
+  CHECK(answered.only().status == CallStatus::kInProgress);
   CHECK_THAT(answered.only().reason,
              Catch::Matchers::StartsWith("it did not become leader in time"));
 }
@@ -842,7 +842,7 @@ TEST_CASE("leadership lost before a change was recorded: nobody claims to know w
   town->cut_off({NodeId{leader}});
   const Town::Answered& answered = town->ask(leader, AdminAction::kLeave, leaves, true);
   town->run_until([&] { return !answered.replies.empty(); });
-  CHECK(answered.only().status == CallStatus::kUnderWay);
+  CHECK(answered.only().status == CallStatus::kInProgress);
   CHECK(answered.only().reason == "the leader has changed: try again");
   town->run_until([&] { return town->leader() != 0; });
   town->cut_off({});
@@ -895,7 +895,7 @@ TEST_CASE("who was told to ask again is asked again: nothing happens of itself l
   CHECK(other.only().reason ==
         "it was asked to become a voter, and that is not complete yet: try again");
   town->run_for(300);
-  CHECK(answered.only().status == CallStatus::kUnderWay);
+  CHECK(answered.only().status == CallStatus::kInProgress);
   town->at(4).says_nothing = false;
   town->run_for(3'000);
   CHECK(town->state(4) == MemberState::kJoining);
@@ -907,7 +907,7 @@ TEST_CASE("who waits for a change hears in time, whatever becomes of it", "[chan
     for (std::uint64_t id = 1; id <= 3; ++id) town->system.at(id).disk_stalls = true;
     const Town::Answered& answered = town->ask(town->leader(), AdminAction::kLeave, 3);
     town->run_for(300);
-    CHECK(answered.only().status == CallStatus::kUnderWay);
+    CHECK(answered.only().status == CallStatus::kInProgress);
     CHECK(answered.only().reason == "no majority has accepted the change yet: try again");
   }
   SECTION("it is recorded, and a group takes long") {
@@ -916,7 +916,7 @@ TEST_CASE("who waits for a change hears in time, whatever becomes of it", "[chan
     for (std::uint64_t id = 1; id <= 3; ++id) town->data.at(id).disk_stalls = true;
     const Town::Answered& answered = town->ask(town->leader(), AdminAction::kLeave, leaves);
     town->run_for(600);
-    CHECK(answered.only().status == CallStatus::kUnderWay);
+    CHECK(answered.only().status == CallStatus::kInProgress);
     CHECK(answered.only().reason == "the change is still in progress");
   }
 }

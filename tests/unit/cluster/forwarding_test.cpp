@@ -217,7 +217,7 @@ TEST_CASE("a read is served here once all is applied here that the leader named"
   three.here().read(kFirstDataGroup, 0, read);
   three.run_for(300);
   CHECK(read.heard.empty());  // the leader has answered; this node's own state is behind
-  CHECK(three.here().heard_time_ms(kFirstDataGroup) == 77);
+  CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 77);
   three.group.at(three.follower).machine_stalls = false;
   three.settle();
   CHECK(read.only() == "readable");
@@ -352,10 +352,10 @@ TEST_CASE("the time that a leader told is forgotten with it", "[forwarding]") {
   Recorder read;
   three.here().read(kFirstDataGroup, 0, read);
   three.settle();
-  CHECK(three.here().heard_time_ms(kFirstDataGroup) == 77);
+  CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 77);
   three.group.cut_off = {NodeId{three.leader}};
   three.run_for(3 * kElectionTimeoutMaxMs);
-  CHECK(three.here().heard_time_ms(kFirstDataGroup) == 0);
+  CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 0);
 }
 
 TEST_CASE("no leader, no stream to it, too much that waits: refused at once, and not sent",

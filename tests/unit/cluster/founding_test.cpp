@@ -21,7 +21,7 @@ FoundingSettings settings(Founders members = {}, std::string join_addr = {}) {
 }
 
 // Before there is a cluster.
-FoundingPast past(const Origin& origin) { return {origin, {}, {}, true}; }
+StoredFoundingState past(const Origin& origin) { return {origin, {}, {}, true}; }
 
 }  // namespace
 
@@ -33,7 +33,7 @@ TEST_CASE("a new node founds a cluster, alone or with others, or joins one", "[f
 
 TEST_CASE("with auto_join, a recovered node must be among those that empty nodes ask",
           "[founding]") {
-  const FoundingPast recovered{{{{{4}, "d:7379"}}, {}}, "cluster", {}, false};
+  const StoredFoundingState recovered{{{{{4}, "d:7379"}}, {}}, "cluster", {}, false};
   FoundingSettings now{{4}, "d:7379", kThree, {}, 1, true};
   CHECK_FALSE(resolve_origin(recovered, now));
   now.initial_members[now.id] = now.addr;
@@ -58,7 +58,7 @@ TEST_CASE("settings that contradict how a node began are refused until it has a 
                                                         {kJoiner, settings(itself)},
                                                         {kAlone, settings(kThree)},
                                                         {kAlone, settings({}, "b:7379")}}) {
-    FoundingPast known = past(origin);
+    StoredFoundingState known = past(origin);
     REQUIRE_FALSE(resolve_origin(known, asked));
     CHECK_THAT(resolve_origin(known, asked).error().text,
                ContainsSubstring("Start it with the old settings"));

@@ -24,7 +24,7 @@ class Town {
     hello_.addr = "node-4:7379";
   }
 
-  Joining::Ask ask() {
+  Joining::SendRpc ask() {
     return [this](const std::string& addr, CallRequest request,
                   std::function<void(Result<CallReply>)> answer) {
       asked.push_back(addr);

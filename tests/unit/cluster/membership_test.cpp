@@ -613,7 +613,7 @@ TEST_CASE("active nodes vote, joining ones learn, the others are in no group", "
 
 TEST_CASE("a change of members waits for those who stay, not for those who go", "[membership]") {
   Membership one = node(1);
-  CHECK_FALSE(one.has_seen_all());  // no record
+  CHECK_FALSE(one.has_seen_all_founders());  // no record
   ClusterMembership record = with_states({{1, MemberState::kActive},
                                           {2, MemberState::kJoining},
                                           {3, MemberState::kLeaving},
@@ -621,12 +621,12 @@ TEST_CASE("a change of members waits for those who stay, not for those who go", 
   record.members[NodeId{3}].incarnation = 0;
   record.members[NodeId{4}].incarnation = 0;
   one.set_record(record);
-  CHECK(one.has_seen_all());
+  CHECK(one.has_seen_all_founders());
   for (const std::uint64_t stays : {1, 2}) {
     ClusterMembership older = record;
     older.members[NodeId{stays}].incarnation = 0;
     one.set_record(older);
-    CHECK_FALSE(one.has_seen_all());
+    CHECK_FALSE(one.has_seen_all_founders());
   }
 }
 

@@ -72,10 +72,10 @@ TEST_CASE("a failed move is repeated with half of its slots", "[move_plans]") {
 TEST_CASE("the rules get stricter before a key moves, and return if none has", "[move_plans]") {
   Leader leader{founding_map(1)};
   leader.step(reshard(2));
-  CHECK(rules_of(leader.map) == KeyScope::Kind::kSlot);
+  CHECK(key_scope_of(leader.map) == KeyScope::Kind::kSlot);
   leader.await_move();
   leader.run({.action = AdminAction::kCancelMoves, .node = {}});
-  CHECK(rules_of(leader.map) == KeyScope::Kind::kAll);
+  CHECK(key_scope_of(leader.map) == KeyScope::Kind::kAll);
 }
 
 TEST_CASE("a plan that is cancelled between two moves is named in the answer", "[move_plans]") {

@@ -81,12 +81,12 @@ class Cluster {
   }
   // So many messages that nodes without subscribers want no more.
   void publish_many(std::uint64_t from) {
-    for (std::uint64_t i = 0; i <= Publishing::kManyMessages; ++i) publish(from, "a", "many");
+    for (std::uint64_t i = 0; i <= Publishing::kMaxUnwantedPerSec; ++i) publish(from, "a", "many");
     settle();
   }
   // The second node gets a subscriber.
   void subscribe() {
-    while (!node(2).publishing.ask_for_all()) run_for(50);
+    while (!node(2).publishing.try_resume_all_peers()) run_for(50);
     node(2).listens = true;
   }
 
@@ -144,11 +144,12 @@ TEST_CASE("a few messages that nobody wants do not make a later subscription wai
           "[publishing]") {
   Cluster cluster;
   for (int i = 0; i < 10; ++i) {
-    for (std::uint64_t k = 0; k < Publishing::kManyMessages; ++k) cluster.publish(1, "a", "some");
+    for (std::uint64_t k = 0; k < Publishing::kMaxUnwantedPerSec; ++k)
+      cluster.publish(1, "a", "some");
     cluster.settle();
     cluster.run_for(1'000);
   }
-  CHECK(cluster.node(2).publishing.ask_for_all());
+  CHECK(cluster.node(2).publishing.try_resume_all_peers());
 }
 
 TEST_CASE("a subscription waits until the nodes that were paused send messages again",
@@ -156,13 +157,13 @@ TEST_CASE("a subscription waits until the nodes that were paused send messages a
   Cluster cluster;
   cluster.publish_many(1);
   Publishing& publishing = cluster.node(2).publishing;
-  CHECK_FALSE(publishing.take_change());
-  CHECK_FALSE(publishing.ask_for_all());
-  CHECK_FALSE(publishing.take_change());
+  CHECK_FALSE(publishing.take_all_resumed());
+  CHECK_FALSE(publishing.try_resume_all_peers());
+  CHECK_FALSE(publishing.take_all_resumed());
   cluster.settle();
-  CHECK(publishing.take_change());
-  CHECK_FALSE(publishing.take_change());
-  CHECK(publishing.ask_for_all());
+  CHECK(publishing.take_all_resumed());
+  CHECK_FALSE(publishing.take_all_resumed());
+  CHECK(publishing.try_resume_all_peers());
   cluster.node(2).listens = true;
   cluster.publish(1, "a", "two");
   cluster.settle();
@@ -172,21 +173,21 @@ TEST_CASE("a subscription waits until the nodes that were paused send messages a
 TEST_CASE("a subscription does not wait where nobody was paused, or nobody answers",
           "[publishing]") {
   Cluster cluster;
-  CHECK(cluster.node(2).publishing.ask_for_all());
-  cluster.run_for(Publishing::kKeepMs);
+  CHECK(cluster.node(2).publishing.try_resume_all_peers());
+  cluster.run_for(Publishing::kKeepReceivingMs);
   cluster.publish_many(1);
   cluster.loses = true;
-  CHECK_FALSE(cluster.node(2).publishing.ask_for_all());
+  CHECK_FALSE(cluster.node(2).publishing.try_resume_all_peers());
   cluster.run_for(Publishing::kResumeTimeoutMs);
-  CHECK(cluster.node(2).publishing.take_change());
-  CHECK(cluster.node(2).publishing.ask_for_all());
+  CHECK(cluster.node(2).publishing.take_all_resumed());
+  CHECK(cluster.node(2).publishing.try_resume_all_peers());
 }
 
 TEST_CASE("a node that has gone keeps no subscription waiting", "[publishing]") {
   Cluster cluster;
   cluster.publish_many(1);
   cluster.is_connected = false;
-  CHECK(cluster.node(2).publishing.ask_for_all());
+  CHECK(cluster.node(2).publishing.try_resume_all_peers());
 }
 
 TEST_CASE("a lost answer is asked for again, so that no node stays paused", "[publishing]") {
@@ -220,11 +221,11 @@ TEST_CASE("messages still come for a while after the last subscriber has left", 
   cluster.run_for(1'000);
   cluster.node(2).listens = false;
   cluster.publish_many(1);
-  CHECK(cluster.node(2).publishing.ask_for_all());  // nobody was paused
-  cluster.run_for(Publishing::kKeepMs);
-  cluster.run_for(Publishing::kKeepMs);
+  CHECK(cluster.node(2).publishing.try_resume_all_peers());  // nobody was paused
+  cluster.run_for(Publishing::kKeepReceivingMs);
+  cluster.run_for(Publishing::kKeepReceivingMs);
   cluster.publish_many(1);
-  CHECK_FALSE(cluster.node(2).publishing.ask_for_all());
+  CHECK_FALSE(cluster.node(2).publishing.try_resume_all_peers());
 }
 
 TEST_CASE("a question is answered by all connected nodes, or until the time is up",
@@ -273,9 +274,9 @@ TEST_CASE("a message waits for that of an earlier script, on every node", "[publ
   CHECK_FALSE(cluster.node(1).publishing.publish(false, "a", "plain"));
   cluster.settle();
   for (Node* node : {&cluster.node(1), &cluster.node(2)}) {
-    node->publishing.publish_here(kFirstDataGroup, Index{39}, {}, false, "a", "other");
+    node->publishing.publish_locally(kFirstDataGroup, Index{39}, {}, false, "a", "other");
     CHECK(node->take() == Texts{"a: other"});
-    node->publishing.publish_here(kFirstDataGroup, Index{40}, {}, false, "a", "script");
+    node->publishing.publish_locally(kFirstDataGroup, Index{40}, {}, false, "a", "script");
     CHECK(node->publishing.has_messages());
     CHECK(node->take() == Texts{"a: script", "a: plain"});
   }
@@ -287,8 +288,8 @@ TEST_CASE("the message of a script waits for an earlier one of its node", "[publ
   second.listens = true;
   cluster.publish(1, "a", "plain");
   const MessageId sent = cluster.node(1).publishing.last_sent();
-  second.publishing.publish_here(kFirstDataGroup, Index{40}, sent, false, "a", "script");
-  second.publishing.publish_here(kFirstDataGroup, Index{41}, {}, false, "a", "next");
+  second.publishing.publish_locally(kFirstDataGroup, Index{40}, sent, false, "a", "script");
+  second.publishing.publish_locally(kFirstDataGroup, Index{41}, {}, false, "a", "next");
   CHECK(second.take().empty());
   cluster.settle();
   CHECK(second.take() == Texts{"a: plain", "a: script", "a: next"});
@@ -301,9 +302,9 @@ TEST_CASE("a lost message delays others only once, and not for long", "[publishi
   cluster.publish(1, "a", "lost");
   cluster.wire.clear();
   const MessageId sent = cluster.node(1).publishing.last_sent();
-  second.publishing.publish_here(kFirstDataGroup, Index{40}, sent, false, "a", "script");
+  second.publishing.publish_locally(kFirstDataGroup, Index{40}, sent, false, "a", "script");
   cluster.run_for(MessageOrder::kMaxWaitMs + 50);
-  second.publishing.publish_here(kFirstDataGroup, Index{41}, sent, false, "a", "next");
+  second.publishing.publish_locally(kFirstDataGroup, Index{41}, sent, false, "a", "next");
   CHECK(second.received == Texts{"a: script", "a: next"});
   CHECK(cluster.node(1).publishing.last_sent() == MessageId{});
 }
@@ -313,9 +314,9 @@ TEST_CASE("messages stop waiting when they need too much memory", "[publishing]"
   Node& second = cluster.node(2);
   second.listens = true;
   const std::string half(MessageOrder::kMaxBytes / 2, 'x');
-  second.publishing.publish_here(kFirstDataGroup, Index{40}, {NodeId{1}, 1}, false, "a", half);
+  second.publishing.publish_locally(kFirstDataGroup, Index{40}, {NodeId{1}, 1}, false, "a", half);
   CHECK(second.take().empty());
-  second.publishing.publish_here(kFirstDataGroup, Index{41}, {NodeId{1}, 2}, false, "a", half);
+  second.publishing.publish_locally(kFirstDataGroup, Index{41}, {NodeId{1}, 2}, false, "a", half);
   CHECK(second.take().size() == 1);
 }
 

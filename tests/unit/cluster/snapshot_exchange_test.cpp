@@ -100,7 +100,7 @@ class Offered final : public peer_tests::Recorder {
     if (does_ == Does::kRefuse) {
       return answer({{SnapshotReply::Status::kRefused, "not today", "", {}, 0}, {}});
     }
-    answer({{SnapshotReply::Status::kGoOn, "", "", {}, 0},
+    answer({{SnapshotReply::Status::kContinue, "", "", {}, 0},
             std::make_shared<CountingWriter>(offer.metadata)});
   }
   void on_snapshot_received(GroupId, std::shared_ptr<SnapshotWriter> writer,
@@ -234,9 +234,9 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     replica_->propose(set_operation("k", "v"), deaf_);  // its sync makes that durable
     REQUIRE(pass_until([&] { return store_->log_stats(kData).applied_durable >= last; }));
   }
-  [[nodiscard]] CallReply take_all() {
+  [[nodiscard]] CallReply snapshot_all_groups() {
     std::optional<CallReply> taken;
-    exchange_->take_all([&](const CallReply& reply) { taken = reply; });
+    exchange_->snapshot_all_groups([&](const CallReply& reply) { taken = reply; });
     REQUIRE(pass_until([&] { return taken.has_value(); }));
     return *taken;
   }
@@ -537,14 +537,14 @@ TEST_CASE("a snapshot that an administrator asked for stays; those for members g
   site.outgrow(Index{10});
   SECTION("one that failed counts for nothing") {
     builds.fail(true);
-    CHECK(site.take_all().status == CallStatus::kRefused);
+    CHECK(site.snapshot_all_groups().status == CallStatus::kRefused);
     builds.fail(false);
     site.add_follower();
     REQUIRE(site.pass_until([&] { return !site.offered.indexes().empty(); }));
     CHECK(site.pass_until([&] { return !site.kept(); }));
   }
   SECTION("another one than it asked for goes") {
-    CHECK(site.take_all().status == CallStatus::kAccepted);
+    CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
     const Index asked = *site.kept();
     site.write(20, 100);
     site.outgrow(asked);
@@ -554,12 +554,12 @@ TEST_CASE("a snapshot that an administrator asked for stays; those for members g
     CHECK(site.pass_until([&] { return !site.kept(); }));
   }
   SECTION("the one that it asked for goes when the disk is low") {
-    CHECK(site.take_all().status == CallStatus::kAccepted);
+    CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
     disk.set_free_space(100 << 20);
     CHECK(site.pass_until([&] { return !site.kept(); }));
   }
   SECTION("the one that it asked for stays, however long nobody uses it") {
-    CHECK(site.take_all().status == CallStatus::kAccepted);
+    CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
     const auto asked = site.kept();
     site.pass(150'000);
     CHECK(site.kept() == asked);
@@ -576,7 +576,7 @@ TEST_CASE("a member that waits gets the snapshot that is built for an administra
   site.outgrow(Index{10});
   builds.gate.close();
   bool taken = false;
-  site.exchange().take_all([&](const CallReply&) { taken = true; });
+  site.exchange().snapshot_all_groups([&](const CallReply&) { taken = true; });
   REQUIRE(site.pass_until([&] { return builds.count() == 1; }));
   site.add_follower();
   site.pass(2'000);
@@ -626,7 +626,7 @@ TEST_CASE("a snapshot that nobody uses goes after a while", "[snapshot][exchange
       Site site(disk, every_entry());
       site.lead();
       site.write(20, 100);
-      CHECK(site.take_all().status == CallStatus::kAccepted);
+      CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
     }
     Site site(disk, every_entry());
     CHECK(site.kept());
@@ -667,7 +667,7 @@ TEST_CASE("a node that loses its leadership while it opens a snapshot does not s
   Site site(disk, never_by_size());
   site.lead();
   site.add_follower();
-  (void)site.take_all();
+  (void)site.snapshot_all_groups();
   site.exchange().send_snapshot(kData, kFollower);
   SECTION("it lost it") {
     site.lose_leadership();
@@ -694,10 +694,10 @@ TEST_CASE(
   site.exchange().offered(offer, [&](const SnapshotAnswer& answer) { writer = answer.writer; });
   REQUIRE(site.pass_until([&] { return writer != nullptr; }));
   const std::weak_ptr<SnapshotWriter> same = writer;
-  site.exchange().broken(kData, same.lock(), "the older stream's end, heard late");
+  site.exchange().on_connection_lost(kData, same.lock(), "the older stream's end, heard late");
   site.pass(70'000);
   CHECK(site.exchange().is_restoring(kData));
-  site.exchange().broken(kData, same.lock(), "the newer one's end");
+  site.exchange().on_connection_lost(kData, same.lock(), "the newer one's end");
   writer = nullptr;
   site.pass(50'000);
   CHECK(site.exchange().is_restoring(kData));

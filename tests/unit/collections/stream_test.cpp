@@ -100,7 +100,8 @@ void check(Key& key, const Model& model) {
   Stream stream(key.batch, key.data);
   REQUIRE(stream.length() == model.entries.size());
   REQUIRE(stream.first_id() == (model.entries.empty() ? StreamId{} : model.entries.begin()->first));
-  REQUIRE(stream.top_id() == (model.entries.empty() ? StreamId{} : model.entries.rbegin()->first));
+  REQUIRE(stream.last_entry_id() ==
+          (model.entries.empty() ? StreamId{} : model.entries.rbegin()->first));
   auto at = model.entries.begin();
   REQUIRE(stream.visit({0, stream.length()}, Direction::kForward,
                        [&](const StreamId& id, std::string_view fields) {

@@ -158,7 +158,7 @@ TEST_CASE("a tree with keys does what std::map does", "[collections][tree]") {
       const auto most = static_cast<std::uint64_t>(model.size()) - first;
       model.erase(from, std::next(from, std::min(count, most)));
     }
-    const Tree::Place place = f.tree.find(key);
+    const Tree::Position place = f.tree.find(key);
     const auto lower = model.lower_bound(key);
     REQUIRE(place.rank == static_cast<std::uint64_t>(std::distance(model.begin(), lower)));
     REQUIRE(place.found == model.contains(key));

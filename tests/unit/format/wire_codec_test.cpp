@@ -230,21 +230,21 @@ struct Versioned : Record {
   std::uint32_t version = 1;
 };
 
-std::string by_nanopb(const raft::HardState& state) {
+std::string nanopb_field(const raft::HardState& state) {
   return protobuf::encode<proto::RaftHardState>(Versioned<raft::HardState>{state});
 }
 
-std::string by_nanopb(const StoredValue& value) {
+std::string nanopb_field(const StoredValue& value) {
   return protobuf::encode<proto::StoredValue>(
       Versioned<StoredValue>{value, value.type == ValueType::kString ? 1U : 6U});
 }
 
-std::string by_nanopb(const Operation& operation) {
+std::string nanopb_field(const Operation& operation) {
   return protobuf::encode<proto::Operation>(
       Versioned<Operation>{operation, operation_version_of(operation.type)});
 }
 
-std::string by_nanopb(const std::vector<raft::Entry>& entries) {
+std::string nanopb_field(const std::vector<raft::Entry>& entries) {
   const raft::Entry& first = entries.front();
   struct Row : Versioned<raft::Entry> {
     std::string data = {};
@@ -254,25 +254,25 @@ std::string by_nanopb(const std::vector<raft::Entry>& entries) {
   if (first.configuration)
     row.data = protobuf::encode<proto::RaftConfiguration>(*first.configuration);
   for (std::size_t i = 1; i < entries.size(); ++i)
-    row.followed_by.push_back(by_nanopb(std::vector{entries[i]}));
+    row.followed_by.push_back(nanopb_field(std::vector{entries[i]}));
   return protobuf::encode<proto::VersionedLogEntry>(row);
 }
 
-std::string by_nanopb(const MachineState& state) {
+std::string nanopb_field(const MachineState& state) {
   struct Flat : Versioned<MachineState> {
     std::optional<raft::Configuration> configuration = {};
-    std::vector<codec::PlacedDatabase> databases = {};
+    std::vector<codec::IndexedDatabase> databases = {};
   } flat{{state}};
   if (state.configuration_index != Index{}) flat.configuration = state.configuration;
   flat.version = 6;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     if (database != DatabaseState{i}) flat.databases.push_back({i, database});
   });
-  if (!has_databases(state)) flat.next_database_number = 0;
+  if (!has_database_state(state)) flat.next_database_number = 0;
   return protobuf::encode<proto::MachineState>(flat);
 }
 
-std::string by_nanopb(const Frame& frame) {
+std::string nanopb_field(const Frame& frame) {
   struct Flat : Frame {
     std::vector<codec::FlatMessage<std::vector<std::string>, std::optional<raft::Configuration>>>
         messages = {};
@@ -283,7 +283,7 @@ std::string by_nanopb(const Frame& frame) {
     const codec::WrittenMessage written = codec::detail::flat(message);
     flat.messages.push_back({written});
     for (const raft::Entry& entry : written.entries)
-      flat.messages.back().entries.push_back(by_nanopb(std::vector{entry}));
+      flat.messages.back().entries.push_back(nanopb_field(std::vector{entry}));
     if (written.configuration != nullptr)
       flat.messages.back().configuration = *written.configuration;
   }
@@ -328,19 +328,19 @@ void for_random_records(const auto& check) {
 
 TEST_CASE("the fast encoder writes the bytes that nanopb writes", "[codec][wire]") {
   for_random_records(
-      [](const auto& record, auto) { REQUIRE(by_hand(record) == by_nanopb(record)); });
+      [](const auto& record, auto) { REQUIRE(by_hand(record) == nanopb_field(record)); });
 }
 
 TEST_CASE("the fast decoder reads nanopb's fields in any order, and skips unknown ones",
           "[codec][wire]") {
   for_random_records([](const auto& record, auto decode) {
-    const std::string bytes = by_nanopb(record);
+    const std::string bytes = nanopb_field(record);
     std::string reversed;
     for (const auto& [number, field] : fields_of(bytes)) reversed.insert(0, field + "\xf8\x07\x01");
     for (const std::string& input : {bytes, reversed}) {
       const auto read = decode(input);
       REQUIRE(read);
-      REQUIRE(by_nanopb(*read) == bytes);
+      REQUIRE(nanopb_field(*read) == bytes);
     }
   });
 }

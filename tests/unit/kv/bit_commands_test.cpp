@@ -122,7 +122,7 @@ TEST_CASE("fields of BITFIELD wrap, saturate or fail", "[bits][commands]") {
 TEST_CASE("what only reads needs no log entry", "[bits][geo][commands]") {
   const auto form = [](std::string_view line) {
     const std::vector<std::string_view> args = tests::split(line);
-    const Command* found = kv::read_form(*kv::find(args), args);
+    const Command* found = kv::read_only_variant(*kv::find(args), args);
     return found != nullptr ? found->name : "";
   };
   CHECK(form("BITFIELD a GET u8 0") == "bitfield_ro");
@@ -201,9 +201,9 @@ TEST_CASE("LCS ends if its strings exceed the limit of a transaction", "[lcs][co
 
 TEST_CASE("LCS refuses strings whose table would be too large", "[lcs]") {
   const std::string large(16 << 20, 'a');
-  CHECK(CommonSubsequence::is_possible(large.substr(0, 11'000), large.substr(0, 11'000)));
-  CHECK_FALSE(CommonSubsequence::is_possible(large.substr(0, 12'000), large.substr(0, 12'000)));
-  CHECK_FALSE(CommonSubsequence::is_possible(large, "a"));
+  CHECK(CommonSubsequence::fits_size_limit(large.substr(0, 11'000), large.substr(0, 11'000)));
+  CHECK_FALSE(CommonSubsequence::fits_size_limit(large.substr(0, 12'000), large.substr(0, 12'000)));
+  CHECK_FALSE(CommonSubsequence::fits_size_limit(large, "a"));
 }
 
 }  // namespace seshat::bit_commands_test

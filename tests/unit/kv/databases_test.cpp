@@ -106,7 +106,7 @@ class Replica1 {
       const Words words = split(line);
       commands.emplace_back(words.begin(), words.end());
     }
-    std::vector<PlacedCommand> views;
+    std::vector<CommandInDatabase> views;
     for (std::size_t i = 0; i < lines.size(); ++i) views.push_back({lines[i].first, &commands[i]});
     std::vector<std::string> numbers;
     Operation operation;
@@ -147,7 +147,7 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
     expiry_key(12'345, row, index_row);
     CHECK(expiry_of(index_row) == 12'345);
     CHECK(value_key_of(index_row) == row);
-    const auto place = place_of_row(row);
+    const auto place = parse_value_key(row);
     REQUIRE(place);
     CHECK(place->number == number);
     CHECK(place->copy == 0);
@@ -155,10 +155,10 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
     CHECK(place->position >> 48 == slot_of("foo"));
     CHECK(row.starts_with(row_at(number, place->position)));
   }
-  CHECK_FALSE(place_of_row(""));
-  CHECK_FALSE(place_of_row("\x10short"));
-  CHECK_FALSE(place_of_row("\x11longer, but not"));
-  CHECK_FALSE(place_of_row(std::string(40, '\x20')));
+  CHECK_FALSE(parse_value_key(""));
+  CHECK_FALSE(parse_value_key("\x10short"));
+  CHECK_FALSE(parse_value_key("\x11longer, but not"));
+  CHECK_FALSE(parse_value_key(std::string(40, '\x20')));
 }
 
 TEST_CASE("the stored state has the counts of each database", "[databases]") {
@@ -439,11 +439,11 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   r.time_ms += 250;
   std::vector<std::string> numbers;
   r.run(3, "flushdb");  // between the scan and the entry
-  CHECK(r.apply(removal_of(found, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
+  CHECK(r.apply(removal_operation(found, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 0, 0, 0});
   r.time_ms += 50;
   const ExpiredKeys last = expired_keys(r.rows, {{}, now + 300});
-  CHECK(r.apply(removal_of(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
+  CHECK(r.apply(removal_operation(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.state().expiring_count == 0);
 }
 

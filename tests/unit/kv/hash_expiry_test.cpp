@@ -23,7 +23,7 @@ struct Replica : tests::CommandReplica {
   void remove_expired() {
     for (const std::string& key :
          expired_keys(tests::ScannedMap(map),
-                      {{expiry_place(state.time_ms - 10'000)}, state.time_ms})
+                      {{expiry_position(state.time_ms - 10'000)}, state.time_ms})
              .keys) {
       in_entry([&](Keyspace& keys) {
         return keys.remove_if_expired(key) || keys.remove_expired_fields(key);

@@ -83,9 +83,9 @@ TEST_CASE("many elements at once lead to the same bytes", "[hyperloglog]") {
 
 TEST_CASE("a count that is stored is used until an element changes a register", "[hyperloglog]") {
   HyperLogLog counter;
-  CHECK(HyperLogLogView(counter.bytes()).last_count() == 0U);
+  CHECK(HyperLogLogView(counter.bytes()).cached_count() == 0U);
   CHECK(counter.add("a") == HyperLogLog::Change::kChanged);
-  CHECK_FALSE(HyperLogLogView(counter.bytes()).last_count());
+  CHECK_FALSE(HyperLogLogView(counter.bytes()).cached_count());
 }
 
 TEST_CASE("a merge finds each register, even if equal runs were not joined", "[hyperloglog]") {

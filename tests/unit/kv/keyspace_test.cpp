@@ -403,7 +403,7 @@ raft::Entry transaction_of(std::uint64_t index, const std::vector<std::string_vi
     const Words words = split(line);
     commands.emplace_back(words.begin(), words.end());
   }
-  std::vector<PlacedCommand> views;
+  std::vector<CommandInDatabase> views;
   for (const TransactionQueue::Words& words : commands) views.push_back({0, &words});
   std::vector<std::string> numbers;
   Operation operation;
@@ -613,7 +613,7 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   const tests::ScannedMap rows(r.map);
   const std::uint64_t now = r.time_ms;
   const auto found = [&](std::uint64_t from_ms, std::uint64_t until_ms) {
-    return expired_keys(rows, {{expiry_place(from_ms)}, until_ms});
+    return expired_keys(rows, {{expiry_position(from_ms)}, until_ms});
   };
   using Keys = std::vector<std::string>;
   CHECK(found(0, now + 99).keys.empty());
@@ -634,7 +634,7 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
 
 TEST_CASE("keys that expire are looked for when the time of the next is over", "[expiry]") {
   constexpr std::uint64_t kNow = 1'000'000;
-  const ExpiryCursor end{expiry_place(kNow + 1), expiry_place(kNow + 1)};
+  const ExpiryCursor end{expiry_position(kNow + 1), expiry_position(kNow + 1)};
   Expiry expiry;
   CHECK(expiry.begin(0, kNow).value().from == ExpiryCursor{});  // a new leader scans first
   CHECK_FALSE(expiry.begin(10'000, kNow));                      // one at a time
@@ -645,11 +645,11 @@ TEST_CASE("keys that expire are looked for when the time of the next is over", "
   SECTION("a row was added that scans have passed") {
     expiry.add(kNow - 5, 1);
     CHECK_FALSE(expiry.begin(1, kNow + 1));  // not twice in a moment
-    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_place(kNow - 5));
+    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_position(kNow - 5));
   }
   SECTION("the node leads again") {
     expiry.reset();
-    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_place(0));
+    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_position(0));
   }
 }
 

@@ -16,7 +16,7 @@ using Rules = std::vector<std::string_view>;
 
 Permissions permissions_of(const Rules& rules) {
   acl::User user;
-  REQUIRE_FALSE(acl::change_user(user, rules, known_names(kv::commands())));
+  REQUIRE_FALSE(acl::change_user(user, rules, acl_name_check(kv::commands())));
   return {user.selectors, kv::commands()};
 }
 

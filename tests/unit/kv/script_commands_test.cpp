@@ -358,7 +358,7 @@ TEST_CASE("a scan of a batch finds the same rows as a scan after its changes", "
     const auto scan = [from = key(), skips = key(), to = key(),
                        last = key()](const OrderedMap& map) {
       std::string seen;
-      (void)map.scan_parts(from, "8", [&](auto row, auto value, std::string& skip_to) {
+      (void)map.scan_with_skips(from, "8", [&](auto row, auto value, std::string& skip_to) {
         seen.append(row).append(value);
         if (row >= skips && row < to) skip_to = to;
         return row != last;

@@ -96,7 +96,7 @@ TEST_CASE_METHOD(Shard, "a recovery warns of keys that only an abandoned shard h
   RecoveredShards shards(map, plan);
   const ScannedMap rows(store[2].map);
   REQUIRE(shards.add({2}, {&rows, *detail::read_state(rows, kDataStateKey), {}}));
-  REQUIRE(shards.settle_keys());
+  REQUIRE(shards.assign_keys());
   CHECK(plan.losses.outdated == (is_abandoned ? moved : KeySet{}));
 }
 

@@ -34,7 +34,7 @@ std::string command(const Words& words, std::uint64_t max_steps = kMaxSteps) {
 }
 
 std::string transaction(const std::vector<Words>& all, std::string_view permissions = {}) {
-  std::vector<PlacedCommand> commands;
+  std::vector<CommandInDatabase> commands;
   for (const Words& words : all) commands.push_back({0, &words});
   std::vector<std::string> numbers;
   Operation operation;
@@ -139,7 +139,7 @@ TEST_CASE("large values that expire together are removed by several entries", "[
     const ExpiredKeys found = expired_keys(tests::ScannedMap(r.map), *scan);
     expiry.found(found);
     std::vector<std::string> numbers;
-    Operation removal = removal_of(found, numbers);
+    Operation removal = removal_operation(found, numbers);
     removal.time_ms = now_ms;
     expiry.done(r.apply({encoded(removal, kMaxSteps)}).at(0));
   }

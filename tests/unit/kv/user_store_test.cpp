@@ -39,7 +39,7 @@ struct Replica {
   std::vector<std::string> changes() {
     const ChangedUsers changed = machine.users().take();
     std::vector<std::string> lines;
-    if (changed.is_all) lines.emplace_back("all");
+    if (changed.is_full_list) lines.emplace_back("all");
     for (const auto& [name, user] : changed.users) {
       lines.push_back(name + (user ? "=" + acl::describe(*user) : " deleted"));
     }
@@ -87,7 +87,7 @@ TEST_CASE("users are there after a restart, whatever their names are", "[users]"
   KeyValueMachine restarted;
   REQUIRE(restarted.restore(replica.map));
   const ChangedUsers users = restarted.users().take();
-  CHECK(users.is_all);
+  CHECK(users.is_full_list);
   REQUIRE(users.users.size() == names.size());
   for (const std::string& name : names) {
     CHECK(acl::describe(*users.users.at(name)) ==

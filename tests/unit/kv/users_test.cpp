@@ -18,7 +18,7 @@ const std::string kHashOfPw = "30c952fab122c3f9759f02a6d95c3758b246b4fee239957b2
 
 // The error, or what ACL LIST shows.
 std::string after(acl::User& user, const Rules& rules) {
-  const auto error = acl::change_user(user, rules, known_names(kv::commands()));
+  const auto error = acl::change_user(user, rules, acl_name_check(kv::commands()));
   return error ? error->rule + ": " + std::string(error->why) : acl::describe(user);
 }
 std::string after(const Rules& rules) {
@@ -143,9 +143,9 @@ TEST_CASE("a selector may come in several arguments", "[users]") {
 }
 
 TEST_CASE("passwords are replaced by their hashes before they are sent anywhere", "[users]") {
-  CHECK(acl::without_password(">pw") == "#" + kHashOfPw);
-  CHECK(acl::without_password("<pw") == "!" + kHashOfPw);
-  CHECK(acl::without_password("~pw") == "~pw");
+  CHECK(acl::with_hashed_password(">pw") == "#" + kHashOfPw);
+  CHECK(acl::with_hashed_password("<pw") == "!" + kHashOfPw);
+  CHECK(acl::with_hashed_password("~pw") == "~pw");
 }
 
 }  // namespace seshat::users_test

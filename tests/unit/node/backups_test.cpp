@@ -127,7 +127,7 @@ TEST_CASE("a backup is read in pieces of bounded size, and says what it contains
     ++pieces;
     backup::Record record;
     for (std::string_view rest = piece; !rest.empty(); ++records) {
-      REQUIRE(backup::take_record(rest, record) == backup::Taken::kRecord);
+      REQUIRE(backup::take_record(rest, record) == backup::ParseStatus::kRecord);
       CHECK(record.value.size() == 50'000);
     }
   }
@@ -158,9 +158,9 @@ TEST_CASE("a large collection is backed up in several records", "[backup]") {
   for (std::string piece = *frozen.read(100'000); !piece.empty(); piece = *frozen.read(100'000)) {
     backup::Record record;
     for (std::string_view rest = piece; !rest.empty(); ++records) {
-      REQUIRE(backup::take_record(rest, record) == backup::Taken::kRecord);
+      REQUIRE(backup::take_record(rest, record) == backup::ParseStatus::kRecord);
       if (record.type != backup::Type::kList) continue;
-      CHECK(record.value.size() < backup::kElementsSizeBytes + 200);
+      CHECK(record.value.size() < backup::kTargetRecordSizeBytes + 200);
       backup::ElementReader elements(record);
       CHECK((elements.before() == found && elements.total() == kElements));
       for (backup::Element element; elements.next(element); ++found) {
@@ -191,7 +191,7 @@ TEST_CASE("a backup begins with the functions", "[backup]") {
     if (piece->empty()) break;
     backup::Record record;
     for (std::string_view rest = *piece; !rest.empty();) {
-      REQUIRE(backup::take_record(rest, record) == backup::Taken::kRecord);
+      REQUIRE(backup::take_record(rest, record) == backup::ParseStatus::kRecord);
       CHECK((record.type == backup::Type::kLibrary) == record.key.empty());
       values.emplace_back(record.value);
     }

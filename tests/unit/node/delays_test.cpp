@@ -44,14 +44,14 @@ TEST_CASE("a group is stalled if it has had work for five seconds without a comm
 
 TEST_CASE("a node that returns is behind until it has what was committed before", "[metrics]") {
   ApplyLag lag;
-  CHECK(lag.behind_ms(1000, Index{10}) == ApplyLag::kLong);
+  CHECK(lag.behind_ms(1000, Index{10}) == ApplyLag::kUnknownLagMs);
   lag.note(1000, true, Index{500}, Index{10});
-  CHECK(lag.behind_ms(1000, Index{10}) == ApplyLag::kLong);
+  CHECK(lag.behind_ms(1000, Index{10}) == ApplyLag::kUnknownLagMs);
   CHECK(lag.behind_ms(1000, Index{500}) == 0);
   lag.note(1100, true, Index{600}, Index{500});
   CHECK(lag.behind_ms(1150, Index{500}) == 50);
   lag.note(1200, false, Index{600}, Index{600});
-  CHECK(lag.behind_ms(1200, Index{600}) == ApplyLag::kLong);
+  CHECK(lag.behind_ms(1200, Index{600}) == ApplyLag::kUnknownLagMs);
 }
 
 TEST_CASE("the first answer to a heartbeat measures the round trip", "[metrics]") {

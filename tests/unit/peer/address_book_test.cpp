@@ -17,7 +17,7 @@ constexpr const char* kAddr = "kv-2:7379";
 // The node was last seen at 10.0.0.1. Lookups wait for `answer`.
 struct Lookup {
   Lookup() {
-    book->worked(kAddr, "10.0.0.1");
+    book->succeeded(kAddr, "10.0.0.1");
     CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1"});
     CHECK(book->problem(kAddr) == "the DNS lookup of kv-2 has no answer yet");
   }
@@ -42,7 +42,7 @@ TEST_CASE_METHOD(Lookup, "a new address from DNS goes first when the old one fai
   CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1", "10.0.0.2"});
   book->failed(kAddr);
   CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.2", "10.0.0.1"});
-  book->worked(kAddr, "10.0.0.2");
+  book->succeeded(kAddr, "10.0.0.2");
   CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.2"});
 }
 

@@ -89,7 +89,7 @@ SnapshotOffer offer() {
 SnapshotChunk chunk() { return {3, std::string("rows\0with\xff", 10), 0xfedcba9876543210, true}; }
 
 SnapshotReply snapshot_reply() {
-  return {SnapshotReply::Status::kGoOn, "because", std::string("after\0key", 9), Index{12}, 34};
+  return {SnapshotReply::Status::kContinue, "because", std::string("after\0key", 9), Index{12}, 34};
 }
 
 std::vector<Sample> samples() {
@@ -111,7 +111,7 @@ TEST_CASE("calls come back: each question and each answer", "[codec]") {
     CHECK(*codec::decode_call_request(encoded(admin_request(action))) == admin_request(action));
   }
   CHECK(*codec::decode_call_reply(encoded(call_reply())) == call_reply());
-  for (int status = 0; status <= static_cast<int>(CallStatus::kUnderWay); ++status) {
+  for (int status = 0; status <= static_cast<int>(CallStatus::kInProgress); ++status) {
     CallReply reply;
     reply.status = static_cast<CallStatus>(status);
     CHECK(*codec::decode_call_reply(encoded(reply)) == reply);

@@ -53,19 +53,19 @@ TEST_CASE("why nodes do not come together is said in words that somebody can act
   tls.certificate = "PEM";
   const auto starts = [](const std::string& words) { return StartsWith(words); };
   CHECK_THAT(
-      explained("Ssl handshake failed: error:0A000086:SSL routines::certificate verify failed",
-                tls),
+      with_explanation(
+          "Ssl handshake failed: error:0A000086:SSL routines::certificate verify failed", tls),
       starts("the other node's certificate is not accepted: "));
-  CHECK_THAT(
-      explained("SSL_ERROR_SSL: error:1000007d:OPENSSL_internal:CERTIFICATE_VERIFY_FAILED", tls),
-      starts("the other node's certificate is not accepted: "));
-  CHECK_THAT(explained("Peer name 10.0.0.1 is not in peer certificate", tls),
+  CHECK_THAT(with_explanation(
+                 "SSL_ERROR_SSL: error:1000007d:OPENSSL_internal:CERTIFICATE_VERIFY_FAILED", tls),
+             starts("the other node's certificate is not accepted: "));
+  CHECK_THAT(with_explanation("Peer name 10.0.0.1 is not in peer certificate", tls),
              starts("the other node's certificate does not contain the host that was dialed"));
-  CHECK_THAT(explained("SSL routines::wrong version number", tls),
+  CHECK_THAT(with_explanation("SSL routines::wrong version number", tls),
              starts("the other node does not speak TLS"));
-  CHECK_THAT(explained("Socket closed", tls), EndsWith("(see its log)"));
-  CHECK_THAT(explained("Socket closed", {}), EndsWith("then this node needs peer_tls too"));
-  CHECK(explained("no answer within 5000 ms", tls) == "no answer within 5000 ms");
+  CHECK_THAT(with_explanation("Socket closed", tls), EndsWith("(see its log)"));
+  CHECK_THAT(with_explanation("Socket closed", {}), EndsWith("then this node needs peer_tls too"));
+  CHECK(with_explanation("no answer within 5000 ms", tls) == "no answer within 5000 ms");
 }
 
 TEST_CASE("what gRPC logs of a handshake says who it was, and the same each time", "[peer]") {

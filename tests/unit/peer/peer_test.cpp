@@ -98,9 +98,9 @@ bool goes_down(Node& node, std::chrono::milliseconds bound) {
 
 TEST_CASE("a peer's queue takes nothing before it is up and keeps nothing afterwards") {
   PeerLink link({}, 1);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::Pushed::kLost);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::PushResult::kLost);
   link.up(0);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 2)}) == PeerLink::Pushed::kQueued);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 2)}) == PeerLink::PushResult::kQueued);
   link.down(0);
   link.up(0);
   std::size_t size_bytes = 0;
@@ -112,17 +112,17 @@ TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what i
   PeerLink link({.max_messages = 2, .max_size_bytes = 8'000, .max_message_size_bytes = 5'000}, 1);
   link.up(0);
   CHECK(link.push({GroupId{0}, append(1, 2, 1, std::string(4'000, 'x'))}) ==
-        PeerLink::Pushed::kQueued);
+        PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, append(1, 2, 2, std::string(6'000, 'x'))}) ==
-        PeerLink::Pushed::kTooLarge);
+        PeerLink::PushResult::kTooLarge);
   CHECK(link.push({GroupId{0}, append(1, 2, 3, std::string(4'000, 'x'))}) ==
-        PeerLink::Pushed::kQueued);
+        PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, append(1, 2, 4, std::string(4'000, 'x'))}) ==
-        PeerLink::Pushed::kLost);
+        PeerLink::PushResult::kLost);
   // However much waits, there is room for what is urgent.
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 5)}) == PeerLink::Pushed::kQueued);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 6)}) == PeerLink::Pushed::kQueued);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 7)}) == PeerLink::Pushed::kLost);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 5)}) == PeerLink::PushResult::kQueued);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 6)}) == PeerLink::PushResult::kQueued);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 7)}) == PeerLink::PushResult::kLost);
   CHECK(link.stats().queued_messages == 4);
   CHECK(link.stats().dropped_messages == 3);
 }
@@ -136,15 +136,15 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
   const auto request = [](std::size_t size) {
     return Forwarded(ForwardedRequest{1, GroupId{1}, std::string(size, 'x'), 0, {}});
   };
-  CHECK(link.push(request(1)) == PeerLink::Pushed::kLost);  // not up
+  CHECK(link.push(request(1)) == PeerLink::PushResult::kLost);  // not up
   link.up(0);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(request(10'000)) == PeerLink::Pushed::kTooLarge);
-  CHECK(link.push(request(1'000)) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(ForwardedReply{2, 0, {}, 0, 0, 0, "reply"}) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(request(1'500)) == PeerLink::Pushed::kQueued);
-  for (int i = 0; i < 3; ++i) CHECK(link.push(request(1)) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(request(1)) == PeerLink::Pushed::kLost);  // too many
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::PushResult::kQueued);
+  CHECK(link.push(request(10'000)) == PeerLink::PushResult::kTooLarge);
+  CHECK(link.push(request(1'000)) == PeerLink::PushResult::kQueued);
+  CHECK(link.push(ForwardedReply{2, 0, {}, 0, 0, 0, "reply"}) == PeerLink::PushResult::kQueued);
+  CHECK(link.push(request(1'500)) == PeerLink::PushResult::kQueued);
+  for (int i = 0; i < 3; ++i) CHECK(link.push(request(1)) == PeerLink::PushResult::kQueued);
+  CHECK(link.push(request(1)) == PeerLink::PushResult::kLost);  // too many
   std::vector<std::vector<std::size_t>> counts;
   std::size_t size_bytes = 0;
   while (const auto frame = link.take(size_bytes)) {
@@ -153,15 +153,15 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
         {frame->messages.size(), frame->forwarded.size(), frame->forwarded_replies.size()});
   }
   CHECK(counts == std::vector<std::vector<std::size_t>>{{1, 1, 1}, {0, 4, 0}});
-  CHECK(link.push(request(1)) == PeerLink::Pushed::kQueued);
+  CHECK(link.push(request(1)) == PeerLink::PushResult::kQueued);
   link.down(0);
   link.up(0);
   CHECK_FALSE(link.take(size_bytes));  // gone with the stream
 
   PeerLink full({.max_forwarded_size_bytes = 9'000}, 1);
   full.up(0);
-  CHECK(full.push(request(9'000)) == PeerLink::Pushed::kQueued);
-  CHECK(full.push(request(1)) == PeerLink::Pushed::kLost);  // too much
+  CHECK(full.push(request(9'000)) == PeerLink::PushResult::kQueued);
+  CHECK(full.push(request(1)) == PeerLink::PushResult::kLost);  // too much
 }
 
 TEST_CASE("entries fill a quarter of a frame") {
@@ -472,9 +472,9 @@ TEST_CASE("large values of all kinds arrive whole, with what was sent between th
   const std::string value(3'000'000, 'v');
   pair.a->peers->send({1}, append(1, 2, 1, value));
   CHECK(pair.a->peers->forward({2}, ForwardedRequest{1, {1}, value, 0, {}}) ==
-        PeerLink::Pushed::kQueued);
+        PeerLink::PushResult::kQueued);
   CHECK(pair.a->peers->forward({2}, ForwardedReply{2, 0, {}, 0, 0, 0, value}) ==
-        PeerLink::Pushed::kQueued);
+        PeerLink::PushResult::kQueued);
   pair.a->peers->flush();
   for (std::uint64_t round = 2; round <= 20; ++round) {
     pair.a->peers->send({1}, heartbeat(1, 2, round));
@@ -521,9 +521,9 @@ TEST_CASE("a node of 1.0 is sent no larger message than its settings provide for
   PeerLink link({.usual_message_size_bytes = 5'000}, 1);
   const PeerMessage large{{0}, append(1, 2, 1, std::string(6'000, 'v'))};
   link.up(0, kProtocolWithLargeMessages - 1);
-  CHECK(link.push(large) == PeerLink::Pushed::kTooLarge);
+  CHECK(link.push(large) == PeerLink::PushResult::kTooLarge);
   link.up(0);
-  CHECK(link.push(large) == PeerLink::Pushed::kQueued);
+  CHECK(link.push(large) == PeerLink::PushResult::kQueued);
 }
 
 TEST_CASE("a message that is too large is dropped and logged, and its stream stays up") {

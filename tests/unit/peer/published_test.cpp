@@ -25,12 +25,12 @@ std::string sent_text(const std::vector<Published>& parts) {
 
 TEST_CASE("a long message is cut into parts, between which other messages go", "[published]") {
   PeerLink link({.frame_size_bytes = 8'000}, 1);
-  CHECK(link.push(message("lost")) == PeerLink::Pushed::kLost);  // not up
+  CHECK(link.push(message("lost")) == PeerLink::PushResult::kLost);  // not up
   link.up(0);
   const std::string text(5'000, 'x');
   link.push(message(text));
   link.push(message("next"));
-  peer_detail::Assembly assembly(8'000);
+  peer_detail::FrameAssembler assembly(8'000);
   std::string received;
   for (std::size_t size_bytes = 0; const std::optional<Frame> frame = link.take(size_bytes);) {
     CHECK(frame->piece.size() <= 8'000 / 4);
@@ -46,13 +46,13 @@ TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "
   link.up(0);
   const std::string text(100'000, 'x');
   const auto flood = [&](const auto& each) {
-    while (link.push(each) == PeerLink::Pushed::kQueued) continue;
+    while (link.push(each) == PeerLink::PushResult::kQueued) continue;
   };
   flood(message(text));
   flood(Forwarded(ForwardedRequest{1, GroupId{1}, text, 0, {}}));
   flood(EncodedMessage{MessageKind::kShardReport, text});
   const EncodedMessage sql{MessageKind::kSqlTunnel, "SELECT 1"};
-  CHECK(link.push(sql) == PeerLink::Pushed::kQueued);
+  CHECK(link.push(sql) == PeerLink::PushResult::kQueued);
   std::size_t size_bytes = 0;
   CHECK(link.take(size_bytes)->encoded.back() == sql);
 }
@@ -65,7 +65,7 @@ TEST_CASE("a large reply keeps its place among its kind, and other kinds overtak
   const EncodedMessage next{MessageKind::kRemoteReply, "next"};
   const EncodedMessage other{MessageKind::kSqlReport, "other"};
   for (const EncodedMessage& each : {large, next, other}) link.push(each);
-  peer_detail::Assembly assembly(4 << 20);
+  peer_detail::FrameAssembler assembly(4 << 20);
   std::vector<EncodedMessage> received;
   for (std::size_t size_bytes = 0; const std::optional<Frame> frame = link.take(size_bytes);) {
     std::string bytes;
@@ -80,13 +80,14 @@ TEST_CASE("the queue of published messages is bounded, and empty after a broken 
           "[published]") {
   PeerLink link({.max_published = 3, .max_published_size_bytes = 1'000}, 1);
   link.up(0);
-  CHECK(link.push(message(std::string(2'000, 'x'))) == PeerLink::Pushed::kQueued);  // of any size
-  CHECK(link.push(message("a")) == PeerLink::Pushed::kLost);
+  CHECK(link.push(message(std::string(2'000, 'x'))) ==
+        PeerLink::PushResult::kQueued);  // of any size
+  CHECK(link.push(message("a")) == PeerLink::PushResult::kLost);
   CHECK(link.stats().dropped_published == 1);
   link.down(0);
   link.up(0);
-  for (int i = 0; i < 3; ++i) CHECK(link.push(message("a")) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(message("a")) == PeerLink::Pushed::kLost);
+  for (int i = 0; i < 3; ++i) CHECK(link.push(message("a")) == PeerLink::PushResult::kQueued);
+  CHECK(link.push(message("a")) == PeerLink::PushResult::kLost);
   std::size_t size_bytes = 0;
   const std::optional<Frame> frame = link.take(size_bytes);
   REQUIRE(frame);

@@ -187,7 +187,7 @@ class Receiver final : public Recorder {
       changed_.notify_all();
     }
     if (reply) return answer({*reply, nullptr});
-    answer({{Status::kGoOn, "", "", {}, 0}, writer(group)});
+    answer({{Status::kContinue, "", "", {}, 0}, writer(group)});
   }
   void on_snapshot_received(GroupId, std::shared_ptr<SnapshotWriter>,
                             std::function<void(SnapshotReply)> done) override {
@@ -342,7 +342,7 @@ TEST_CASE("a refusal and an error of the reader reach the sender in words") {
           "sending a snapshot to the node at " + nodes.to.addr() + " failed: your term is old");
   }
   SECTION("go on, but no writer") {
-    nodes.to.events.answer_with({Status::kGoOn, "", "", {}, 0});
+    nodes.to.events.answer_with({Status::kContinue, "", "", {}, 0});
     nodes.send(std::make_shared<MemoryReader>(rows_of(1, 10)));
     REQUIRE(nodes.ends.wait());
     CHECK(nodes.ends.error().find("can't store") != std::string::npos);

@@ -26,7 +26,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
-  void wants_attention(std::uint64_t) override { attention = true; }
+  void schedule_connection(std::uint64_t) override { attention = true; }
 
   MemoryStore db;
   FixedServer fixed_server;

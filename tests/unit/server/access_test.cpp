@@ -29,21 +29,21 @@ using Words = std::vector<std::string_view>;
 // ---- Passwords ----------------------------------------------------------------------------------
 
 TEST_CASE("a secret is itself and nothing else", "[access]") {
-  CHECK(same_secret("s3cret", "s3cret"));
+  CHECK(constant_time_equals("s3cret", "s3cret"));
   for (const char* other : {"", "s", "s3cre", "s3crets", "S3cret", "s3creT", "s3crets3cret"}) {
     INFO(other);
-    CHECK_FALSE(same_secret(other, "s3cret"));
+    CHECK_FALSE(constant_time_equals(other, "s3cret"));
   }
-  CHECK(same_secret("", ""));
-  CHECK_FALSE(same_secret("x", ""));
-  CHECK_FALSE(same_secret(std::string_view("\0", 1), ""));
-  CHECK_FALSE(same_secret(std::string_view("s3cret\0", 7), "s3cret"));
+  CHECK(constant_time_equals("", ""));
+  CHECK_FALSE(constant_time_equals("x", ""));
+  CHECK_FALSE(constant_time_equals(std::string_view("\0", 1), ""));
+  CHECK_FALSE(constant_time_equals(std::string_view("s3cret\0", 7), "s3cret"));
   const std::string long_secret(10'000, 'x');
-  CHECK(same_secret(long_secret, long_secret));
-  CHECK_FALSE(same_secret(long_secret + "x", long_secret));
+  CHECK(constant_time_equals(long_secret, long_secret));
+  CHECK_FALSE(constant_time_equals(long_secret + "x", long_secret));
   // Of the same bytes again and again, each stands for one of the secret.
-  CHECK_FALSE(same_secret("abab", "ab"));
-  CHECK_FALSE(same_secret("ab", "abab"));
+  CHECK_FALSE(constant_time_equals("abab", "ab"));
+  CHECK_FALSE(constant_time_equals("ab", "abab"));
 }
 
 TEST_CASE("default is the only user; if no password is set, any password is accepted", "[access]") {
@@ -76,11 +76,11 @@ TEST_CASE("protected mode refuses clients on other machines while no password is
 }
 
 TEST_CASE("a host can't be dressed up as this machine", "[access]") {
-  CHECK_FALSE(comes_from_here("128.127.0.1:1", "127.0.0.1:2"));
-  CHECK_FALSE(comes_from_here("[::11]:1", "[::1]:2"));
-  CHECK_FALSE(comes_from_here("[::ffff:10.0.0.2]:1", "127.0.0.1:2"));
-  CHECK(comes_from_here("[::ffff:127.0.0.1]:1", "127.0.0.1:2"));
-  CHECK_FALSE(comes_from_here("[fe80::1%eth0]:1", "[::1]:2"));
+  CHECK_FALSE(is_local_client("128.127.0.1:1", "127.0.0.1:2"));
+  CHECK_FALSE(is_local_client("[::11]:1", "[::1]:2"));
+  CHECK_FALSE(is_local_client("[::ffff:10.0.0.2]:1", "127.0.0.1:2"));
+  CHECK(is_local_client("[::ffff:127.0.0.1]:1", "127.0.0.1:2"));
+  CHECK_FALSE(is_local_client("[fe80::1%eth0]:1", "[::1]:2"));
 }
 
 // ---- Pauses -------------------------------------------------------------------------------------
@@ -252,10 +252,10 @@ TEST_CASE("every setting that may change is a key, and takes Redis' name or its 
     REQUIRE(config::find_key(setting.path) != nullptr);
     CHECK(find_live_setting(setting.path) == &setting);
     CHECK(find_live_setting(setting.name) == &setting);
-    const std::string shown = show_live(setting, Config{});
+    const std::string shown = show_live_setting(setting, Config{});
     Config config;
-    CHECK_FALSE(change_live(config, Words{setting.name, shown}));
-    CHECK(show_live(setting, config) == shown);
+    CHECK_FALSE(change_live_settings(config, Words{setting.name, shown}));
+    CHECK(show_live_setting(setting, config) == shown);
   }
   CHECK(find_live_setting("TIMEOUT") != nullptr);
   CHECK(find_live_setting("port") == nullptr);
@@ -269,7 +269,7 @@ TEST_CASE("every setting of CONFIG GET can be set, or is refused because it can'
     INFO(name);
     CHECK(told.insert(name).second);
     if (find_live_setting(name) != nullptr) continue;
-    const auto problem = change_live(config, Words{name, value});
+    const auto problem = change_live_settings(config, Words{name, value});
     REQUIRE(problem);
     CHECK_THAT(*problem, EndsWith("can't set immutable config"));
   }
@@ -287,7 +287,7 @@ TEST_CASE("reloading a configuration changes only the settings that differ in it
   now.client.slowlog_max_entries = 6;
   now.log.level = LogLevel::kDebug;
   now.node.threads = at_start.node.threads + 1;
-  const ReadAgain read = read_again(at_start, at_start, now, live);
+  const ReloadResult read = merge_reloaded(at_start, at_start, now, live);
   CHECK(read.live.client.timeout == 77);
   CHECK(read.live.client.slowlog_max_entries == 6);
   CHECK(read.live.log.level == LogLevel::kDebug);
@@ -295,7 +295,7 @@ TEST_CASE("reloading a configuration changes only the settings that differ in it
   CHECK(read.changed.size() == 2);
   REQUIRE(read.need_restart.size() == 1);
   CHECK(read.need_restart.front()->path == "node.threads");
-  const ReadAgain again = read_again(at_start, now, now, read.live);
+  const ReloadResult again = merge_reloaded(at_start, now, now, read.live);
   CHECK(again.changed.empty());
   CHECK(again.need_restart.size() == 1);
 }
@@ -331,14 +331,15 @@ TEST_CASE("statistics start again where CONFIG RESETSTAT is asked for, the peak 
 
 TEST_CASE("settings change together", "[access]") {
   Config config;
-  CHECK_FALSE(change_live(config, Words{"timeout", "60", "requirepass", "a b", "PROTECTED-MODE",
-                                        "No", "slowlog-log-slower-than", "-1"}));
+  CHECK_FALSE(
+      change_live_settings(config, Words{"timeout", "60", "requirepass", "a b", "PROTECTED-MODE",
+                                         "No", "slowlog-log-slower-than", "-1"}));
   CHECK(config.client.timeout == 60);
   CHECK(config.client.requirepass == "a b");
   CHECK_FALSE(config.client.protected_mode);
   CHECK(config.client.slowlog_slower_than_us == -1);
-  CHECK(show_live(*find_live_setting("protected-mode"), config) == "no");
-  CHECK_FALSE(change_live(config, Words{"requirepass", ""}));
+  CHECK(show_live_setting(*find_live_setting("protected-mode"), config) == "no");
+  CHECK_FALSE(change_live_settings(config, Words{"requirepass", ""}));
   CHECK(config.client.requirepass.empty());
 }
 
@@ -346,31 +347,32 @@ TEST_CASE("limits on the memory of clients are set and shown as in Redis", "[acc
   Config config;
   config.storage.memory_mb = 1000;
   const auto shown = [&](std::string_view name) {
-    return show_live(*find_live_setting(name), config);
+    return show_live_setting(*find_live_setting(name), config);
   };
   CHECK(shown("maxmemory-clients") == std::to_string(memory_shares(1000).clients_mb << 20));
   CHECK(shown("client-output-buffer-limit") == "normal 268435456 0 0 pubsub 33554432 8388608 60");
-  CHECK_FALSE(change_live(config, Words{"maxmemory-clients", "50%", "client-output-buffer-limit",
-                                        "normal 1gb 32MB 60"}));
+  CHECK_FALSE(change_live_settings(
+      config,
+      Words{"maxmemory-clients", "50%", "client-output-buffer-limit", "normal 1gb 32MB 60"}));
   CHECK(max_client_memory_bytes(config) == 500ULL << 20);
   CHECK(shown("maxmemory-clients") == "50%");
   CHECK(shown("client-output-buffer-limit") ==
         "normal 1073741824 33554432 60 pubsub 33554432 8388608 60");
   // One request has to fit.
-  CHECK_FALSE(change_live(config, Words{"maxmemory-clients", "1"}));
+  CHECK_FALSE(change_live_settings(config, Words{"maxmemory-clients", "1"}));
   CHECK(max_client_memory_bytes(config) == 3 * config.limits.max_request_size_bytes);
-  CHECK_FALSE(change_live(
+  CHECK_FALSE(change_live_settings(
       config, Words{"maxmemory-clients", "0", "client-output-buffer-limit", "normal 0 0 0"}));
   CHECK(max_client_memory_bytes(config) == 0);
   CHECK(output_limits(config).normal.hard_bytes == 0);
   CHECK(output_limits(config).pubsub.hard_bytes == 32U << 20);  // it was not named
-  CHECK_FALSE(change_live(config, Words{"client-output-buffer-limit", "pubsub 1mb 0 0"}));
+  CHECK_FALSE(change_live_settings(config, Words{"client-output-buffer-limit", "pubsub 1mb 0 0"}));
   CHECK(shown("client-output-buffer-limit") == "normal 0 0 0 pubsub 1048576 0 0");
   for (const char* wrong : {"x", "-1", "101%", "1tb", "99999999999999999999"}) {
-    CHECK(change_live(config, Words{"maxmemory-clients", wrong}));
+    CHECK(change_live_settings(config, Words{"maxmemory-clients", wrong}));
   }
   for (const char* wrong : {"normal 0 0", "normal 0 0 0 0", "slave 0 0 0", "normal 1 2 x", ""}) {
-    CHECK(change_live(config, Words{"client-output-buffer-limit", wrong}));
+    CHECK(change_live_settings(config, Words{"client-output-buffer-limit", wrong}));
   }
 }
 
@@ -378,7 +380,7 @@ TEST_CASE("limits on the memory of clients are set and shown as in Redis", "[acc
 TEST_CASE("a wrong CONFIG SET gets the error of Redis and changes nothing", "[access]") {
   const auto refusal = [](const Words& words) {
     Config config;
-    const auto text = change_live(config, words);
+    const auto text = change_live_settings(config, words);
     CHECK(config == Config{});
     return text.value_or("changed");
   };
@@ -412,7 +414,7 @@ TEST_CASE("a request that is answered later is logged as one that is answered at
   const std::string longer(129, 'x');
   for (const Words& args : {Words{"ping"}, Words{"set", "", longer}, Words(32, "k"),
                             Words(40, longer), Words{"acl", "setuser", "ann", ">secret"}}) {
-    CHECK(KeptArguments(args).logged() == logged_arguments(args));
+    CHECK(SavedArguments(args).logged() == logged_arguments(args));
   }
 }
 

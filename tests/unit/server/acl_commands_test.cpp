@@ -27,7 +27,7 @@ class Node final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
-  void wants_attention(std::uint64_t) override {}
+  void schedule_connection(std::uint64_t) override {}
   void renew_users() override;
 
   tests::MachineStore db;
@@ -40,7 +40,7 @@ Session session_of(Node& node) {
   Session session;
   session.id = node.clients.size() + 1;
   session.address = "10.0.0.9:" + std::to_string(50'000 + session.id);
-  connection_commands::begin_as_default(session, node.server.access);
+  connection_commands::reset_to_default_user(session, node.server.access);
   return session;
 }
 
@@ -148,11 +148,11 @@ TEST_CASE("a client does not become another user with the same name", "[acl]") {
   const auto own = parse_acl_file("user alice on >own +get ~*", all_commands());
   REQUIRE(own);
   admin.ask("ACL SETUSER alice on >pw +@all ~*");
-  node.server.access.users.set_own(*own, all_commands());
+  node.server.access.users.set_acl_file_users(*own, all_commands());
   CHECK(client.ask("AUTH alice own") == "+OK\r\n");
   client.connection.renew_permissions();
   CHECK_FALSE(client.connection.closing());
-  node.server.access.users.set_own({}, all_commands());
+  node.server.access.users.set_acl_file_users({}, all_commands());
   client.connection.renew_permissions();
   CHECK(client.connection.closing());
 }
@@ -195,8 +195,9 @@ TEST_CASE("the log contains no password", "[acl]") {
   for (const auto& [key, value] : node.db.map.bytes) CHECK(value.find("s3cret") == value.npos);
   std::vector<std::string> arguments;
   const std::vector<std::string_view> args = {"acl", "setuser", "alice", ">s3cret", "<other"};
-  REQUIRE(acl_commands::change_of_users(args, node.server.access.users, all_commands(), arguments)
-              .empty());
+  REQUIRE(
+      acl_commands::prepare_user_change(args, node.server.access.users, all_commands(), arguments)
+          .empty());
   for (const std::string& argument : arguments) {
     CHECK((argument.find("s3cret") == argument.npos && argument.find("other") == argument.npos));
   }
@@ -321,7 +322,7 @@ TEST_CASE("requests of newcomers wait if the node will know its users soon", "[a
   CHECK(client.connection.is_paused());
   access.awaits_users = false;
   access.users.end_waiting();
-  client.connection.users_known();
+  client.connection.on_users_loaded();
   client.connection.pause_changed();
   CHECK(client.ask("PING") == "$-1\r\n+PONG\r\n");
 }
@@ -341,7 +342,7 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
     changed.users.emplace("default", user);
     access.users.apply(changed, all_commands());
     access.users.end_waiting();
-    client.connection.users_known();
+    client.connection.on_users_loaded();
     const std::string reply = client.ask("DBSIZE");
     node.clients.clear();
     node.server.sessions.clear();
@@ -447,7 +448,7 @@ TEST_CASE("users of client.acl_file win over those of the cluster", "[acl]") {
   const auto users = parse_acl_file(
       "# comment\n\nuser alice on >own (+set ~a) +get\r\nuser bob off\n", all_commands());
   REQUIRE(users);
-  node.server.access.users.set_own(*users, all_commands());
+  node.server.access.users.set_acl_file_users(*users, all_commands());
   CHECK_THAT(client.ask("AUTH alice pw"), StartsWith("-WRONGPASS"));
   CHECK(client.ask("ACL USERS") == "*3\r\n" + bulk("alice") + bulk("bob") + bulk("default"));
   CHECK_THAT(client.ask("ACL SETUSER alice off"),

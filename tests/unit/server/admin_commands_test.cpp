@@ -57,7 +57,7 @@ ClusterStatus five_nodes() {
   cluster.members[0].is_self = true;
   cluster.members[0].status = NodeStatus{false, "0.2.0", {group(1, Role::kFollower, 3, 99, 98)}};
   cluster.members[1].status = NodeStatus{false, "0.2.0", {group(1, Role::kLeader, 3, 100, 100)}};
-  cluster.members[1].heard_ms_ago = 40;
+  cluster.members[1].status_age_ms = 40;
   cluster.members[2].status = NodeStatus{false, "0.1.0", {group(1, Role::kLeader, 2, 140, 60)}};
   cluster.members[3].status = NodeStatus{false, "0.2.0", {group(1, Role::kFollower, 3, 20, 20)}};
   return cluster;

@@ -22,7 +22,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
-  void wants_attention(std::uint64_t) override {}
+  void schedule_connection(std::uint64_t) override {}
   [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked; }
 
   tests::MachineStore db;
@@ -262,7 +262,7 @@ TEST_CASE("clients that wait for each other's element keep waiting during an ele
   CHECK(node.ask(1, "BRPOPLPUSH p q 0").empty());
   CHECK(node.ask(2, "BRPOPLPUSH q p 0").empty());
   node.host.db.refusal = Refusal::kNoQuorum;
-  node.host.blocked.expect(0, "p");
+  node.host.blocked.expect_elements(0, "p");
   CHECK(node.host.blocked.count() == 2);
 }
 

@@ -134,7 +134,7 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
                               command->name == "swapdb" || command->name.starts_with("flush") ||
                               command->name.starts_with("script|") || is_about_functions;
     const bool names_shard_channels = command->keys.access == "not_key";
-    const bool touches_keys = command->is_about_keys() || names_shard_channels;
+    const bool touches_keys = command->accesses_keys() || names_shard_channels;
     const bool has_keys =
         command->keys.first != 0 || command->keys.count_at != 0 || command->keys.streams_at != 0;
     CHECK(has_keys == (touches_keys && !is_about_all));

@@ -31,7 +31,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
-  void wants_attention(std::uint64_t) override { attention = true; }
+  void schedule_connection(std::uint64_t) override { attention = true; }
   [[nodiscard]] bool has_memory() const override { return memory_is_there; }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return longest_reply; }
 
@@ -118,10 +118,10 @@ TEST_CASE("writes that may be slow are pipelined only while they turn out to be 
   const auto answer = [&](bool was_slow) {
     client.db.apply_next({Outcome::Kind::kReply, 0, ":0\r\n", was_slow});
     client.turn();
-    return client.connection.begun() - client.connection.answered();
+    return client.connection.requests_begun() - client.connection.answered();
   };
   for (int i = 0; i < 10; ++i) client.send("SUNIONSTORE a b c\r\n");
-  CHECK(client.connection.begun() == 1);
+  CHECK(client.connection.requests_begun() == 1);
   CHECK(answer(false) == 2);
   CHECK(answer(false) == 3);
   CHECK(answer(true) == 2);
@@ -340,7 +340,7 @@ TEST_CASE("a write that failed is nothing that later reads wait for", "[connecti
 TEST_CASE("an unknown outcome ends the connection after the replies before it, if it is set so",
           "[connection]") {
   Session session = Client::session_of(7);
-  session.ends_when_unknown = true;
+  session.closes_on_unknown_outcome = true;
   const Refusal refusal = GENERATE(Refusal::kUnknown, Refusal::kTimeout, Refusal::kNoQuorum);
   const bool is_unknown = refusal != Refusal::kNoQuorum;
   Client client(session);
@@ -559,7 +559,7 @@ TEST_CASE("a transaction is limited by what it uses, not by what it could use", 
   CHECK(client.db.proposed.size() == 1);
   client.db.apply_next({Outcome::Kind::kTooLarge, 0, {}});
   CHECK_THAT(client.got(),
-             EndsWith("\r\n-" + kv::undone_text(Outcome::kOutOfMemory, nullptr, {}) + "\r\n"));
+             EndsWith("\r\n-" + kv::limit_error_text(Outcome::kOutOfMemory, nullptr, {}) + "\r\n"));
 }
 
 TEST_CASE("after a WATCH that failed, EXEC does nothing", "[connection]") {
@@ -841,7 +841,7 @@ TEST_CASE("a node that stops refuses at once, and hangs up on clients that can't
   const std::string request = GENERATE("INCR k", "GET k", "MULTI\r\nINCR k\r\nEXEC");
   const bool asks = GENERATE(false, true);
   Session session = Client::session_of(7);
-  session.ends_when_unknown = true;
+  session.closes_on_unknown_outcome = true;
   Client client(session);
   client.db.forwards_what_is_not_redirected = true;
   client.db.has_lease = false;
@@ -990,7 +990,7 @@ TEST_CASE("where large values are allowed, small replies make room for more read
 
 TEST_CASE("the room for a value grows at once, and shrinks slowly to a 32nd of the limit",
           "[connection]") {
-  ValueRoom large(16 << 20);
+  ValueSizeEstimate large(16 << 20);
   CHECK(large.bytes() == 16 << 20);
   large.learn(5, 1);
   CHECK(large.bytes() == 8 << 20);
@@ -998,7 +998,7 @@ TEST_CASE("the room for a value grows at once, and shrinks slowly to a 32nd of t
   CHECK(large.bytes() == 512 << 10);
   large.learn(30 << 20, 3);
   CHECK(large.bytes() == 10 << 20);
-  ValueRoom usual(65'536);
+  ValueSizeEstimate usual(65'536);
   usual.learn(5, 1);
   CHECK(usual.bytes() == 65'536);
 }

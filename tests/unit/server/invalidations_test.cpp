@@ -85,7 +85,7 @@ class Node final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return server; }
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-  void wants_attention(std::uint64_t /*connection_id*/) override {}
+  void schedule_connection(std::uint64_t /*connection_id*/) override {}
   [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked_; }
 
   tests::MachineStore db;
@@ -232,7 +232,7 @@ TEST_CASE("a key that has changed while its script ran must not be cached", "[tr
   ChangedKeys changed;
   changed.add("changed", Index{1});
   tracked.forget(changed, [](const auto&, const auto&) {});
-  tracked.remember_read(1, std::vector<std::string>{"changed", "same"}, before);
+  tracked.remember_script_reads(1, std::vector<std::string>{"changed", "same"}, before);
   CHECK(tracked.key_count() == 1);
   CHECK(tracked.uncacheable.at(0).second == "changed");
 }

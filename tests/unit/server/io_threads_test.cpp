@@ -126,13 +126,13 @@ TEST_CASE("bytes travel from the client to the event loop and back", "[io_thread
   Tcp::socket peer(caller.io);
   const ClientPtr client = caller.accept(peer);
   caller.read(client);
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   asio::write(peer, asio::buffer(std::string_view("ping")));
   const SocketEvent read = caller.next_event();
   CHECK(read.what == What::kRead);
   CHECK(consumed(read) == "ping");
   caller.write(client, "pong");
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   const SocketEvent written = caller.next_event();
   CHECK(written.what == What::kWritten);
   CHECK_FALSE(written.error);
@@ -147,7 +147,7 @@ TEST_CASE("tasks start with hand_over(), and in their order", "[io_threads]") {
   caller.write(client, "reply");
   caller.read(client);
   CHECK(peer.available() == 0);
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   CHECK(caller.next_event().what == What::kWritten);
   CHECK(consumed(caller.next_event()) == "request");
   CHECK(received(peer, 5) == "reply");
@@ -162,7 +162,7 @@ TEST_CASE("a write to a client that does not read waits, while others are served
   caller.write(slow, std::string(kMuch, 'x'));
   for (int i = 0; i < 100; ++i) {
     caller.write(quick, "reply");
-    caller.loop().hand_over();
+    caller.loop().submit_tasks();
     CHECK(caller.next_event().client == quick);
   }
   CHECK(received(silent, kMuch) == std::string(kMuch, 'x'));
@@ -180,7 +180,7 @@ TEST_CASE("closing a client ends its read and its write, and the thread releases
   caller.read(client);
   caller.write(client, std::string(kMuch, 'x'));
   caller.loop().close(client);
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   std::map<What, bool> failed;
   for (int i = 0; i < 3; ++i) {
     const SocketEvent event = caller.next_event();
@@ -202,11 +202,11 @@ TEST_CASE(
   asio::write(peer, asio::buffer(std::string_view("last")));
   peer.shutdown(Tcp::socket::shutdown_send);
   caller.read(client);
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   CHECK(consumed(caller.next_event()) == "last");
   caller.write(client, "reply");
   caller.read(client);
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   CHECK_FALSE(caller.next_event().error);
   CHECK(caller.next_event().error == asio::error::eof);
   CHECK(received(peer, 5) == "reply");
@@ -219,7 +219,7 @@ TEST_CASE("a write to a disconnected client ends with an error", "[io_threads]")
   peer.set_option(Tcp::socket::linger(true, 0));
   peer.close();
   caller.write(client, std::string(kMuch, 'x'));
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   CHECK(caller.next_event().error);
 }
 
@@ -250,7 +250,7 @@ TEST_CASE("over three threads, every client gets its own bytes back in order", "
     loop_of[client] = i % kLoops;
     caller.read(client, i % kLoops);
   }
-  for (std::size_t i = 0; i < kLoops; ++i) caller.loop(i).hand_over();
+  for (std::size_t i = 0; i < kLoops; ++i) caller.loop(i).submit_tasks();
   std::vector<std::string> wanted(kClients);
   std::vector<std::string> got(kClients);
   std::vector<std::thread> threads;
@@ -278,7 +278,7 @@ TEST_CASE("over three threads, every client gets its own bytes back in order", "
     } else {
       caller.write(event.client, consumed(event), loop);
     }
-    caller.loop(loop).hand_over();
+    caller.loop(loop).submit_tasks();
   }
   for (std::thread& thread : threads) thread.join();
   for (std::size_t i = 0; i < kClients; ++i) CHECK(got[i] == wanted[i]);
@@ -327,7 +327,7 @@ TEST_CASE("after finish(), a client has received everything and may still send",
   caller.write(client, "last words");
   caller.loop().finish(client);
   caller.read(client);
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   CHECK(caller.next_event().what == What::kWritten);
   asio::write(peer, asio::buffer(std::string_view("more")));
   CHECK(consumed(caller.next_event()) == "more");
@@ -358,7 +358,7 @@ TEST_CASE("the memory of a large reply is freed once it is sent", "[io_threads]"
   Tcp::socket peer(caller.io);
   const ClientPtr client = caller.accept(peer);
   caller.write(client, std::string(kMuch, 'x'));
-  caller.loop().hand_over();
+  caller.loop().submit_tasks();
   CHECK(received(peer, kMuch) == std::string(kMuch, 'x'));
   CHECK(caller.next_event().what == What::kWritten);
   CHECK(client->sending.capacity() < kMuch / 100);

@@ -23,7 +23,7 @@ struct Server {
   }
   [[nodiscard]] int finish() {
     int turns = 0;
-    for (; backlog.is_busy(); ++turns) backlog.next_turn();
+    for (; backlog.is_busy(); ++turns) backlog.next_iteration();
     return turns;
   }
 

@@ -66,7 +66,7 @@ class Node final : public ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return server; }
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-  void wants_attention(std::uint64_t /*connection_id*/) override {}
+  void schedule_connection(std::uint64_t /*connection_id*/) override {}
 
   MemoryStore db;
   FixedServer server;

@@ -44,7 +44,7 @@ TEST_CASE("messages follow the confirmation of their subscription", "[replies]")
   Queue queue;
   QueuedReply& slow = add(queue, "slow ");
   QueuedReply& confirmation = add(queue, "subscribed ");
-  queue.precedes_messages(confirmation);
+  queue.order_before_messages(confirmation);
   queue.complete(confirmation);
   QueuedReply& later = add(queue, "later ");
   queue.add_message(text_of("one "));
@@ -64,7 +64,7 @@ TEST_CASE("short messages are sent together, and long ones without a copy", "[re
   Queue queue;
   queue.direct_output() = "reply ";
   queue.add_message(text_of("short "));
-  const SharedText large = text_of(std::string(Queue::kCopiedSizeBytes + 1, 'x'));
+  const SharedText large = text_of(std::string(Queue::kMaxCopiedBytes + 1, 'x'));
   queue.add_message(large);
   queue.add_message(text_of("a "));
   queue.add_message(text_of("b "));
@@ -87,11 +87,11 @@ TEST_CASE("messages for a slow client cost it no memory but a reference", "[repl
   for (std::size_t i = 0; i < kMessages; ++i) queue.add_message(message);
   CHECK(queue.output_bytes() >= kMessages * message->size());
   CHECK(queue.memory_bytes() < kMessages * message->size() / 5);
-  CHECK(queue.output_bytes() - queue.shared_bytes() < 3 * Queue::kCopiedSizeBytes);
+  CHECK(queue.output_bytes() - queue.shared_bytes() < 3 * Queue::kMaxCopiedBytes);
   std::size_t sent_bytes = 0;
   for (std::string block; !queue.output().empty(); sent_bytes += block.size()) {
     queue.take_output(block);
-    CHECK(block.size() <= Queue::kCopiedSizeBytes);
+    CHECK(block.size() <= Queue::kMaxCopiedBytes);
   }
   CHECK(sent_bytes == kMessages * message->size());
   CHECK(message.use_count() == 1);
@@ -99,10 +99,10 @@ TEST_CASE("messages for a slow client cost it no memory but a reference", "[repl
 
 TEST_CASE("a client that has gone holds no messages", "[replies]") {
   Queue queue;
-  const SharedText message = text_of(std::string(Queue::kCopiedSizeBytes + 1, 'x'));
+  const SharedText message = text_of(std::string(Queue::kMaxCopiedBytes + 1, 'x'));
   queue.add_message(message);
   QueuedReply& confirmation = add(queue, "subscribed ");
-  queue.precedes_messages(confirmation);
+  queue.order_before_messages(confirmation);
   queue.add_message(message);
   queue.discard();
   queue.add_message(message);

@@ -192,9 +192,9 @@ TEST_CASE("a peer that does not answer delays the trace of a write, but not fore
                    .index = Index{9}},
                   node.time.us);
   node.traces.complete(node.time.us);
-  node.traces.complete(node.time.us + RequestTraces::kPatienceUs - 1);
+  node.traces.complete(node.time.us + RequestTraces::kPeerTimeoutUs - 1);
   CHECK(node.traces.has_pending());
-  node.traces.complete(node.time.us + RequestTraces::kPatienceUs);
+  node.traces.complete(node.time.us + RequestTraces::kPeerTimeoutUs);
   CHECK_FALSE(node.traces.has_pending());
   CHECK(node.traces.recent().size() == 1);
 }

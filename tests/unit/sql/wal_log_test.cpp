@@ -15,12 +15,12 @@ constexpr Token kSecond = 22;
 // Pieces 0 and 1 have the WAL from 100 to 120.
 WalLog two_pieces() {
   WalLog log;
-  log.add({0, kFirst, 1, 100, std::string(10, 'a'), Beginning{{kDatabase}}});
+  log.add({0, kFirst, 1, 100, std::string(10, 'a'), TimelineStart{{kDatabase}}});
   log.add({1, kFirst, 1, 110, std::string(10, 'b')});
   log.is_established = true;
   return log;
 }
-Piece fork_at(Lsn offset) { return {2, kSecond, 2, offset, "c", Beginning{{kDatabase}, 1}}; }
+Piece fork_at(Lsn offset) { return {2, kSecond, 2, offset, "c", TimelineStart{{kDatabase}, 1}}; }
 
 TEST_CASE("a piece counts only if it continues the log exactly", "[sql]") {
   const WalLog log = two_pieces();
@@ -41,7 +41,7 @@ TEST_CASE("after a fork, the WAL of the old primary does not count", "[sql]") {
 
 TEST_CASE("no new database replaces one that clients have used", "[sql]") {
   WalLog log = two_pieces();
-  const Piece other{2, kSecond, 1, 100, "c", Beginning{{kDatabase + 1}}};
+  const Piece other{2, kSecond, 1, 100, "c", TimelineStart{{kDatabase + 1}}};
   CHECK_FALSE(log.accepts(other));
   log.is_established = false;
   CHECK(log.accepts(other));

@@ -34,7 +34,7 @@ TEST_CASE("scans of a batch find the right rows, and pass deleted ones only once
       };
     };
     (void)scans.scan(from, to, into(seen));
-    (void)tests::ScannedMap(now).scan_parts(from, to, into(expected));
+    (void)tests::ScannedMap(now).scan_with_skips(from, to, into(expected));
     REQUIRE(seen == expected);
   }
   CHECK(disk.visited < 3 * before.bytes.size());

@@ -99,7 +99,7 @@ TEST_CASE("no step exceeds its limit, although tombstones overlap all of the dat
   }
   CHECK(rows.picker(kLimitBytes).level_0_tables() < 3);
   rows.write(0, 3000, 0);
-  const FullCompaction full = rows.picker(kLimitBytes).begin_full();
+  const FullCompaction full = rows.picker(kLimitBytes).begin_full_compaction();
   while (const auto step = rows.picker(kLimitBytes).next_step(full)) run(*step);
   CHECK(rows.estimate().table_bytes < 1'100'000);
   CHECK(rows.estimate().tombstones == 0);
@@ -158,7 +158,7 @@ TEST_CASE("clients can't use the space that a running compaction needs", "[store
   DiskSpace space(*rows.env, "/data", 300 * kMb);
   rows.disk.set_free_space(1100 * kMb);
   space.measure();
-  REQUIRE(space.compaction_bytes() == 300 * kMb);
+  REQUIRE(space.max_compaction_bytes() == 300 * kMb);
   space.set_compaction(300 * kMb);
   space.add_compaction_output(250 * kMb);
   rows.disk.set_free_space(250 * kMb);
@@ -245,7 +245,7 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
   Rows rows;
   PageSweeper sweeper;
   for (std::uint64_t number = 0; number < 200; ++number) {
-    for (std::uint64_t page = 0; page < (number == 0 ? 5 * kSweptRows : 1); ++page) {
+    for (std::uint64_t page = 0; page < (number == 0 ? 5 * kMaxRowsPerSweep : 1); ++page) {
       std::string row = collections::collection_key(collections::kPagePrefix, {7, 0, number});
       collections::append_page(row, page);
       rows.put(row, "page");
@@ -255,7 +255,7 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
     rows.put(garbage, "1");
     RowTable written;
     if (number != 0) written.put(garbage, "1");  // the first one is from before a restart
-    sweeper.note(*rows.group().data.now(), written);
+    sweeper.note_garbage_rows(*rows.group().data.now(), written);
     while (sweeper.has_work()) REQUIRE(sweeper.sweep(rows.database, *rows.group().data.now()).ok());
   }
   CHECK(rows.skipped_rows() < 1'000);

@@ -49,7 +49,7 @@ std::string page_row(std::uint32_t number) {
 bool removes(const DeadDatabases& databases, std::string_view row) {
   std::string value;
   std::string skip_until;
-  return store_detail::DeadRows(databases.numbers())
+  return store_detail::DeadRowsFilter(databases.numbers())
              .FilterV2(0, {row.data(), row.size()}, rocksdb::CompactionFilter::ValueType::kValue,
                        {}, &value, &skip_until) == rocksdb::CompactionFilter::Decision::kRemove;
 }
@@ -58,24 +58,24 @@ bool removes(const DeadDatabases& databases, std::string_view row) {
 
 TEST_CASE("a row names the number of its database, or belongs to none", "[store]") {
   for (const std::uint32_t number : {0U, 1U, 70'000U}) {
-    CHECK(store_detail::number_of_row(value_row(number)) == number);
-    CHECK(store_detail::number_of_row(index_row(number)) == number);
+    CHECK(store_detail::database_number_of_row(value_row(number)) == number);
+    CHECK(store_detail::database_number_of_row(index_row(number)) == number);
   }
-  CHECK_FALSE(store_detail::number_of_row(kDataStateKey));
-  CHECK_FALSE(store_detail::number_of_row(std::string(1, kRemovalPrefix) + "ab"));
-  CHECK_FALSE(store_detail::number_of_row("\x7f a kind of row that comes later"));
-  CHECK_FALSE(store_detail::number_of_row("\x11short"));
-  CHECK_FALSE(store_detail::number_of_row(""));
+  CHECK_FALSE(store_detail::database_number_of_row(kDataStateKey));
+  CHECK_FALSE(store_detail::database_number_of_row(std::string(1, kRemovalPrefix) + "ab"));
+  CHECK_FALSE(store_detail::database_number_of_row("\x7f a kind of row that comes later"));
+  CHECK_FALSE(store_detail::database_number_of_row("\x11short"));
+  CHECK_FALSE(store_detail::database_number_of_row(""));
 }
 
 TEST_CASE("compactions remove the rows of a database that was emptied, and no others", "[store]") {
   DeadDatabases databases;
-  CHECK_FALSE(databases.numbers().has_dead());
+  CHECK_FALSE(databases.numbers().has_dead_numbers());
   databases.note_durable(MachineState{});
-  CHECK_FALSE(databases.numbers().has_dead());
+  CHECK_FALSE(databases.numbers().has_dead_numbers());
   CHECK_FALSE(removes(databases, value_row(1)));
   databases.note_durable(emptied());
-  CHECK(databases.numbers().has_dead());
+  CHECK(databases.numbers().has_dead_numbers());
   CHECK(removes(databases, value_row(1)));
   CHECK(removes(databases, index_row(1)));
   for (const std::uint32_t number : {0U, 2U, kDatabases, kDatabases + 1, 70'000U}) {

@@ -77,7 +77,7 @@ TEST_CASE("a batch reads its changes first, then the buffer, newest table first,
   StoreBuffer buffer;
   const BufferedMap map(buffer, cache,
                         StoreMap());  // it has no family: nothing may be read from there
-  cache.wrote(rows);
+  cache.on_rows_written(rows);
 
   RowTable buffered;
   buffered.put(key(1), "frozen");

@@ -15,7 +15,7 @@ namespace {
 
 using namespace seshat::tests;  // NOLINT(google-build-using-namespace)
 
-constexpr std::uint32_t kPages = 3 * kSweptRows;
+constexpr std::uint32_t kPages = 3 * kMaxRowsPerSweep;
 
 // "make" writes the pages of a collection, "drop" leaves them to the sweep.
 class PageMachine final : public StateMachine {

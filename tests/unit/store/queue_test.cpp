@@ -35,13 +35,13 @@ TEST_CASE("what is added while the storage thread is busy is its next round, in 
   for (std::uint64_t id = 1; id <= 5; ++id) queue.add(log_write(id));
   queue.add(StoreQueue::Cut{nullptr, Index{7}});
   queue.add(NodeIdentity{});
-  CHECK_FALSE(queue.has_time());
+  CHECK_FALSE(queue.is_idle());
   const Round round = take(queue);
   REQUIRE(round.writes.size() == 5);
   for (std::uint64_t id = 1; id <= 5; ++id) CHECK(round.writes[id - 1].write.id == id);
   CHECK(round.cuts.size() == 1);
   CHECK(round.identity);
-  CHECK(queue.has_time());
+  CHECK(queue.is_idle());
 }
 
 TEST_CASE("a round takes some 8 MB of log writes, and the next one the rest", "[store]") {

@@ -56,7 +56,7 @@ struct TwoShards {
     Lookup lookup = Lookup::kFailed;
     read_disk(*store, shard, [&](const OrderedMap& map) {
       std::string row;
-      value_key(DatabaseStates::first_number(database), slot_of(key), key, row);
+      value_key(DatabaseStates::initial_number(database), slot_of(key), key, row);
       const auto found = [&](std::string_view, std::string_view) {
         return lookup = Lookup::kFound, false;
       };

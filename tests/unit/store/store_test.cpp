@@ -533,12 +533,12 @@ TEST_CASE("a large file that is done with leaves the disk a piece at a time", "[
 }
 
 TEST_CASE("where space is short, files go at once", "[store]") {
-  const auto files = store_detail::slow_deletion(*rocksdb::Env::Default());
-  store_detail::hurry_deletion(
+  const auto files = store_detail::make_throttled_file_manager(*rocksdb::Env::Default());
+  store_detail::adjust_deletion_rate(
       *files, DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/1ULL << 60));
   CHECK(files->GetDeleteRateBytesPerSecond() == 0);
-  store_detail::hurry_deletion(*files,
-                               DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/0));
+  store_detail::adjust_deletion_rate(*files,
+                                     DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/0));
   CHECK(files->GetDeleteRateBytesPerSecond() == store_detail::kDeletedPerSecondBytes);
 }
 
@@ -729,7 +729,7 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
     CHECK(map->scan(from, to, [&](std::string_view row, std::string_view record) {
       StoredValue value;
       const std::uint64_t key = std::stoull(std::string(row.substr(kValueKeyHeadBytes)));
-      is_right = is_right && decoded_value(record, value) == Lookup::kFound &&
+      is_right = is_right && decode_value_row(record, value) == Lookup::kFound &&
                  value.data == std::to_string(applied - (applied - key) % kKeys);
       ++rows;
       return true;

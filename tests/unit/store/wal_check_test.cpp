@@ -37,15 +37,15 @@ TEST_CASE("a replay ends at the first record that does not join the one before")
 
 TEST_CASE("a replay doesn't begin at a record that does not join the tables") {
   WalContinuity joins(WalContinuity::Mode::kReplay);
-  joins.follow(99);
+  joins.expect_start_after(99);
   CHECK(found(joins, 100) == Option::kContinueProcessing);
   CHECK_FALSE(joins.has_gap());
   WalContinuity overlaps(WalContinuity::Mode::kReplay);
-  overlaps.follow(99);
+  overlaps.expect_start_after(99);
   CHECK(found(overlaps, 90, 20) == Option::kContinueProcessing);
   CHECK(found(overlaps, 110) == Option::kContinueProcessing);
   WalContinuity gap(WalContinuity::Mode::kReplay);
-  gap.follow(99);
+  gap.expect_start_after(99);
   CHECK(found(gap, 101) == Option::kStopReplay);
   CHECK(found(gap, 102) == Option::kStopReplay);
   CHECK(gap.has_gap());

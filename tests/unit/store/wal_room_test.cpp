@@ -21,8 +21,8 @@ namespace {
 using tests::DiskOperation;
 using tests::MemoryDisk;
 
-constexpr std::size_t kRoom = wal_detail::kRoomSizeBytes;
-constexpr std::size_t kLargest = wal_detail::kLargestSizeBytes;
+constexpr std::size_t kRoom = wal_detail::kZeroFillBytes;
+constexpr std::size_t kLargest = wal_detail::kMaxZeroFilledAppendBytes;
 
 // A file of RocksDB's on a disk in memory, with whatever room it gets.
 struct Opened {
@@ -34,7 +34,7 @@ struct Opened {
 
   MemoryDisk disk;
   std::unique_ptr<rocksdb::Env> on_disk = disk.env();
-  std::unique_ptr<rocksdb::Env> env = env_with_wal_room(*on_disk);
+  std::unique_ptr<rocksdb::Env> env = env_with_wal_zero_fill(*on_disk);
   std::string path;
   std::unique_ptr<rocksdb::FSWritableFile> file;
 };
@@ -149,7 +149,7 @@ TEST_CASE("RocksDB finds its records in front of the room after a kill and a pow
   MemoryDisk disk;
   const auto write = [](MemoryDisk& on, int from, int to) {
     const auto on_disk = on.env();
-    const auto env = env_with_wal_room(*on_disk);
+    const auto env = env_with_wal_zero_fill(*on_disk);
     rocksdb::Options options;
     options.env = env.get();
     options.create_if_missing = true;

@@ -101,7 +101,7 @@ TEST_CASE("what is frozen is read until something newer is, or it is written", "
   CHECK(read(buffer, "a") == "2");
   CHECK(read(buffer, "b") == "1");
   CHECK_FALSE(buffer.freeze());  // the first is not written
-  buffer.written();
+  buffer.release_frozen();
   CHECK(read(buffer, "b") == "(below)");
   CHECK(read(buffer, "a") == "2");
   const auto next = buffer.freeze();
@@ -141,7 +141,7 @@ TEST_CASE("the memory of what was written serves what follows, until writes paus
     REQUIRE(frozen);
     const std::size_t capacity = frozen->rows->capacity();
     if (next > 0) merge(next);
-    buffer.written();
+    buffer.release_frozen();
     return capacity;
   };
   merge(1000);

@@ -37,11 +37,11 @@
 namespace seshat::cli::detail {
 
 // Runs `seshat import --follow`. Each step returns an Answer whose code selects the next step:
-// kDone follows the masters' writes, kUnderWay copies all keys, kNotReachable waits and then
+// kDone follows the masters' writes, kInProgress copies all keys, kNotReachable waits and then
 // retries the copy, and kRefused stops.
-class Follower {
+class ContinuousImport {
  public:
-  Follower(const Options& options, std::ostream& out, std::ostream& err)
+  ContinuousImport(const Options& options, std::ostream& out, std::ostream& err)
       : options_(options), out_(out), err_(err), source_(options), target_(options, err) {}
 
   // Copies all keys and then applies the source's writes until the import ends. Returns kDone if
@@ -51,29 +51,32 @@ class Follower {
     while (next.code != kRefused) {
       if (next.code == kNotReachable) {
         report("waiting", next.problem);
-        std::this_thread::sleep_for(kLongestWait);
+        std::this_thread::sleep_for(kMaxRetryDelay);
       }
-      if (next.code == kUnderWay && !next.problem.empty())
+      if (next.code == kInProgress && !next.problem.empty())
         err_ << "seshat: " << next.problem << "; copying all keys again\n";
       next = next.code == kDone ? follow() : copy();
     }
     if (!target_.take_conflict() && !was_replaced_) return next;
     if (const auto read = target_.read_marks(); !read) return refusal(read.error().text);
-    if (target_.marked() < target_.shards().size()) return {kDone};
-    if (std::ranges::any_of(target_.shards(),
-                            [](const auto& shard) { return shard.stored.starts_with("failed"); }))
+    if (target_.marked_shard_count() < target_.shards().size()) return {kDone};
+    if (std::ranges::any_of(target_.shards(), [](const auto& shard) {
+          return shard.mark_text.starts_with("failed");
+        }))
       return refusal("a write has failed; run the command again for a new copy");
     return refusal("another `seshat import --follow` has taken over");
   }
 
  private:
-  static constexpr std::chrono::milliseconds kPoll{5};
+  static constexpr std::chrono::milliseconds kPollInterval{5};
   static constexpr std::uint64_t kMaxLagBytes = 2 << 20;
 
   [[nodiscard]] static Answer answer_of(const Result<void>& result) {
     return result ? Answer{kDone} : refusal(result.error().text);
   }
-  [[nodiscard]] bool has_begun() const { return target_.marked() == target_.shards().size(); }
+  [[nodiscard]] bool has_begun() const {
+    return target_.marked_shard_count() == target_.shards().size();
+  }
   [[nodiscard]] Result<void> require_empty() {
     return target_.cluster().require_empty(
         "--follow needs an empty one, because it may have to delete all keys and copy them again. "
@@ -90,17 +93,17 @@ class Follower {
       return answer_of(empty);
     if (has_begun() && !options_.force) positions_ = target_.shards().front().mark.positions;
     if (const auto found = masters(); !found) return refusal(found.error().text);
-    if (!has_begun()) return {kUnderWay};
+    if (!has_begun()) return {kInProgress};
     for (Result<void> taken; !(taken = target_.set_marks(std::nullopt));) {
       if (!target_.take_conflict()) return answer_of(taken);
       if (const auto read = target_.read_marks(); !read) return refusal(read.error().text);
       if (!has_begun()) return refusal("the import has just been finished");
     }
-    if (options_.force) return {kUnderWay};
+    if (options_.force) return {kInProgress};
     positions_ = target_.shards().front().mark.positions;
     for (const ImportTarget::Shard& shard : target_.shards()) {
       if (!shard.mark.is_complete || shard.mark.positions.size() != positions_.size())
-        return {kUnderWay, "the earlier copy is not complete"};
+        return {kInProgress, "the earlier copy is not complete"};
       for (std::size_t i = 0; i < positions_.size(); ++i)
         positions_[i] =
             std::ranges::min(positions_[i], shard.mark.positions[i], {}, &StreamPosition::offset);
@@ -117,30 +120,31 @@ class Follower {
     Result<std::vector<Master>> found = masters();
     if (!found) return {kNotReachable, found.error().text};
     std::string slots;
-    for (const Master& master : *found) slots += master.keys;
-    if (std::exchange(slots_, slots) != slots && copy_at_ != Deadline{}) (void)await_slots();
-    if (SteadyClock::now() < copy_at_)
+    for (const Master& master : *found) slots += master.keyspace_id;
+    if (std::exchange(slots_, slots) != slots && next_copy_at_ != Deadline{})
+      (void)schedule_copy_after_slot_move();
+    if (SteadyClock::now() < next_copy_at_)
       return {kNotReachable, "slots must stay in place for ten seconds"};
     has_gaps_ = false;
     for (Master& master : *found) {
       advise_on_backlog(master);
-      const StreamPosition from{master.keys};
+      const StreamPosition from{master.keyspace_id};
       links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
     }
     ImportMark mark;
     if (Answer received = await_dumps(mark.positions); received.code != kDone) return received;
     backup::Contents contents;
     Result<void> done = read_dumps("checking", [&](const backup::Record& record) {
-      note(record, contents);
+      add_to_contents(record, contents);
       return Result<void>();
     });
     if (done) done = target_.cluster().prepare(contents);
     if (done && !has_begun()) done = require_empty();
     if (!done) return refusal(done.error().text + "; nothing was written");
-    const bool is_again = has_begun();
+    const bool is_recopy = has_begun();
     done = target_.set_marks(mark);
-    if (done && !is_again) done = target_.check_layout();
-    if (done && is_again) done = change_functions({"FUNCTION", "FLUSH"});
+    if (done && !is_recopy) done = target_.check_layout();
+    if (done && is_recopy) done = change_functions({"FUNCTION", "FLUSH"});
     if (done) done = write({"FLUSHALL"}, 0);
     if (done)
       done = read_dumps("copying", [this](const backup::Record& record) { return write(record); });
@@ -150,7 +154,7 @@ class Follower {
     if (done) done = target_.set_marks(mark);
     for (const auto& link : links_) link->dump() = {};
     positions_ = mark.positions;
-    goals_.clear();
+    master_offsets_.clear();
     if (done) report("copied", count_text(contents.key_count) + " keys");
     return answer_of(done);
   }
@@ -158,9 +162,9 @@ class Follower {
   // Schedules a new full copy in ten seconds, because slots of the source have moved. The delay
   // lets the migration finish: slots move one at a time, and each copy makes every master write a
   // dump.
-  [[nodiscard]] Answer await_slots() {
-    copy_at_ = in_ms(10'000);
-    return {kUnderWay, "slots have moved"};
+  [[nodiscard]] Answer schedule_copy_after_slot_move() {
+    next_copy_at_ = deadline_in_ms(10'000);
+    return {kInProgress, "slots have moved"};
   }
 
   void advise_on_backlog(const Master& master) {
@@ -172,7 +176,7 @@ class Follower {
   }
 
   [[nodiscard]] Answer await_dumps(std::vector<StreamPosition>& starts) {
-    for (; starts.size() < links_.size(); std::this_thread::sleep_for(kPoll)) {
+    for (; starts.size() < links_.size(); std::this_thread::sleep_for(kPollInterval)) {
       starts.clear();
       std::uint64_t size_bytes = 0;
       for (const auto& link : links_) {
@@ -201,8 +205,8 @@ class Follower {
         const Result<bool> more = (*reader)->next(record);
         if (!more) return Error{name + more.error().text};
         if (!*more) break;
-        if (record.type != backup::Type::kLibrary && !is_wanted(record.database)) continue;
-        if (is_due(state))
+        if (record.type != backup::Type::kLibrary && !imports_database(record.database)) continue;
+        if (is_report_due(state))
           report(state,
                  (key_count == 0 ? "0%" : percent_read()) + ", " + count_text(key_count) + " keys");
         if (Result<void> done = visit(record); !done) return done;
@@ -253,8 +257,8 @@ class Follower {
   // ---- Following
 
   [[nodiscard]] Answer follow() {
-    for (check_at_ = {};;) {
-      if (SteadyClock::now() >= check_at_) {
+    for (next_check_at_ = {};;) {
+      if (SteadyClock::now() >= next_check_at_) {
         if (Answer own = check_marks(); own.code != kDone) return own;
         if (Answer checked = check_masters(); checked.code != kDone) return checked;
       }
@@ -263,7 +267,7 @@ class Follower {
         if (Answer applied = links_[i] ? apply_writes(i) : Answer{kDone}; applied.code != kDone)
           return applied;
       }
-      if (positions_ == before) std::this_thread::sleep_for(kPoll);
+      if (positions_ == before) std::this_thread::sleep_for(kPollInterval);
     }
   }
 
@@ -277,39 +281,42 @@ class Follower {
   // Connects to new masters, and reports the lag.
   [[nodiscard]] Answer check_masters() {
     Result<std::vector<Master>> found = masters();
-    check_at_ = in_ms(found ? 500 : 200);
+    next_check_at_ = deadline_in_ms(found ? 500 : 200);
     if (!found) {
       report("waiting", found.error().text);
       return {kDone};
     }
-    if (!std::ranges::equal(*found, positions_, {}, &Master::keys, &StreamPosition::keys))
-      return found->front().fact("cluster_enabled") == "1"
-                 ? await_slots()
-                 : Answer{kUnderWay, "the URL names other databases"};
+    if (!std::ranges::equal(*found, positions_, {}, &Master::keyspace_id,
+                            &StreamPosition::keyspace_id))
+      return found->front().info_value("cluster_enabled") == "1"
+                 ? schedule_copy_after_slot_move()
+                 : Answer{kInProgress, "the URL names other databases"};
     // The import is in sync if the previous check was recent, and all writes made before that check
     // have been applied.
     const Deadline now = SteadyClock::now();
-    bool is_in_sync = now - std::exchange(checked_at_, now) < kLongestWait && !goals_.empty();
-    goals_.resize(links_.size());
+    bool is_in_sync =
+        now - std::exchange(last_check_at_, now) < kMaxRetryDelay && !master_offsets_.empty();
+    master_offsets_.resize(links_.size());
     std::uint64_t lag_bytes = 0;
     for (std::size_t i = 0; i < links_.size(); ++i) {
       Master& master = (*found)[i];
-      is_in_sync = std::exchange(goals_[i], master.offset()) <= positions_[i].offset && is_in_sync;
-      lag_bytes += goals_[i] - std::min(goals_[i], positions_[i].offset);
+      is_in_sync =
+          std::exchange(master_offsets_[i], master.offset()) <= positions_[i].offset && is_in_sync;
+      lag_bytes += master_offsets_[i] - std::min(master_offsets_[i], positions_[i].offset);
       if (links_[i] && links_[i]->address() == master.address) continue;
       is_in_sync = false;
       for (const ImportTarget::Shard& shard : target_.shards()) {
         if (shard.mark.positions[i].is_continued_by(master)) continue;
-        return {kUnderWay, master.name() +
-                               " can't continue: it has lost writes in a failover, or its "
-                               "repl-backlog-size is too small"};
+        return {kInProgress, master.name() +
+                                 " can't continue: it has lost writes in a failover, or its "
+                                 "repl-backlog-size is too small"};
       }
       links_[i] = std::make_unique<ReplicaLink>(std::move(master), positions_[i]);
     }
     const std::string lag = "lag " + size_text(lag_bytes);
     if (!is_in_sync || lag_bytes >= kMaxLagBytes) {
       report("catching up", lag, lag_bytes);
-    } else if (is_due("in sync")) {
+    } else if (is_report_due("in sync")) {
       const std::string danger = source_.why_unsafe_to_pause(found->front());
       report("in sync",
              lag + (danger.empty() ? "; safe to switch: pause the writes, and run --finish"
@@ -324,64 +331,66 @@ class Follower {
     const ReplicaLink::Status status = links_[i]->status();
     StreamPosition& position = positions_[i];
     if (status.start) position.id = status.start->id;
-    bool has_all = !status.start;
-    for (const Deadline end = in_ms(100);
-         !has_all && !target_.is_full() && SteadyClock::now() < end;) {
+    bool is_drained = !status.start;
+    for (const Deadline end = deadline_in_ms(100);
+         !is_drained && !target_.is_full() && SteadyClock::now() < end;) {
       std::uint64_t offset = position.offset;
       const Result<Args> args = links_[i]->next(offset);
       if (!args) return refusal(args.error().text);
-      has_all = args->empty();
-      if (Answer taken = has_all ? Answer{kDone} : take(*args, {i, offset, position.database});
+      is_drained = args->empty();
+      if (Answer taken =
+              is_drained ? Answer{kDone} : replay_command(*args, {i, offset, position.database});
           taken.code != kDone)
         return taken;
       position.offset = offset;
     }
     if (Result<void> flushed = target_.flush(i, &position); !flushed) return answer_of(flushed);
-    if (!has_all || !status.end) return {kDone};
+    if (!is_drained || !status.end) return {kDone};
     if (status.end->code != kNotReachable) return *status.end;
     report("waiting", status.end->problem);
     links_[i].reset();
-    if (status.start) check_at_ = {};
+    if (status.start) next_check_at_ = {};
     return {kDone};
   }
 
-  [[nodiscard]] Answer take(Args args, ImportTarget::Origin origin) {
+  [[nodiscard]] Answer replay_command(Args args, ImportTarget::Origin origin) {
     using Kind = Replay::Kind;
     StreamPosition& position = positions_[origin.master];
     const Replay replay = replay_of(args, target_.limits(), origin.database);
     if (replay.kind == Kind::kSelect)
       position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
     if (replay.kind == Kind::kNothing || replay.kind == Kind::kSelect) return {kDone};
-    if (replay.kind == Kind::kSlotsMove) return await_slots();
+    if (replay.kind == Kind::kSlotsMove) return schedule_copy_after_slot_move();
     if (replay.kind == Kind::kFunctions) {
       const Result<void> flushed = target_.flush(origin.master, &position);
       return answer_of(flushed ? change_functions(replay.words) : flushed);
     }
     const Reach reach = replay.kind == Kind::kWrite ? replay.command->reach : Reach::kKeys;
     if (links_.size() > 1 && (reach == Reach::kDatabase || reach == Reach::kEverything))
-      return {kUnderWay, "one master has deleted its keys"};
-    const bool has_two = reach == Reach::kTwoDatabases ||
-                         (reach == Reach::kDatabaseOption && key_scope::names_database(args));
-    if (has_two && options_.source.database)
-      return {kUnderWay, name_of_write(args) + " uses another database"};
-    if (!is_wanted(origin.database) && reach != Reach::kEverything) return {kDone};
+      return {kInProgress, "one master has deleted its keys"};
+    const bool uses_two_databases =
+        reach == Reach::kTwoDatabases ||
+        (reach == Reach::kDatabaseOption && key_scope::has_db_option(args));
+    if (uses_two_databases && options_.source.database)
+      return {kInProgress, name_of_write(args) + " uses another database"};
+    if (!imports_database(origin.database) && reach != Reach::kEverything) return {kDone};
     if (replay.kind == Kind::kWrite) {
       const Result<void> added = target_.add(*replay.command, replay.words, origin);
       return added ? Answer{kDone}
                    : refusal(name_of_write(args) + " can't be applied: " + added.error().text +
-                             std::string(kOrCopyAgain));
+                             std::string(kFailedWriteAdvice));
     }
     if (!options_.skips_unsupported) {
       return refusal("the server has run " + name_of_write(args) +
                      ", but seshat lacks this command or an option of it. Add --skip-unsupported "
                      "to leave such writes out, or --force to copy all keys again");
     }
-    target_.note_gap();
+    target_.note_skipped_write();
     warn_once("left out: writes with " + to_upper(args[0]));
     return {kDone};
   }
 
-  [[nodiscard]] bool is_wanted(std::uint32_t database) const {
+  [[nodiscard]] bool imports_database(std::uint32_t database) const {
     return !options_.source.database || *options_.source.database == database;
   }
 
@@ -390,15 +399,15 @@ class Follower {
   void warn_once(const std::string& text) {
     if (warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
   }
-  [[nodiscard]] bool is_due(std::string_view state) const {
-    return state != state_ || SteadyClock::now() >= report_at_;
+  [[nodiscard]] bool is_report_due(std::string_view state) const {
+    return state != state_ || SteadyClock::now() >= next_report_at_;
   }
   // Prints a progress line if the state has changed, or if the last line is five seconds old.
   void report(std::string_view state, const std::string& text,
               std::optional<std::uint64_t> lag_bytes = {}) {
-    if (!is_due(state)) return;
+    if (!is_report_due(state)) return;
     state_ = state;
-    report_at_ = in_ms(5000);
+    next_report_at_ = deadline_in_ms(5000);
     const resp::Value unknown;
     out_ << (options_.json ? json_line({{"state", state_},
                                         {"lag_bytes",
@@ -417,15 +426,15 @@ class Follower {
   std::vector<StreamPosition> positions_;
   std::vector<std::unique_ptr<ReplicaLink>> links_;  // null: not connected
   // Each master's replication offset at the last check.
-  std::vector<std::uint64_t> goals_;
-  Deadline check_at_;
-  Deadline checked_at_;
+  std::vector<std::uint64_t> master_offsets_;
+  Deadline next_check_at_;
+  Deadline last_check_at_;
   std::string slots_;  // fingerprint of the masters' slots at the last attempt to copy
-  Deadline copy_at_;
+  Deadline next_copy_at_;
   bool has_gaps_ = false;      // whether unsupported keys in the dumps were skipped
   bool was_replaced_ = false;  // whether another process has changed the import marks
   std::string state_;
-  Deadline report_at_;
+  Deadline next_report_at_;
   std::set<std::string> warnings_;
 };
 
@@ -439,10 +448,12 @@ inline Result<void> check_paused(const std::vector<Master>& masters) {
     std::string key;
     for (int i = 0; key.empty() || slot_of(key) != master.first_slot; ++i)
       key = "seshat-import-" + std::to_string(i);
-    if (const auto sent = master.client->ask_all("PFCOUNT " + key + "\r\n", 0, in_ms(1000)); !sent)
+    if (const auto sent =
+            master.client->send_pipeline("PFCOUNT " + key + "\r\n", 0, deadline_in_ms(1000));
+        !sent)
       return sent.error();
   }
-  std::this_thread::sleep_for(2 * kFirstWait);
+  std::this_thread::sleep_for(2 * kMinRetryDelay);
   for (const Master& master : masters) {
     std::string reply;
     if (Result<void> received = master.client->receive(reply, 0); !received) return received;
@@ -456,12 +467,14 @@ inline Result<void> check_paused(const std::vector<Master>& masters) {
 }
 
 // Returns why the cluster may lack writes of these masters, or an empty string if it has them all.
-inline std::string why_behind(const ImportTarget& target, const std::vector<Master>& masters) {
+inline std::string missing_writes_reason(const ImportTarget& target,
+                                         const std::vector<Master>& masters) {
   const auto is_at_end = [](const StreamPosition& at, const Master& master) {
-    return at.keys == master.keys && at.offset == master.offset() && at.is_continued_by(master);
+    return at.keyspace_id == master.keyspace_id && at.offset == master.offset() &&
+           at.is_continued_by(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
-    if (shard.stored.empty()) continue;  // an interrupted --finish has already cleared this mark
+    if (shard.mark_text.empty()) continue;  // an interrupted --finish has already cleared this mark
     if (!shard.mark.is_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.mark.positions, masters, is_at_end))
       return "some writes are missing: --follow must run, and say \"in sync\"";
@@ -481,15 +494,15 @@ inline Result<void> await_last_write(const Options& options, ImportTarget& targe
     return refuse(danger);
   if (const Result<void> paused = masters ? check_paused(*masters) : masters.error(); !paused)
     return refuse(paused.error().text);
-  for (const Deadline give_up = in_ms(options.timeout_ms);;
-       std::this_thread::sleep_for(kFirstWait)) {
+  for (const Deadline deadline = deadline_in_ms(options.timeout_ms);;
+       std::this_thread::sleep_for(kMinRetryDelay)) {
     if (const auto read = target.read_marks(); !read) return refuse(read.error().text);
     masters = source.masters();
-    std::string problem = masters ? why_behind(target, *masters) : masters.error().text;
+    std::string problem = masters ? missing_writes_reason(target, *masters) : masters.error().text;
     // Check for Sentinels again: they may have been reconnecting during the first check.
     if (problem.empty()) problem = source.why_unsafe_to_pause(masters->front());
     if (problem.empty()) return {};
-    if (SteadyClock::now() > give_up) return refuse(problem);
+    if (SteadyClock::now() > deadline) return refuse(problem);
   }
 }
 
@@ -500,7 +513,7 @@ inline Answer finish_import(const Options& options, std::ostream& err,
                             const std::function<Answer()>& check) {
   ImportTarget target(options, err);
   if (Result<void> opened = target.open(); !opened) return refusal(opened.error().text);
-  if (target.marked() == 0)
+  if (target.marked_shard_count() == 0)
     return refusal(
         "no import is under way: it was finished, or --follow has not copied anything yet");
   const auto await = [&] {
@@ -517,7 +530,7 @@ inline Answer finish_import(const Options& options, std::ostream& err,
   bool is_complete = true;
   bool has_gaps = false;
   for (const ImportTarget::Shard& shard : target.shards()) {
-    is_complete = is_complete && (shard.mark.is_complete || shard.stored.empty());
+    is_complete = is_complete && (shard.mark.is_complete || shard.mark_text.empty());
     has_gaps = has_gaps || shard.mark.has_gaps;
   }
   if (has_gaps) text += ", but --skip-unsupported has left some out";
@@ -525,8 +538,8 @@ inline Answer finish_import(const Options& options, std::ostream& err,
   // the offsets in the marks.
   for (Result<void> ended; !(ended = target.set_marks(ImportMark{}));) {
     if (!target.take_conflict() || !target.read_marks())
-      return {kUnderWay, ended.error().text + "; repeat the command"};
-    if (target.marked() < target.shards().size()) continue;
+      return {kInProgress, ended.error().text + "; repeat the command"};
+    if (target.marked_shard_count() < target.shards().size()) continue;
     if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   }
   if (!is_complete)

@@ -38,16 +38,16 @@ struct Replay {
 namespace detail {
 
 // Removes the option `name` and its `values` arguments from `words`, searching from index `from`.
-// `passed` lists the options with one argument that the search must skip over.
+// `skipped_options` lists the options with one argument that the search must skip over.
 inline void remove_option(Words& words, std::size_t from, std::string_view name, std::size_t values,
-                          const Words& passed) {
+                          const Words& skipped_options) {
   for (std::size_t i = from; i + values < words.size(); ++i) {
     const auto is = [&](std::string_view option) { return equals_ignoring_case(words[i], option); };
     if (is(name)) {
       const auto at = words.begin() + static_cast<std::ptrdiff_t>(i);
       return (void)words.erase(at, at + static_cast<std::ptrdiff_t>(values + 1));
     }
-    if (std::ranges::any_of(passed, is)) {
+    if (std::ranges::any_of(skipped_options, is)) {
       i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
     } else if (!words[i].empty() && words[i].front() <= '9') {
       return;  // reached XADD's entry id, after which there are no more options
@@ -57,7 +57,7 @@ inline void remove_option(Words& words, std::size_t from, std::string_view name,
 
 // Rewrites `XNACK key group mode IDS count id ...` as an XCLAIM for a consumer with an empty name.
 // Returns `words` unchanged if they are malformed.
-inline Words claim_for_nobody(const Words& words) {
+inline Words xnack_as_xclaim(const Words& words) {
   const std::size_t count = words.size() > 6 && equals_ignoring_case(words[4], "ids")
                                 ? parse_number<std::size_t>(words[5]).value_or(0)
                                 : 0;
@@ -96,7 +96,7 @@ inline void order_field_options(Words& words) {
 inline void simplify(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
   if (name == "hpexpireat" && words.size() > 5) order_field_options(words);
-  if (name == "xnack") words = claim_for_nobody(words);
+  if (name == "xnack") words = xnack_as_xclaim(words);
   if (name == "set" && words.size() > 4) {
     for (const char* digest : {"ifdeq", "ifdne"})
       remove_option(words, 3, digest, 1, {"ifeq", "ifne", "pxat", "exat"});

@@ -38,7 +38,7 @@ class ReplicaLink {
     std::optional<StreamPosition> start;  // where the write stream begins; nullopt: not begun yet
     std::uint64_t dump_bytes = 0;
     // Why the link has ended; nullopt while it runs. The code kNotReachable means that reconnecting
-    // may help, and kUnderWay that a new full copy is needed.
+    // may help, and kInProgress that a new full copy is needed.
     std::optional<detail::Answer> end;
   };
 
@@ -85,8 +85,8 @@ class ReplicaLink {
   }
 
  private:
-  static constexpr std::uint64_t kSilenceMs = 60'000;  // a master sends PING every 10 seconds
-  static constexpr int kAcknowledgeMs = 100;
+  static constexpr std::uint64_t kIdleTimeoutMs = 60'000;  // a master sends PING every 10 seconds
+  static constexpr int kAckIntervalMs = 100;
   static constexpr std::uint64_t kSpoolBytes = 128 << 20;
 
   // ---- The receiver thread. A function that returns false stores the error in `problem_`.
@@ -95,7 +95,7 @@ class ReplicaLink {
     const bool is_new = from.id.empty();
     // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
     // 7 rejects the announcement, so the reply is ignored.
-    if (!master_.fact("valkey_version").empty())
+    if (!master_.info_value("valkey_version").empty())
       (void)master_.ask({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
     if (!send({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line)) return problem_;
@@ -104,7 +104,7 @@ class ReplicaLink {
       return problem_;
     const std::vector<std::string_view> words = split(line, " ");
     if (!is_new && !line.starts_with("+CONTINUE"))
-      return {kUnderWay, master_.name() + " no longer has all writes"};
+      return {kInProgress, master_.name() + " no longer has all writes"};
     if (words.size() > 1) from.id = words[1];
     if (is_new) {
       const auto offset = words.size() == 3 ? parse_number<std::uint64_t>(words[2]) : std::nullopt;
@@ -118,7 +118,7 @@ class ReplicaLink {
     }
     for (detail::Deadline due; spool_writes() && receive();) {
       if (detail::SteadyClock::now() < due) continue;
-      due = detail::in_ms(kAcknowledgeMs);
+      due = detail::deadline_in_ms(kAckIntervalMs);
       // Acknowledge offset 0, only as a keepalive. With the real offset, this link would count as a
       // replica for WAIT, and FAILOVER could choose it.
       if (!send({"REPLCONF", "ACK", "0"})) break;
@@ -171,16 +171,17 @@ class ReplicaLink {
 
   [[nodiscard]] bool receive() {
     const std::size_t before = input_.size();
-    if (is_stopping_ || !check(master_.client->receive(input_, kAcknowledgeMs))) return false;
-    if (input_.size() > before) give_up_ = detail::in_ms(kSilenceMs);
-    return detail::SteadyClock::now() < give_up_ ||
+    if (is_stopping_ || !check(master_.client->receive(input_, kAckIntervalMs))) return false;
+    if (input_.size() > before) idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
+    return detail::SteadyClock::now() < idle_deadline_ ||
            check(Error{"it has sent nothing for a minute"});
   }
 
   [[nodiscard]] bool send(std::initializer_list<std::string_view> words) {
     std::string request;
     resp::append_command(request, words);
-    const auto sent = master_.client->ask_all(request, 0, detail::in_ms(kSilenceMs));
+    const auto sent =
+        master_.client->send_pipeline(request, 0, detail::deadline_in_ms(kIdleTimeoutMs));
     return sent || check(sent.error());
   }
 
@@ -195,7 +196,7 @@ class ReplicaLink {
   const Master master_;
   std::string input_;
   detail::Answer problem_;
-  detail::Deadline give_up_ = detail::in_ms(kSilenceMs);
+  detail::Deadline idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
   backup::Spool dump_;
   // State of the thread that calls next().
   resp::RequestParser parser_{resp::Limits::none()};

@@ -33,9 +33,9 @@ namespace seshat::cli {
 
 // Reads the keys of a running server as backup records. A page is the result of one SCAN call; an
 // interrupted import can resume after any page.
-class RunningKeys final : public backup::Source {
+class RunningServerKeys final : public backup::Source {
  public:
-  explicit RunningKeys(const Options& options) : options_(options), source_(options) {
+  explicit RunningServerKeys(const Options& options) : options_(options), source_(options) {
     if (options.skips_unsupported) skip_unsupported();
   }
 
@@ -46,11 +46,11 @@ class RunningKeys final : public backup::Source {
     if (!masters) return masters.error();
     masters_ = *std::move(masters);
     for (std::size_t i = 0; i < masters_.size(); ++i) {
-      at_ = parts_.size();
+      part_index_ = parts_.size();
       parts_.push_back({i, options_.source.database.value_or(0)});
       if (Result<void> begun = begin_server(); !begun) return begun;
     }
-    at_ = 0;
+    part_index_ = 0;
     return {};
   }
 
@@ -62,10 +62,10 @@ class RunningKeys final : public backup::Source {
 
   // Scans all keys to count them, find the largest sizes and detect unsupported types, and then
   // rewinds. Reads the values of collections, but not those of strings.
-  [[nodiscard]] Result<backup::Contents> look_at_all(Progress& progress, std::ostream& err) {
+  [[nodiscard]] Result<backup::Contents> scan_contents(Progress& progress, std::ostream& err) {
     backup::Contents contents;
     for (const std::string& code : libraries_) {
-      note({0, backup::Type::kLibrary, {}, code}, contents);
+      add_to_contents({0, backup::Type::kLibrary, {}, code}, contents);
     }
     for (;;) {
       const Result<bool> more = read_page();
@@ -84,24 +84,24 @@ class RunningKeys final : public backup::Source {
         const Result<bool> found = next_of_page(record);
         if (!found) return found.error();
         if (!*found) break;
-        note(record, contents);
+        add_to_contents(record, contents);
       }
       if (progress.is_due()) progress.show(0, 0, contents.key_count, 0);
     }
     has_begun_ = false;
-    at_ = 0;
+    part_index_ = 0;
     if (const Result<bool> ended = end(); !ended)
       return Error{ended.error().text + "; nothing was written"};
     report_skipped(err);
-    refused_ = {};
+    unsupported_types_ = {};
     return contents;
   }
 
   void report_skipped(std::ostream& err) {
-    if (!refused_.empty() && std::exchange(reported_, unsupported()) != unsupported())
+    if (!unsupported_types_.empty() && std::exchange(reported_, unsupported()) != unsupported())
       err << "seshat: left out: " << reported_ << "\n";
   }
-  [[nodiscard]] std::string unsupported() const override { return refused_.text(); }
+  [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
   [[nodiscard]] const backup::Info& info() const override { return info_; }
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
@@ -123,7 +123,7 @@ class RunningKeys final : public backup::Source {
   // Returns the position from which continue_at() can resume. Call it only after the last record of
   // a page. The result is empty at the end of a database.
   [[nodiscard]] std::string position() const {
-    return cursor_ == "0" ? "" : parts_[at_].name() + ":" + cursor_;
+    return cursor_ == "0" ? "" : parts_[part_index_].name() + ":" + cursor_;
   }
   [[nodiscard]] bool is_at_end_of_page() const {
     return keys_.empty() && values_.empty() && elements_ == nullptr;
@@ -134,7 +134,7 @@ class RunningKeys final : public backup::Source {
     const auto found = std::ranges::find(parts_, position.substr(0, colon), &Part::name);
     // Unknown position: start over.
     if (colon == std::string::npos || found == parts_.end()) return;
-    at_ = static_cast<std::size_t>(found - parts_.begin());
+    part_index_ = static_cast<std::size_t>(found - parts_.begin());
     cursor_ = position.substr(colon + 1);
   }
 
@@ -167,9 +167,9 @@ class RunningKeys final : public backup::Source {
     backup::RdbElements elements;
   };
   static constexpr std::size_t kMaxValuesBytes = 16 << 20;
-  static constexpr std::int64_t kGone = -2;  // PTTL's reply for a key that does not exist
+  static constexpr std::int64_t kKeyMissing = -2;  // PTTL's reply for a key that does not exist
 
-  [[nodiscard]] Error failed(const std::string& why) const {
+  [[nodiscard]] Error read_error(const std::string& why) const {
     return Error{server().name() + " can't be read: " + why};
   }
 
@@ -188,10 +188,12 @@ class RunningKeys final : public backup::Source {
     if (!keyspace) return keyspace.error();
     for (const detail::DatabaseSize& found : detail::databases_in(keyspace->text)) {
       if (options_.source.database && found.database != database()) continue;
-      if (found.database != database()) parts_.push_back({parts_[at_].master, found.database});
+      if (found.database != database())
+        parts_.push_back({parts_[part_index_].master, found.database});
       info_.key_count += found.key_count;
     }
-    if (const std::string id = server().fact("run_id"); !id.empty()) run_id_ += id + server().keys;
+    if (const std::string id = server().info_value("run_id"); !id.empty())
+      run_id_ += id + server().keyspace_id;
     return read_functions();
   }
 
@@ -200,7 +202,8 @@ class RunningKeys final : public backup::Source {
   [[nodiscard]] Result<bool> check_end() {
     const Result<std::vector<Master>> now = source_.masters();
     if (!now) return now.error();
-    if (std::ranges::equal(*now, masters_, {}, &Master::keys, &Master::keys)) return end();
+    if (std::ranges::equal(*now, masters_, {}, &Master::keyspace_id, &Master::keyspace_id))
+      return end();
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
@@ -208,8 +211,8 @@ class RunningKeys final : public backup::Source {
   // because the ACL user may be allowed to read keys but not functions.
   [[nodiscard]] Result<void> read_functions() {
     const Result<resp::Value> reply =
-        server().client->ask({"FUNCTION", "LIST", "WITHCODE"}, detail::in_ms(timeout_ms_));
-    if (!reply) return failed(reply.error().text);
+        server().client->ask({"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_in_ms(timeout_ms_));
+    if (!reply) return read_error(reply.error().text);
     const bool has_functions = !reply->text.starts_with("ERR unknown command");
     if (reply->kind == resp::Kind::kError && has_functions) functions_problem_ = reply->text;
     for (const resp::Value& library : reply->elements) {
@@ -219,57 +222,57 @@ class RunningKeys final : public backup::Source {
   }
 
   // Sends `command key` for each of `keys` in one pipeline, and returns the replies.
-  [[nodiscard]] Result<std::vector<resp::Value>> ask_about(const std::vector<std::string>& keys,
-                                                           std::string_view command) {
+  [[nodiscard]] Result<std::vector<resp::Value>> request_for_each_key(
+      const std::vector<std::string>& keys, std::string_view command) {
     std::string requests;
     for (const std::string& key : keys) resp::append_command(requests, {command, key});
-    auto replies =
-        server().client->ask_all(std::move(requests), keys.size(), detail::in_ms(timeout_ms_));
-    return replies ? std::move(replies) : failed(replies.error().text);
+    auto replies = server().client->send_pipeline(std::move(requests), keys.size(),
+                                                  detail::deadline_in_ms(timeout_ms_));
+    return replies ? std::move(replies) : read_error(replies.error().text);
   }
 
-  // Returns each key's expiry time in Unix milliseconds: -1 if it never expires, kGone if it does
+  // Returns each key's expiry time in Unix milliseconds: -1 if it never expires, kKeyMissing if it does
   // not exist. Before Redis 7, which added PEXPIRETIME, this falls back to PTTL, so the times may
   // be late by the duration of the request. An error reply makes the call fail.
   [[nodiscard]] Result<std::vector<std::int64_t>> expiry_times(
       const std::vector<std::string>& keys) {
-    Result<std::vector<resp::Value>> replies = ask_about(keys, "PEXPIRETIME");
+    Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
     std::int64_t since_ms = 0;
     if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
-      replies = ask_about(keys, "PTTL");
+      replies = request_for_each_key(keys, "PTTL");
       since_ms = static_cast<std::int64_t>(LeaderClock::wall_ms());
     }
     if (!replies) return replies.error();
     std::vector<std::int64_t> times;
     for (const resp::Value& reply : *replies) {
-      if (reply.kind == resp::Kind::kError) return failed("PTTL: " + reply.text);
+      if (reply.kind == resp::Kind::kError) return read_error("PTTL: " + reply.text);
       times.push_back(reply.integer < 0 ? reply.integer : reply.integer + since_ms);
     }
     return times;
   }
 
-  [[nodiscard]] std::uint32_t database() const { return parts_[at_].database; }
-  [[nodiscard]] const Master& server() const { return masters_[parts_[at_].master]; }
+  [[nodiscard]] std::uint32_t database() const { return parts_[part_index_].database; }
+  [[nodiscard]] const Master& server() const { return masters_[parts_[part_index_].master]; }
 
   // Appends the next keys to keys_. Returns false after the last page.
   [[nodiscard]] Result<bool> read_page() {
-    if (std::exchange(has_begun_, true) && cursor_ == "0" && ++at_ == parts_.size()) {
-      --at_;
+    if (std::exchange(has_begun_, true) && cursor_ == "0" && ++part_index_ == parts_.size()) {
+      --part_index_;
       return false;
     }
-    if (selected_[parts_[at_].master] != database()) {
+    if (selected_[parts_[part_index_].master] != database()) {
       const Result<resp::Value> selected = ask({"SELECT", std::to_string(database())});
       if (!selected) return selected.error();
-      selected_[parts_[at_].master] = database();
+      selected_[parts_[part_index_].master] = database();
     }
     const Result<resp::Value> page = ask({"SCAN", cursor_, "COUNT", "1000"});
     if (!page) return page.error();
-    if (page->elements.size() != 2) return failed("the reply to SCAN is invalid");
+    if (page->elements.size() != 2) return read_error("the reply to SCAN is invalid");
     std::vector<std::string> names;
     for (const resp::Value& name : page->elements[1].elements) names.push_back(name.text);
-    const auto sizes = ask_about(names, "STRLEN");
+    const auto sizes = request_for_each_key(names, "STRLEN");
     if (!sizes) return sizes.error();
-    const auto types = ask_about(names, "TYPE");
+    const auto types = request_for_each_key(names, "TYPE");
     if (!types) return types.error();
     const auto times = expiry_times(names);
     if (!times) return times.error();
@@ -278,17 +281,17 @@ class RunningKeys final : public backup::Source {
       const std::int64_t expires_at_ms = (*times)[i];
       const bool is_string = size.kind != resp::Kind::kError;
       if (!is_string) {
-        if (!size.text.starts_with("WRONGTYPE")) return failed("STRLEN: " + size.text);
+        if (!size.text.starts_with("WRONGTYPE")) return read_error("STRLEN: " + size.text);
         const resp::Value* type = &(*types)[i];
-        if (type->kind == resp::Kind::kError) return failed("TYPE: " + type->text);
+        if (type->kind == resp::Kind::kError) return read_error("TYPE: " + type->text);
         constexpr std::array<std::string_view, 5> kCollections = {"hash", "list", "set", "zset",
                                                                   "stream"};
         if (std::ranges::find(kCollections, type->text) == kCollections.end()) {
-          if (type->text != "none") refused_.add(type->text, names[i]);
+          if (type->text != "none") unsupported_types_.add(type->text, names[i]);
           continue;
         }
       }
-      if (expires_at_ms != kGone) {
+      if (expires_at_ms != kKeyMissing) {
         const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
         keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
         if (expires_at_ms >= 0) {
@@ -315,13 +318,13 @@ class RunningKeys final : public backup::Source {
       resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
       keys.push_back(std::move(key));
     }
-    auto values =
-        server().client->ask_all(std::move(requests), keys.size(), detail::in_ms(timeout_ms_));
-    if (!values) return failed(values.error().text);
+    auto values = server().client->send_pipeline(std::move(requests), keys.size(),
+                                                 detail::deadline_in_ms(timeout_ms_));
+    if (!values) return read_error(values.error().text);
     for (std::size_t i = 0; i < keys.size(); ++i) {
       resp::Value& value = (*values)[i];
       if (value.kind == resp::Kind::kError) {
-        return failed("the value of " + keys[i].name + ": " + value.text);
+        return read_error("the value of " + keys[i].name + ": " + value.text);
       }
       if (value.kind == resp::Kind::kNull) continue;  // deleted or expired in the meantime
       keys[i].value = std::move(value.text);
@@ -348,7 +351,7 @@ class RunningKeys final : public backup::Source {
       if (!current_.is_collection) break;
       const auto type = static_cast<std::uint8_t>(current_.value.empty() ? 0 : current_.value[0]);
       if (!backup::RdbElements::type_of(type, backup::version_of_payload(current_.value))) {
-        refused_.add("encoding " + std::to_string(type), current_.name);
+        unsupported_types_.add("encoding " + std::to_string(type), current_.name);
         continue;
       }
       elements_ = std::make_unique<Elements>(current_.value);
@@ -361,10 +364,11 @@ class RunningKeys final : public backup::Source {
   [[nodiscard]] Result<bool> next_elements(backup::Record& record) {
     backup::RdbElements& elements = elements_->elements;
     const std::uint64_t before = elements.count();
-    const bool has_more = elements.next_record(part_);
-    if (!elements_->input.is_fine()) return failed("DUMP " + current_.name + ": it is damaged");
+    const bool has_more = elements.next_record(elements_buffer_);
+    if (!elements_->input.is_valid())
+      return read_error("DUMP " + current_.name + ": it is damaged");
     const bool has_any = elements.count() != before;
-    record = {database(), elements.type(), current_.name, part_, current_.expires_at_ms};
+    record = {database(), elements.type(), current_.name, elements_buffer_, current_.expires_at_ms};
     if (!has_more) elements_.reset();
     return has_any;
   }
@@ -378,7 +382,7 @@ class RunningKeys final : public backup::Source {
   std::vector<std::string> libraries_;  // function libraries that next() has not returned yet
   std::string functions_problem_;
   std::vector<Part> parts_;                        // the databases to scan; at least one
-  std::size_t at_ = 0;                             // index of the current element of `parts_`
+  std::size_t part_index_ = 0;                     // index of the current element of `parts_`
   std::map<std::size_t, std::uint32_t> selected_;  // master index -> its selected database
   std::string cursor_ = "0";
   bool has_begun_ = false;   // whether a SCAN was sent, so that cursor "0" means the end
@@ -386,8 +390,8 @@ class RunningKeys final : public backup::Source {
   std::vector<Key> values_;  // keys of this page whose values were read; taken from the back
   Key current_;
   std::unique_ptr<Elements> elements_;  // null unless `current_` has more elements
-  std::string part_;                    // buffer for the elements of the last record returned
-  backup::RefusedTypes refused_;
+  std::string elements_buffer_;         // buffer for the elements of the last record returned
+  backup::UnsupportedTypes unsupported_types_;
   std::string reported_;
 };
 

@@ -45,29 +45,29 @@ inline std::string value_in_info(const std::string& info, const std::string& nam
 struct Master {
   HostPort address;
   std::unique_ptr<Client> client;
-  std::string info = {};  // the server's reply to INFO
-  std::string keys = {};  // fingerprint of the slots and databases copied from this server
+  std::string info = {};         // the server's reply to INFO
+  std::string keyspace_id = {};  // fingerprint of the slots and databases copied from this server
   std::int64_t first_slot = 0;
 
   [[nodiscard]] std::string name() const { return join_address(address.host, address.port); }
-  [[nodiscard]] std::string fact(const std::string& field) const {
+  [[nodiscard]] std::string info_value(const std::string& field) const {
     return detail::value_in_info(info, field);
   }
   [[nodiscard]] std::uint64_t number(const std::string& field) const {
-    return parse_number<std::uint64_t>(fact(field)).value_or(0);
+    return parse_number<std::uint64_t>(info_value(field)).value_or(0);
   }
   // Returns the master's replication offset: the bytes of writes that it has sent to replicas.
   [[nodiscard]] std::uint64_t offset() const { return number("master_repl_offset"); }
   // Returns whether `id` is the master's current or previous replication id.
   [[nodiscard]] bool has_history(const std::string& id) const {
-    return id == fact("master_replid") || id == fact("master_replid2");
+    return id == info_value("master_replid") || id == info_value("master_replid2");
   }
-  [[nodiscard]] bool is_seshat() const { return !fact("seshat_version").empty(); }
+  [[nodiscard]] bool is_seshat() const { return !info_value("seshat_version").empty(); }
 
   // Sends a request and returns the reply. An error reply is returned as an Error.
   [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words,
                                         std::uint64_t timeout_ms) const {
-    Result<resp::Value> reply = client->ask(words, detail::in_ms(timeout_ms));
+    Result<resp::Value> reply = client->ask(words, detail::deadline_in_ms(timeout_ms));
     if (reply && reply->kind != resp::Kind::kError) return reply;
     return Error{name() + " can't be read: " +
                  (reply ? words.front() + ": " + reply->text : reply.error().text)};
@@ -76,15 +76,15 @@ struct Master {
 
 // The position in one master's replication stream up to which writes were applied.
 struct StreamPosition {
-  std::string keys;     // fingerprint of the master's slots and databases
-  std::string id = {};  // the master's replication id; empty: nothing was copied yet
+  std::string keyspace_id;  // fingerprint of the master's slots and databases
+  std::string id = {};      // the master's replication id; empty: nothing was copied yet
   std::uint64_t offset = 0;
   std::uint32_t database = 0;  // the database that the stream has selected at `offset`
 
   // Returns whether replication from `master` can resume here: it has the same history up to this
   // position, and its backlog still holds the later writes.
   [[nodiscard]] bool is_continued_by(const Master& master) const {
-    const std::uint64_t end = id == master.fact("master_replid")
+    const std::uint64_t end = id == master.info_value("master_replid")
                                   ? master.offset() + 1
                                   : master.number("second_repl_offset");
     return master.has_history(id) && offset < end &&
@@ -95,7 +95,7 @@ struct StreamPosition {
   // a restarted master has no backlog from before its new replication id.
   [[nodiscard]] bool may_be_replaced_by(const Master& master) const {
     const std::uint64_t end = master.number("second_repl_offset");
-    const bool is_older = id == master.fact("master_replid2") && offset >= end &&
+    const bool is_older = id == master.info_value("master_replid2") && offset >= end &&
                           master.number("repl_backlog_first_byte_offset") >= end;
     return master.has_history(id) && !is_older;
   }
@@ -107,7 +107,7 @@ class ImportSource {
   explicit ImportSource(const Options& options)
       : options_(options),
         timeout_ms_(options.follows ? 3000 : std::max<std::uint64_t>(options.timeout_ms, 1000)),
-        known_{options.source.address} {}
+        known_addresses_{options.source.address} {}
 
   [[nodiscard]] Result<Master, detail::Answer> connect(const HostPort& address) const {
     const ServerUrl& url = options_.source;
@@ -120,7 +120,8 @@ class ImportSource {
     const Login login{.password = url.password,
                       .user = url.user.empty() ? "default" : url.user,
                       .advice = "set REDISCLI_AUTH in the environment"};
-    const Result<void> reached = server.client->connect(address, detail::in_ms(timeout_ms_), login);
+    const Result<void> reached =
+        server.client->connect(address, detail::deadline_in_ms(timeout_ms_), login);
     if (!reached)
       return detail::Answer{kNotReachable, "can't reach " + server.name() + ": " +
                                                reached.error().text +
@@ -128,9 +129,10 @@ class ImportSource {
     const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
     if (!info) return detail::Answer{kRefused, info.error().text};
     server.info = info->text;
-    if (server.fact("redis_mode") == "sentinel" || server.fact("server_mode") == "sentinel")
+    if (server.info_value("redis_mode") == "sentinel" ||
+        server.info_value("server_mode") == "sentinel")
       return detail::Answer{kRefused, server.name() + " is a Sentinel: name its master instead"};
-    const std::string version = server.fact("redis_version");
+    const std::string version = server.info_value("redis_version");
     if (options_.follows &&
         parse_number<int>(version.substr(0, version.find('.'))).value_or(0) < 7) {
       return detail::Answer{kRefused, server.name() + " has Redis " + version +
@@ -143,7 +145,7 @@ class ImportSource {
           kRefused, server.name() + " also has keys in database " + std::to_string(found.database) +
                         ": name the one to copy, as in redis://" + server.name() + "/0"};
     }
-    server.keys = url.database ? "db" + std::to_string(*url.database) : "all";
+    server.keyspace_id = url.database ? "db" + std::to_string(*url.database) : "all";
     return server;
   }
 
@@ -153,8 +155,8 @@ class ImportSource {
   [[nodiscard]] Result<std::vector<Master>> masters(
       const std::vector<StreamPosition>& copied = {}) {
     std::string problem;
-    for (std::size_t i = 0; i < known_.size(); ++i) {  // known_ may grow
-      auto server = connect(known_[i]);
+    for (std::size_t i = 0; i < known_addresses_.size(); ++i) {  // known_addresses_ may grow
+      auto server = connect(known_addresses_[i]);
       Result<std::vector<Master>> found =
           server ? masters_of(*std::move(server)) : Error{server.error().problem};
       const auto is_continued = [&](const StreamPosition& at) {
@@ -162,7 +164,7 @@ class ImportSource {
             *found, [&](const Master& master) { return at.may_be_replaced_by(master); });
       };
       if (found && std::ranges::all_of(copied, is_continued)) {
-        std::swap(known_.front(), known_[i]);
+        std::swap(known_addresses_.front(), known_addresses_[i]);
         return found;
       }
       if (found)
@@ -178,7 +180,7 @@ class ImportSource {
   // safe. Sentinel treats a paused master as dead and promotes a replica, whose writes the import
   // would miss.
   [[nodiscard]] std::string why_unsafe_to_pause(const Master& master) const {
-    if (master.fact("cluster_enabled") == "1") return {};
+    if (master.info_value("cluster_enabled") == "1") return {};
     const auto listeners = master.ask({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);
     if (!listeners) return "can't tell whether Sentinel watches it: " + listeners.error().text;
     if (listeners->elements.size() < 2 || listeners->elements[1].integer == 0) return {};
@@ -189,7 +191,8 @@ class ImportSource {
              ", which has no replica, so one may have taken over. Name the current master, or stop "
              "the Sentinels";
     for (const HostPort& address : replicas) {
-      if (const auto replica = connect(address); replica && replica->fact("slave_priority") == "0")
+      if (const auto replica = connect(address);
+          replica && replica->info_value("slave_priority") == "0")
         continue;
       return watched + ", and would promote " + join_address(address.host, address.port) +
              " during the pause. Before it, run CONFIG SET replica-priority 0 on each replica";
@@ -209,16 +212,16 @@ class ImportSource {
   }
 
   [[nodiscard]] Result<std::vector<Master>> masters_of(Master server) {
-    if (server.fact("cluster_enabled") == "1" && !server.is_seshat())
+    if (server.info_value("cluster_enabled") == "1" && !server.is_seshat())
       return masters_of_cluster(server);
     if (options_.follows || options_.finishes) {
       if (server.is_seshat())
         return Error{server.name() + " is a node of Seshat; --follow is for Redis and Valkey"};
-      remember_neighbors(server);
-      if (server.fact("role") != "master")
+      remember_master_and_replicas(server);
+      if (server.info_value("role") != "master")
         return Error{server.name() + " is a replica, and its master can't be reached"};
     }
-    if (!server.is_seshat() && server.fact("master_link_status") == "down") {
+    if (!server.is_seshat() && server.info_value("master_link_status") == "down") {
       return Error{server.name() +
                    " is a replica that has lost its master, so keys may be missing: name the "
                    "master, or run REPLICAOF NO ONE"};
@@ -233,16 +236,16 @@ class ImportSource {
   [[nodiscard]] static std::vector<HostPort> replicas_of(const Master& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
-      const std::string replica = server.fact("slave" + std::to_string(i));
+      const std::string replica = server.info_value("slave" + std::to_string(i));
       const std::vector<std::string_view> words = split(replica, "=,");
       if (words.size() < 4) return replicas;
       const std::uint16_t port = parse_number<std::uint16_t>(words[3]).value_or(0);
       if (port != 0) replicas.push_back({std::string(words[1]), port});
     }
   }
-  void remember_neighbors(const Master& server) {
-    remember(
-        {server.fact("master_host"), static_cast<std::uint16_t>(server.number("master_port"))});
+  void remember_master_and_replicas(const Master& server) {
+    remember({server.info_value("master_host"),
+              static_cast<std::uint16_t>(server.number("master_port"))});
     for (const HostPort& replica : replicas_of(server)) remember(replica);
   }
 
@@ -272,8 +275,8 @@ class ImportSource {
         reached->first_slot = range.first;
         master = masters.insert(master, *std::move(reached));
       }
-      master->keys = hex_16(
-          fnv1a(master->keys + std::to_string(range.first) + "-" + std::to_string(range.second)));
+      master->keyspace_id = hex_16(fnv1a(master->keyspace_id + std::to_string(range.first) + "-" +
+                                         std::to_string(range.second)));
     }
     if (last_slot == kSlotCount - 1) return masters;
     return Error{node.name() + " knows no master for some slots: see redis-cli --cluster check"};
@@ -284,7 +287,8 @@ class ImportSource {
   [[nodiscard]] Result<Master> connect_to_owner(const HostPort& address) const {
     auto master = connect(address);
     if (!master) return Error{master.error().problem + "; it is a master of the cluster"};
-    if (master->fact("role") != "master") return Error{master->name() + " is no longer a master"};
+    if (master->info_value("role") != "master")
+      return Error{master->name() + " is no longer a master"};
     const Result<resp::Value> nodes = master->ask({"CLUSTER", "NODES"}, timeout_ms_);
     if (!nodes) return nodes.error();
     if (nodes->text.find("->-") == std::string::npos &&
@@ -294,12 +298,14 @@ class ImportSource {
   }
 
   void remember(const HostPort& address) {
-    if (address.port != 0 && std::ranges::count(known_, address) == 0) known_.push_back(address);
+    if (address.port != 0 && std::ranges::count(known_addresses_, address) == 0)
+      known_addresses_.push_back(address);
   }
 
   const Options& options_;
   const std::uint64_t timeout_ms_;
-  std::vector<HostPort> known_;  // all server addresses seen; the last one that worked is first
+  std::vector<HostPort>
+      known_addresses_;  // all server addresses seen; the last one that worked is first
 };
 
 }  // namespace seshat::cli

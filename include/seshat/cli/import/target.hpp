@@ -36,7 +36,7 @@ namespace seshat::cli {
 [[nodiscard]] inline std::string name_of_write(Args args) {
   return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
 }
-inline constexpr std::string_view kOrCopyAgain =
+inline constexpr std::string_view kFailedWriteAdvice =
     ". If that is a limit, raise it on every node, and run this again. Otherwise, with --force, a "
     "new copy of all keys gets past this write";
 
@@ -50,8 +50,8 @@ struct ImportMark {
   [[nodiscard]] std::string text(const std::string& batch) const {
     std::ostringstream out;
     out << (is_complete ? "following " : "copying ") << batch << (has_gaps ? "+gaps" : "");
-    for (const auto& [keys, id, offset, database] : positions)
-      out << ' ' << keys << ' ' << id << ' ' << offset << ' ' << database;
+    for (const auto& [keyspace_id, id, offset, database] : positions)
+      out << ' ' << keyspace_id << ' ' << id << ' ' << offset << ' ' << database;
     return out.str();
   }
   [[nodiscard]] static ImportMark parse(const std::string& text) {
@@ -60,7 +60,7 @@ struct ImportMark {
     std::string word;
     for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
     mark.has_gaps = word.ends_with("+gaps");
-    for (StreamPosition at; in >> at.keys >> at.id >> at.offset >> at.database;)
+    for (StreamPosition at; in >> at.keyspace_id >> at.id >> at.offset >> at.database;)
       mark.positions.push_back(at);
     return mark;
   }
@@ -68,30 +68,30 @@ struct ImportMark {
 
 class ImportTarget {
  public:
-  struct Queued {
+  struct QueuedCommand {
     std::string words;  // RESP bulk strings: database, argument count, then the arguments
     std::size_t count = 0;
     std::uint64_t offset = 0;
     std::uint32_t database = 0;
   };
   struct Shard {
-    std::string slot;         // any slot of the shard, used to route requests to it
-    std::string stored = {};  // text of the shard's import mark; empty: no import in progress
+    std::string slot;            // any slot of the shard, used to route requests to it
+    std::string mark_text = {};  // text of the shard's import mark; empty: no import in progress
     ImportMark mark = {};
-    std::deque<Queued> queue = {};
-    std::size_t at_once = kBatchCommands;
+    std::deque<QueuedCommand> queue = {};
+    std::size_t max_batch_commands = kBatchCommands;
   };
 
   ImportTarget(const Options& options, std::ostream& err)
-      : cluster_(patient(options), err), database_(options.into_database) {}
+      : cluster_(target_options(options), err), database_(options.into_database) {}
 
   [[nodiscard]] RunningCluster& cluster() { return cluster_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
   // Returns the number of shards that have an import mark.
-  [[nodiscard]] std::size_t marked() const {
-    return static_cast<std::size_t>(
-        std::ranges::count_if(shards_, [](const Shard& shard) { return !shard.stored.empty(); }));
+  [[nodiscard]] std::size_t marked_shard_count() const {
+    return static_cast<std::size_t>(std::ranges::count_if(
+        shards_, [](const Shard& shard) { return !shard.mark_text.empty(); }));
   }
 
   // Reads the cluster's shards, limits and import marks. Call it before any other method.
@@ -105,14 +105,15 @@ class ImportTarget {
         return Error{"shard " + detail::cell(shard, "shard") +
                      " has no slots, which --follow needs: import first, and reshard afterwards"};
       for (std::size_t i = 1; i < slots->elements.size(); i += 2)
-        by_last_slot_[static_cast<std::uint64_t>(slots->elements[i].integer)] = shards_.size();
+        shard_by_last_slot_[static_cast<std::uint64_t>(slots->elements[i].integer)] =
+            shards_.size();
       if (const resp::Value* databases = detail::field(shard, "databases")) {
         for (const resp::Value& database : databases->elements)
-          by_database_[database.integer] = shards_.size();
+          shard_by_database_[database.integer] = shards_.size();
       }
       shards_.push_back({detail::cell(shard, "first-slot")});
     }
-    if (!by_last_slot_.contains(kSlotCount - 1))
+    if (!shard_by_last_slot_.contains(kSlotCount - 1))
       return Error{"the cluster does not know its shards yet; try again"};
     const Result<resp::Value> limits = cluster_.call({"CONFIG", "GET", "limits.max_*"});
     if (!limits) return limits.error();
@@ -129,10 +130,10 @@ class ImportTarget {
   // batch.
   [[nodiscard]] Result<void> check_database() {
     const Shard& shard = shards_.front();
-    if (shard.stored.empty()) return {};
+    if (shard.mark_text.empty()) return {};
     const std::string database = std::to_string(database_.value_or(0));
-    Words words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY", shard.slot, shard.stored,
-                shard.stored};
+    Words words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY", shard.slot, shard.mark_text,
+                shard.mark_text};
     if (database_) words.emplace_back(database);
     std::string request;
     resp::append_command(request, words);
@@ -159,8 +160,8 @@ class ImportTarget {
     for (Shard& shard : shards_) {
       const Result<resp::Value> mark = cluster_.call({"SESHAT.IMPORT", "MARK", shard.slot});
       if (!mark) return mark.error();
-      has_changed = std::exchange(shard.stored, mark->text) != mark->text || has_changed;
-      shard.mark = ImportMark::parse(shard.stored);
+      has_changed = std::exchange(shard.mark_text, mark->text) != mark->text || has_changed;
+      shard.mark = ImportMark::parse(shard.mark_text);
     }
     return has_changed;
   }
@@ -201,8 +202,8 @@ class ImportTarget {
       return add(*kv::find(flush), flush, origin);
     }
     const std::uint32_t database = database_.value_or(origin.database);
-    const auto whole = by_database_.find(database);
-    if (database != 0 && whole == by_database_.end()) {
+    const auto database_shard = shard_by_database_.find(database);
+    if (database != 0 && database_shard == shard_by_database_.end()) {
       return Error{"the cluster has no database " + std::to_string(database) +
                    ": raise client.databases on every node"};
     }
@@ -212,23 +213,24 @@ class ImportTarget {
       for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue(i, args, origin);
       return {};
     }
-    const std::string_view problem = key_scope::why_not_in_shard(command, args, database != 0);
+    const std::string_view problem = key_scope::shard_scope_error(command, args, database != 0);
     if (!problem.empty()) return Error{std::string(problem.substr(4))};
-    return database != 0 ? queue(whole->second, args, origin) : add_by_slots(command, args, origin);
+    return database != 0 ? queue(database_shard->second, args, origin)
+                         : add_by_slots(command, args, origin);
   }
 
-  void note_gap() {
+  void note_skipped_write() {
     for (Shard& shard : shards_) shard.mark.has_gaps = true;
   }
   [[nodiscard]] bool is_full() const {
-    return queued_bytes_ >= kBatchBytes || queued_ >= kBatchCommands;
+    return queued_bytes_ >= kBatchBytes || queued_commands_ >= kBatchCommands;
   }
 
   // Applies the queued commands, and advances every shard's position for `master` to at least
   // `reached`. Pass null for commands of the full copy, which have no position.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const StreamPosition* reached = nullptr) {
-    queued_ = queued_bytes_ = 0;
+    queued_commands_ = queued_bytes_ = 0;
     for (;;) {
       std::vector<Batch> batches;
       for (Shard& shard : shards_) {
@@ -267,7 +269,7 @@ class ImportTarget {
 
   // Returns the options for the target cluster, with `force` set. With --follow, requests are
   // retried for a day, so that the import survives an outage of the cluster.
-  [[nodiscard]] static Options patient(Options options) {
+  [[nodiscard]] static Options target_options(Options options) {
     if (options.follows) options.timeout_ms = 86'400'000;
     options.force = true;
     return options;
@@ -279,7 +281,7 @@ class ImportTarget {
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
       Words& part =
-          parts.try_emplace(by_last_slot_.lower_bound(slot_of(args[at]))->second, 1, args[0])
+          parts.try_emplace(shard_by_last_slot_.lower_bound(slot_of(args[at]))->second, 1, args[0])
               .first->second;
       if (!is_divisible) return;
       for (const std::string_view word :
@@ -307,19 +309,19 @@ class ImportTarget {
     Shard& shard = shards_[index];
     if (origin.offset != 0 && origin.offset <= shard.mark.positions[origin.master].offset)
       return {};
-    Queued queued{{}, args.size() + 2, origin.offset, origin.database};
+    QueuedCommand queued{{}, args.size() + 2, origin.offset, origin.database};
     resp::Writer out(queued.words, resp::Protocol::kResp2);
     out.bulk(std::to_string(database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
-    const std::size_t needed_bytes = queued.words.size() + 3 * shard.stored.size();
+    const std::size_t needed_bytes = queued.words.size() + 3 * shard.mark_text.size();
     if (needed_bytes > limits_.max_request_size_bytes)
       return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
                    " or more"};
     if (queued.count + kHeadWords >
         resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
       return Error{"it has too many arguments for limits.max_request_size_bytes"};
-    ++queued_;
+    ++queued_commands_;
     queued_bytes_ += queued.words.size();
     shard.queue.push_back(std::move(queued));
     return {};
@@ -328,17 +330,17 @@ class ImportTarget {
   [[nodiscard]] Batch next_batch(Shard& shard, std::size_t master,
                                  const StreamPosition* reached) const {
     Batch batch{&shard, shard.mark};
-    const std::size_t most_bytes = std::min(2 * kBatchBytes, limits_.max_request_size_bytes / 2);
-    for (std::size_t bytes = 0; batch.count < std::min(shard.at_once, shard.queue.size());
-         ++batch.count) {
+    const std::size_t max_bytes = std::min(2 * kBatchBytes, limits_.max_request_size_bytes / 2);
+    for (std::size_t bytes = 0;
+         batch.count < std::min(shard.max_batch_commands, shard.queue.size()); ++batch.count) {
       bytes += shard.queue[batch.count].words.size();
-      if (bytes > most_bytes && batch.count != 0) break;
+      if (bytes > max_bytes && batch.count != 0) break;
     }
     if (reached == nullptr) return batch;
     StreamPosition& position = batch.mark.positions[master];
     if (batch.count < shard.queue.size()) {
-      const Queued& last = shard.queue[batch.count - 1];
-      position = {reached->keys, reached->id, last.offset, last.database};
+      const QueuedCommand& last = shard.queue[batch.count - 1];
+      position = {reached->keyspace_id, reached->id, last.offset, last.database};
     } else if (position.offset <= reached->offset) {
       position = *reached;
     }
@@ -357,29 +359,30 @@ class ImportTarget {
       const resp::Value& reply = (*replies)[i];
       has_conflict_ = reply.text.starts_with("CONFLICT");
       if (reply.text.starts_with("ERR command too large") && count > 1) {
-        shard->at_once = count / 2;
+        shard->max_batch_commands = count / 2;
         continue;
       }
-      if (reply.kind == resp::Kind::kError) return explained(reply.text, *shard);
-      shard->at_once = std::min(kBatchCommands, shard->at_once + shard->at_once / 8 + 1);
+      if (reply.kind == resp::Kind::kError) return batch_error(reply.text, *shard);
+      shard->max_batch_commands =
+          std::min(kBatchCommands, shard->max_batch_commands + shard->max_batch_commands / 8 + 1);
       shard->queue.erase(shard->queue.begin(),
                          shard->queue.begin() + static_cast<std::ptrdiff_t>(count));
       shard->mark = std::move(mark);
-      shard->stored = std::move(text);
+      shard->mark_text = std::move(text);
     }
     return {};
   }
 
-  [[nodiscard]] static Error explained(const std::string& error, const Shard& shard) {
+  [[nodiscard]] static Error batch_error(const std::string& error, const Shard& shard) {
     std::string text = detail::text_for_users(error, {});
     if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
     if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
-    const Queued& queued = shard.queue.front();
+    const QueuedCommand& queued = shard.queue.front();
     const std::string request = "*" + std::to_string(queued.count) + "\r\n" + queued.words;
     resp::RequestParser parser(resp::Limits::none());
     (void)parser.parse(request);
     return {name_of_write(parser.args().subspan(2)) + " can't be applied: " + text +
-            std::string(kOrCopyAgain)};
+            std::string(kFailedWriteAdvice)};
   }
 
   // Words of SESHAT.IMPORT APPLYDB before the commands.
@@ -392,7 +395,7 @@ class ImportTarget {
     resp::Writer out(requests, resp::Protocol::kResp2);
     out.array(count);
     for (const std::string_view word : Words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY",
-                                             shard.slot, shard.stored, batch.text})
+                                             shard.slot, shard.mark_text, batch.text})
       out.bulk(word);
     if (database_) out.bulk(std::to_string(*database_));
     for (std::size_t i = 0; i < batch.count; ++i) out.raw(shard.queue[i].words);
@@ -404,9 +407,9 @@ class ImportTarget {
   kv::Limits limits_;
   std::vector<std::int64_t> layout_;
   std::vector<Shard> shards_;
-  std::map<std::uint64_t, std::size_t> by_last_slot_;
-  std::map<std::int64_t, std::size_t> by_database_;
-  std::size_t queued_ = 0;
+  std::map<std::uint64_t, std::size_t> shard_by_last_slot_;
+  std::map<std::int64_t, std::size_t> shard_by_database_;
+  std::size_t queued_commands_ = 0;
   std::size_t queued_bytes_ = 0;
   std::uint64_t batch_id_ = std::uint64_t{std::random_device{}()} << 32;
   bool has_conflict_ = false;

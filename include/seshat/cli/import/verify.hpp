@@ -49,7 +49,7 @@ class Comparison {
     side_ = side;
     if (side == kSource) source_database_ = database;
     std::uint64_t count = 0;
-    for (backup::Record record; written_;) {
+    for (backup::Record record; spool_result_;) {
       const Result<bool> more = source.next(record);
       if (!more) return more.error();
       if (key_ && (!*more || !record.continues())) store(*std::exchange(key_, std::nullopt));
@@ -61,19 +61,19 @@ class Comparison {
       add(record);
       if (progress.is_due()) progress.show(count, source.info().key_count, count, 0);
     }
-    return written_.error();
+    return spool_result_.error();
   }
 
   // Compares the two sides and returns the differences. Ignores keys and fields that have expired
   // by `now_ms`.
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
     constexpr std::size_t kExamples = 10;
-    if (!written_) return written_.error();
+    if (!spool_result_) return spool_result_.error();
     Differences found;
-    for (auto& [spool, rest] : buckets_) {
+    for (auto& [spool, buffered] : buckets_) {
       std::string bytes(spool.size_bytes(), '\0');
       if (const auto got = spool.read(bytes.data(), bytes.size()); !got) return got.error();
-      bytes += rest;
+      bytes += buffered;
       std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>> items;
       for (backup::Unpacker in(bytes); !in.is_at_end() && !in.is_damaged();) {
         auto& sides = items[in.take(in.varint())];
@@ -123,8 +123,8 @@ class Comparison {
       key_->digest += splitmix64(state);
     };
     if (type == backup::Type::kString) {
-      const bool is_counter = record.value.starts_with("HYLL") && record.value.size() > 16;
-      return add_bytes(record.value.substr(is_counter ? 16 : 0), 0);
+      const bool is_hyperloglog = record.value.starts_with("HYLL") && record.value.size() > 16;
+      return add_bytes(record.value.substr(is_hyperloglog ? 16 : 0), 0);
     }
     backup::ElementReader elements(record);
     std::uint64_t position = elements.before();
@@ -159,15 +159,16 @@ class Comparison {
     backup::append_sized(item.name, bytes);
     for (const std::uint64_t number : {std::uint64_t{side_}, item.expires_at_ms, item.digest})
       backup::append_varint(number, bytes);
-    if (bytes.size() >= 64 << 10 && written_) written_ = spool.append(std::exchange(bytes, {}));
+    if (bytes.size() >= 64 << 10 && spool_result_)
+      spool_result_ = spool.append(std::exchange(bytes, {}));
   }
 
   Side side_ = kSource;
   // If set, the keys of both sides are compared and reported under this database number.
   std::optional<std::uint16_t> source_database_;
-  std::optional<Item> key_;                       // the key whose records are being read
+  std::optional<Item> key_;  // the key whose records are being read
   std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
-  Result<void> written_;
+  Result<void> spool_result_;
 };
 
 }  // namespace seshat::cli

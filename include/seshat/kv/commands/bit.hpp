@@ -73,10 +73,10 @@ inline std::int64_t count_ones(std::string_view data, Bits range) {
 // Returns the position of the first bit in `range` that equals `value`, or nullopt if none does.
 inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, bool value) {
   constexpr std::uint64_t kWordBits = 64;
-  const std::uint64_t without = value ? 0 : ~std::uint64_t{0};
+  const std::uint64_t word_without_match = value ? 0 : ~std::uint64_t{0};
   for (std::uint64_t bit = range.first; bit < range.end;) {
-    const bool is_whole = bit % 8 == 0 && bit + kWordBits <= range.end;
-    if (is_whole && word_at(data, bit) == without) {
+    const bool is_full_word = bit % 8 == 0 && bit + kWordBits <= range.end;
+    if (is_full_word && word_at(data, bit) == word_without_match) {
       bit += kWordBits;
     } else if (bit_at(data, bit) == value) {
       return bit;
@@ -113,8 +113,8 @@ inline std::optional<std::uint64_t> parse_offset(std::string_view text, resp::Wr
   std::int64_t offset = 0;
   const bool is_too_large =
       !number || __builtin_mul_overflow(*number, counts_fields ? width : 1, &offset);
-  constexpr auto kMostBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
-  if (!is_too_large && offset >= 0 && offset / 8 < kMostBytes) {
+  constexpr auto kMaxStringBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
+  if (!is_too_large && offset >= 0 && offset / 8 < kMaxStringBytes) {
     return static_cast<std::uint64_t>(offset);
   }
   reply.error("ERR bit offset is not an integer or out of range");
@@ -270,15 +270,15 @@ inline void write_field(String& text, const FieldOperation& field, Wide value) {
 
 // Returns `value`, wrapped or saturated if it does not fit in the field. With OVERFLOW FAIL,
 // returns nullopt in that case.
-inline std::optional<Wide> fitted(const FieldOperation& field, Wide value) {
+inline std::optional<Wide> apply_overflow(const FieldOperation& field, Wide value) {
   const Wide count = Wide{1} << field.width;
-  const Wide least = field.is_signed ? -count / 2 : 0;
-  const Wide most = least + count - 1;
-  if (value >= least && value <= most) return value;
+  const Wide min_value = field.is_signed ? -count / 2 : 0;
+  const Wide max_value = min_value + count - 1;
+  if (value >= min_value && value <= max_value) return value;
   if (field.overflow == Overflow::kFail) return std::nullopt;
-  if (field.overflow == Overflow::kSaturate) return value < least ? least : most;
-  const Wide rest = value & (count - 1);
-  return rest > most ? rest - count : rest;
+  if (field.overflow == Overflow::kSaturate) return value < min_value ? min_value : max_value;
+  const Wide wrapped = value & (count - 1);
+  return wrapped > max_value ? wrapped - count : wrapped;
 }
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
@@ -290,7 +290,7 @@ inline std::optional<Wide> run(const FieldOperation& field, String& text) {
   Wide next = field.is_signed ? Wide{field.value} : Wide{static_cast<std::uint64_t>(field.value)};
   const bool increments = field.kind == FieldOperation::Kind::kIncrement;
   if (increments) next = before + field.value;
-  const std::optional<Wide> stored = fitted(field, next);
+  const std::optional<Wide> stored = apply_overflow(field, next);
   if (stored && *stored != before) write_field(text, field, *stored);
   return increments || !stored ? stored : before;
 }
@@ -309,7 +309,7 @@ void combine(std::string& result, std::string_view data, Combine with) {
 
 // The operations of BITOP. The last three combine the first source with the OR of all others.
 enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot, kOne, kDiff, kDiff1, kAndOr };
-inline std::optional<BitOperation> operation_called(std::string_view name) {
+inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
   constexpr std::array kNames = {"and", "or", "xor", "not", "one", "diff", "diff1", "andor"};
   for (std::size_t i = 0; i < kNames.size(); ++i) {
     if (equals_ignoring_case(name, kNames[i])) return static_cast<BitOperation>(i);
@@ -461,7 +461,7 @@ inline void bitfield(WriteCall& call) {
 }
 
 inline void bitop(WriteCall& call) {
-  const auto operation = operation_called(call.args[1]);
+  const auto operation = parse_bit_operation(call.args[1]);
   if (!operation) return call.reply.error(arguments::kSyntaxError);
   if (*operation == BitOperation::kNot && call.args.size() != 4) {
     return call.reply.error("ERR BITOP NOT must be called with a single source key.");
@@ -472,14 +472,14 @@ inline void bitop(WriteCall& call) {
   }
   if (call.checking()) return;
   std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
-  if (*operation <= BitOperation::kOr) sources = arguments::different(sources);
+  if (*operation <= BitOperation::kOr) sources = arguments::distinct(sources);
   std::string others;
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {
     const StoredValue* value = call.keys->get_string(sources[i]);
     if (refuses(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
-    if (!call.keys->rows().count_work(kLookupBytes +
+    if (!call.keys->rows().count_work(kLookupCostBytes +
                                       std::max({data.size(), result.size(), others.size()})))
       return;
     i == 0 ? (void)result.assign(data) : add_source(*operation, data, result, others);

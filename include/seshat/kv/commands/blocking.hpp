@@ -26,13 +26,13 @@ namespace seshat::blocking_commands {
 // Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets `problem`
 // to the error text and returns nullopt.
 inline std::optional<std::uint64_t> timeout_ms(std::string_view text, std::string_view& problem) {
-  constexpr double kMostMs = 1e15;  // 30,000 years; Redis' limit is higher
+  constexpr double kMaxTimeoutMs = 1e15;  // 30,000 years; Redis' limit is higher
   const std::optional<double> seconds = arguments::number(text);
   const double ms = seconds ? std::ceil(*seconds * 1000) : 0;
   problem = {};
   if (!seconds) {
     problem = "ERR timeout is not a float or out of range";
-  } else if (ms > kMostMs) {
+  } else if (ms > kMaxTimeoutMs) {
     problem = "ERR timeout is out of range";
   } else if (ms < 0) {
     problem = "ERR timeout is negative";
@@ -48,10 +48,10 @@ inline bool check_timeout(WriteCall& call, std::string_view text) {
   return false;
 }
 
-inline void pop_any(WriteCall& call, list_commands::End end) {
+inline void pop_from_first_list(WriteCall& call, list_commands::End end) {
   if (!check_timeout(call, call.args.back()) || call.checking()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
-    if (call.waits_past(key, ValueType::kList)) continue;
+    if (call.skips_wrong_type(key, ValueType::kList)) continue;
     list_commands::ChangedList list(call, key);
     if (list.is_refused()) return;
     if (!list.existed()) continue;
@@ -65,10 +65,10 @@ inline void pop_any(WriteCall& call, list_commands::End end) {
   call.reply.raw(kNullArrayReply);
 }
 
-inline void pop_scored(WriteCall& call, bool is_lowest) {
+inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
   if (!check_timeout(call, call.args.back()) || call.checking()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
-    if (call.waits_past(key, ValueType::kSortedSet)) continue;
+    if (call.skips_wrong_type(key, ValueType::kSortedSet)) continue;
     sorted_set_commands::ChangedSortedSet set(call, key);
     if (set.is_refused()) return;
     if (!set.existed()) continue;
@@ -86,20 +86,20 @@ inline void pop_scored(WriteCall& call, bool is_lowest) {
 }
 
 // These two WaitFunctions return a request's timeout in ms, from its last or its first argument.
-[[nodiscard]] inline std::optional<std::uint64_t> waits_last(Args args) {
+[[nodiscard]] inline std::optional<std::uint64_t> timeout_from_last_arg(Args args) {
   std::string_view ignored;
   return timeout_ms(args.back(), ignored);
 }
 
-[[nodiscard]] inline std::optional<std::uint64_t> waits_first(Args args) {
+[[nodiscard]] inline std::optional<std::uint64_t> timeout_from_first_arg(Args args) {
   std::string_view ignored;
   return timeout_ms(args[1], ignored);
 }
 
-inline void blpop(WriteCall& call) { pop_any(call, list_commands::End::kLeft); }
-inline void brpop(WriteCall& call) { pop_any(call, list_commands::End::kRight); }
-inline void bzpopmin(WriteCall& call) { pop_scored(call, true); }
-inline void bzpopmax(WriteCall& call) { pop_scored(call, false); }
+inline void blpop(WriteCall& call) { pop_from_first_list(call, list_commands::End::kLeft); }
+inline void brpop(WriteCall& call) { pop_from_first_list(call, list_commands::End::kRight); }
+inline void bzpopmin(WriteCall& call) { pop_from_first_sorted_set(call, true); }
+inline void bzpopmax(WriteCall& call) { pop_from_first_sorted_set(call, false); }
 
 inline void blmove(WriteCall& call) {
   const auto from = list_commands::end_of(call.args[3]);
@@ -120,7 +120,7 @@ inline void blmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
   const bool is_valid = pop_arguments(args, "left", "right", call.reply).has_value();
   if (is_valid && check_timeout(call, call.args[1])) {
-    list_commands::pop_first(call, args);
+    list_commands::pop_first_non_empty(call, args);
   }
 }
 
@@ -128,7 +128,7 @@ inline void bzmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
   const bool is_valid = pop_arguments(args, "min", "max", call.reply).has_value();
   if (is_valid && check_timeout(call, call.args[1])) {
-    sorted_set_commands::pop_first(call, args);
+    sorted_set_commands::pop_first_non_empty(call, args);
   }
 }
 
@@ -141,29 +141,29 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .since = "6.2.0", .complexity = "O(1)",
      .summary = "Moves an element from one list to another; waits until there is one",
      .arguments = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) "
-         "timeout=double", .waits = &waits_last},
+         "timeout=double", .waits = &timeout_from_last_arg},
     {.name = "blmpop", .write = &blmpop, .arity = -5, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RW access delete", 2}, .since = "7.0.0",
      .complexity = "O(N+M) where N is the number of keys and M the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them; waits until "
          "there is one",
      .arguments = "timeout=double numkeys key ... (where: LEFT | RIGHT) [COUNT count]",
-     .waits = &waits_first},
+     .waits = &timeout_from_first_arg},
     {.name = "blpop", .write = &blpop, .arity = -3, .flags = kWrite | kReturnsValues,
      .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the first element of a list and returns it; waits until there is one",
-     .arguments = "key ... timeout=double", .waits = &waits_last},
+     .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
     {.name = "brpop", .write = &brpop, .arity = -3, .flags = kWrite | kReturnsValues,
      .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the last element of a list and returns it; waits until there is one",
-     .arguments = "key ... timeout=double", .waits = &waits_last},
+     .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
     {.name = "brpoplpush", .write = &brpoplpush, .arity = 4,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "2.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one; waits until "
-         "there is one", .arguments = "source destination timeout=double", .waits = &waits_last},
+         "there is one", .arguments = "source destination timeout=double", .waits = &timeout_from_last_arg},
     {.name = "bzmpop", .write = &bzmpop, .arity = -5, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RW access delete", 2}, .group = "sorted-set", .since = "7.0.0",
      .complexity = "O(K) + O(M log N) where K is the number of keys, N the size of the set and M "
@@ -171,19 +171,19 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .summary = "Removes the members with the lowest or highest scores from a sorted set, and "
          "returns them; waits until there is one",
      .arguments = "timeout=double numkeys key ... (where: MIN | MAX) [COUNT count]",
-     .waits = &waits_first},
+     .waits = &timeout_from_first_arg},
     {.name = "bzpopmax", .write = &bzpopmax, .arity = -3,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the highest score and returns it; waits until there is "
-         "one", .arguments = "key ... timeout=double", .waits = &waits_last},
+         "one", .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
     {.name = "bzpopmin", .write = &bzpopmin, .arity = -3,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the lowest score and returns it; waits until there is one",
-     .arguments = "key ... timeout=double", .waits = &waits_last},
+     .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
 }));
 // clang-format on
 

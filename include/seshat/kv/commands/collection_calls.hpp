@@ -111,18 +111,18 @@ class CollectionReader {
   // Returns whether the reply and the kept elements are within the memory limit. If not, the reply
   // is discarded, and the command should end.
   [[nodiscard]] bool has_room() const {
-    const std::uint64_t most_bytes = call_.budget.memory_bytes;
-    return kept_bytes_ <= most_bytes && reply_.size() - begin_ <= most_bytes;
+    const std::uint64_t max_bytes = call_.budget.memory_bytes;
+    return kept_bytes_ <= max_bytes && reply_.size() - begin_ <= max_bytes;
   }
   // Charges the memory and work for an element that the command keeps outside the reply, and may
   // sort. Returns false if a limit is exceeded.
   [[nodiscard]] bool keep(std::size_t size_bytes) {
     kept_bytes_ += size_bytes + kElementBytes;
-    return spend(collections::kSortBytes) && has_room();
+    return charge_work(collections::kSortCostBytes) && has_room();
   }
   // Charges the work of storing, comparing or looking up one element. Returns false if the work
   // limit is exceeded: the reply is then discarded, and the command should end.
-  [[nodiscard]] bool compare() { return spend(kLookupBytes); }
+  [[nodiscard]] bool compare() { return charge_work(kLookupCostBytes); }
 
   // Returns whether the command may take longer than about a millisecond on this thread. If not,
   // the command should end: its reply is discarded, and it runs again on another thread.
@@ -135,7 +135,7 @@ class CollectionReader {
   // the limit of a transaction or script. Returns false if the work limit is exceeded.
   [[nodiscard]] bool count_work(std::uint64_t bytes) {
     call_.scratch.read_bytes += bytes;
-    return spend(bytes);
+    return charge_work(bytes);
   }
 
   // ---- For answer_from()
@@ -145,7 +145,7 @@ class CollectionReader {
   [[nodiscard]] bool has_wrong_type() const { return has_wrong_type_; }
 
  private:
-  [[nodiscard]] bool spend(std::uint64_t work_bytes) {
+  [[nodiscard]] bool charge_work(std::uint64_t work_bytes) {
     const bool may_continue = call_.map.count_work(work_bytes);
     if (!may_continue && problem_ == Lookup::kFound) problem_ = Lookup::kNotInMemory;
     return may_continue;
@@ -168,14 +168,14 @@ class CollectionReader {
                                      ? 0
                                      : std::max(times.state_ms, value.created_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
-    if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_search();
+    if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_live_field_search();
     const bool may_be_due = !times.is_fresh && field_times(value).first_ms <= times.now_ms;
-    if (may_be_due && hash->loses_field_by(times.now_ms)) problem_ = Lookup::kDue;
+    if (may_be_due && hash->has_field_expiring_by(times.now_ms)) problem_ = Lookup::kDue;
     opened_.push_back({std::string(key), value.mod_index, hash, hash->times()});
     return hash;
   }
   // Returns kAbsent if a key has changed since it was opened.
-  [[nodiscard]] Lookup look_again() const {
+  [[nodiscard]] Lookup check_keys_unchanged() const {
     for (const Opened& opened : opened_) {
       StoredValue value;
       const Lookup lookup = call_.get(opened.key, value);
@@ -223,7 +223,7 @@ template <ValueType kType>
 // Calls read(CollectionReader&), so that a write command can read other keys. Returns false if the
 // read failed or found a wrong type; the command should then end.
 template <class Read>
-[[nodiscard]] bool read_within(WriteCall& call, Read read);
+[[nodiscard]] bool read_during_write(WriteCall& call, Read read);
 
 template <ValueType kType>
 class ChangedValue {
@@ -255,7 +255,7 @@ class ChangedValue {
     std::string data;
     if constexpr (kType == ValueType::kStream) {
       data = contents_->encoded();
-      if (!contents_->is_dirty()) call_.keys->add_nothing();
+      if (!contents_->is_dirty()) call_.keys->skip_stream_wakeup();
     } else if constexpr (kType == ValueType::kHash) {
       data = contents_->encoded();
     } else {
@@ -323,7 +323,7 @@ class RandomNumbers {
   [[nodiscard]] std::uint64_t below(std::uint64_t end) { return splitmix64(state_) % end; }
   // Returns up to `count` distinct numbers below `end`, in ascending order. Floyd's algorithm needs
   // only one random number per result, however large `end` is.
-  [[nodiscard]] std::vector<std::uint64_t> different(std::uint64_t count, std::uint64_t end) {
+  [[nodiscard]] std::vector<std::uint64_t> distinct(std::uint64_t count, std::uint64_t end) {
     std::set<std::uint64_t> chosen;
     for (std::uint64_t last = end - std::min(count, end); last < end; ++last) {
       if (!chosen.insert(below(last + 1)).second) chosen.insert(last);
@@ -409,7 +409,7 @@ inline Lookup CollectionReader::finish() {
   if (!has_pages && opened_.size() < 2) return problem_;
   const std::uint64_t hits = call_.scratch.hits;
   const std::uint64_t misses = call_.scratch.misses;
-  const Lookup lookup = look_again();
+  const Lookup lookup = check_keys_unchanged();
   call_.scratch.hits = hits;
   call_.scratch.misses = misses;
   return lookup == Lookup::kFound ? problem_ : lookup;
@@ -441,7 +441,7 @@ Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
 // ---- Writing
 
 template <class Read>
-bool read_within(WriteCall& call, Read read) {
+bool read_during_write(WriteCall& call, Read read) {
   ReadScratch scratch;
   const ReadTimes times{call.keys->expired_by_ms(), call.keys->expired_by_ms()};
   ReadCall reading{call.keys->batch(), call.args, 0, scratch, times};
@@ -454,7 +454,7 @@ bool read_within(WriteCall& call, Read read) {
   read(in);
   const Lookup lookup = in.finish();
   call.keys->count_copied(scratch.read_bytes);
-  if (!in.has_room()) call.keys->rows().exceed();
+  if (!in.has_room()) call.keys->rows().mark_exceeded();
   if (lookup != Lookup::kFound || !in.has_room()) {
     call.keys->fail();
     return false;
@@ -482,7 +482,7 @@ ChangedValue<kType>::ChangedValue(WriteCall& call, std::string_view key) : call_
 inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
                                 std::string_view option) {
   if (call.args.size() < 3) return true;
-  count = arguments::any_count(reply, call.args[2]);
+  count = arguments::signed_count(reply, call.args[2]);
   if (!count) return false;
   with_values =
       call.args.size() == 4 && !option.empty() && equals_ignoring_case(call.args[3], option);
@@ -490,7 +490,8 @@ inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
     reply.error(arguments::kSyntaxError);
     return false;
   }
-  if (with_values && (*count < -arguments::kMost / 2 || *count > arguments::kMost / 2)) {
+  if (with_values &&
+      (*count < -arguments::kMaxInteger / 2 || *count > arguments::kMaxInteger / 2)) {
     reply.error("ERR value is out of range");
     return false;
   }
@@ -516,18 +517,18 @@ void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionR
   }
   const bool repeats = *count < 0;
   const auto wanted = static_cast<std::uint64_t>(repeats ? -*count : *count);
-  const std::uint64_t shown = repeats ? wanted : std::min(wanted, size);
-  const bool are_all = !repeats && shown == size;
-  if (!repeats && !are_all && !in.keep(shown * kElementBytes)) return;
+  const std::uint64_t reply_count = repeats ? wanted : std::min(wanted, size);
+  const bool returns_all = !repeats && reply_count == size;
+  if (!repeats && !returns_all && !in.keep(reply_count * kElementBytes)) return;
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
-  reply.array(static_cast<std::size_t>(is_flat ? 2 * shown : shown));
+  reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
   if (repeats) {
-    for (std::uint64_t i = 0; i < shown && show(random.below(size)); ++i) {
+    for (std::uint64_t i = 0; i < reply_count && show(random.below(size)); ++i) {
     }
     return;
   }
-  if (are_all) return (void)show(0, size);
-  for (const std::uint64_t rank : random.different(shown, size)) {
+  if (returns_all) return (void)show(0, size);
+  for (const std::uint64_t rank : random.distinct(reply_count, size)) {
     if (!show(rank)) return;
   }
 }
@@ -545,7 +546,7 @@ Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
       arguments::ElementScan scan{*cursor};
       if (!arguments::scan_options(reply, call.args.subspan(3), scan, kType == ValueType::kHash))
         return;
-      scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kFewSteps);
+      scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kEventLoopSteps);
       next_cursor = next(*contents, scan, found);
       if (!in.count_work(2 * scan.glob.steps())) return;
       if (scan.glob.is_exhausted()) {

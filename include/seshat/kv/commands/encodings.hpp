@@ -51,7 +51,7 @@ namespace collections {
 }
 
 // Returns the type that TYPE reports as `name`, or nullopt if there is none.
-[[nodiscard]] inline std::optional<ValueType> type_called(std::string_view name) {
+[[nodiscard]] inline std::optional<ValueType> parse_value_type(std::string_view name) {
   for (const ValueType type : {ValueType::kString, ValueType::kHash, ValueType::kList,
                                ValueType::kSet, ValueType::kSortedSet, ValueType::kStream}) {
     if (equals_ignoring_case(name, name_of(type))) return type;
@@ -74,8 +74,8 @@ namespace collections {
   constexpr std::uint64_t kMaxMembers = 128;
   constexpr std::size_t kMaxSizeBytes = 64;
   constexpr std::size_t kMaxListBytes = 8192;
-  const auto all = [&](std::uint64_t most, auto fits) {
-    bool all_fit = collection.size() <= most;
+  const auto all = [&](std::uint64_t max_count, auto fits) {
+    bool all_fit = collection.size() <= max_count;
     if (!all_fit) return false;
     collection.visit(0, collection.size(), Direction::kForward,
                      [&](const Element& element) { return all_fit = fits(element); });

@@ -86,7 +86,7 @@ inline Header read_header(std::string_view code) {
   if (!has_name) {
     header.problem = "ERR Library name was not given";
   } else if (!script::is_function_name(header.name)) {
-    header.problem = script::kWrongFunctionName;
+    header.problem = script::kInvalidNameText;
   } else if (!equals_ignoring_case(engine, "lua")) {
     header.problem = "ERR Engine '" + std::string(engine) + "' not found";
   }
@@ -104,7 +104,7 @@ struct NewLibrary {
 // Runs a library's code to find the functions that it registers. Returns nullopt after writing an
 // error reply, or if this node can't apply the entry now. If `call.checking()`, it checks only the
 // header, and always returns nullopt.
-inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code) {
+inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::interpreter();
   if (!lua.problem().empty()) {
     if (!call.checking()) call.keys->fail();
@@ -132,7 +132,7 @@ inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code)
 
 #else
 
-inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view /*code*/) {
+inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_view /*code*/) {
   if (!call.checking()) call.keys->fail();
   call.reply.error(script::kNotAvailable);
   return std::nullopt;
@@ -173,7 +173,7 @@ inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<New
 
 // Returns the code of each library in the payload of FUNCTION RESTORE. Returns nullopt after
 // writing an error reply, or if the work limit is exceeded.
-inline std::optional<std::vector<std::string>> codes_in(const WriteCall& call) {
+inline std::optional<std::vector<std::string>> parse_restore_payload(const WriteCall& call) {
   constexpr std::size_t kMaxBytes = 16 << 20;  // a small payload may be decompressed to a large one
   std::vector<std::string> codes;
   const auto records = dump_payloads::without_footer(call.args[2]);
@@ -193,7 +193,7 @@ inline std::optional<std::vector<std::string>> codes_in(const WriteCall& call) {
   }
   (void)call.count_work_since(ClusterVersion::k1_1, input->work_bytes());
   if (input->work_bytes() > max_work_bytes) return std::nullopt;
-  if (are_libraries && input->is_fine() && input->find_end()) return codes;
+  if (are_libraries && input->is_valid() && input->find_end()) return codes;
   call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
 }
@@ -205,7 +205,7 @@ inline void load(WriteCall& call) {
     if (equals_ignoring_case(option, "replace")) continue;
     return call.reply.error("ERR Unknown option given: " + std::string(option));
   }
-  auto added = examine(call, call.args.back());
+  auto added = compile_library(call, call.args.back());
   if (!added) return;
   const std::string name = added->library.name;
   FunctionStore store(call.keys->rows());
@@ -227,7 +227,7 @@ inline void remove(WriteCall& call) {
 
 // FUNCTION FLUSH [ASYNC | SYNC]
 inline void flush(WriteCall& call) {
-  if (!script_commands::is_flush(call.args)) {
+  if (!script_commands::are_flush_options_valid(call.args)) {
     return call.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
   }
   if (call.checking()) return;
@@ -247,11 +247,11 @@ inline void restore(WriteCall& call) {
     return call.reply.error(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
   }
-  const auto codes = codes_in(call);
+  const auto codes = parse_restore_payload(call);
   if (!codes) return;
   std::vector<NewLibrary> added;
   for (const std::string& code : *codes) {
-    auto next = examine(call, code);
+    auto next = compile_library(call, code);
     if (!next) return;
     const std::string& name = next->library.name;
     if (std::ranges::any_of(added, [&](const auto& other) { return other.library.name == name; })) {
@@ -291,7 +291,7 @@ Lookup read_codes(const ReadCall& call, const std::vector<FunctionLibrary>& libr
   return Lookup::kFound;
 }
 
-inline void refuse_large(const ReadCall& call, resp::Writer& reply) {
+inline void refuse_large_reply(const ReadCall& call, resp::Writer& reply) {
   call.scratch.is_exceeded = true;
   reply.error(
       "ERR reply too large: ask for one library at a time, with FUNCTION LIST WITHCODE "
@@ -345,7 +345,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
   Lookup lookup = read_all(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
   if (options->pattern) {
-    GlobMatcher glob(GlobMatcher::kFewSteps);
+    GlobMatcher glob(GlobMatcher::kEventLoopSteps);
     std::erase_if(libraries, [&](const FunctionLibrary& library) {
       return !glob.matches(*options->pattern, library.name, Case::kInsensitive);
     });
@@ -363,7 +363,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     if (lookup != Lookup::kFound) return lookup;
   }
   if (size_bytes > call.budget.memory_bytes) {
-    refuse_large(call, reply);
+    refuse_large_reply(call, reply);
     return Lookup::kFound;
   }
   reply.array(libraries.size());
@@ -412,7 +412,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
   });
   if (lookup != Lookup::kFound) return lookup;
   if (payload.size() > call.budget.memory_bytes) {
-    refuse_large(call, reply);
+    refuse_large_reply(call, reply);
     return Lookup::kFound;
   }
   dump_payloads::append_footer(payload);
@@ -432,7 +432,7 @@ inline std::string_view key_count_error(Args args) {
 
 // Returns the error text if FCALL_RO calls a function that may write, and otherwise "".
 inline std::string_view refusal_of(std::string_view command, const FoundFunction& function) {
-  return !function.is_read_only() && script_commands::is_read_form(command)
+  return !function.is_read_only() && script_commands::is_read_only_variant(command)
              ? "ERR Can not execute a script with write flag using *_ro command."
              : "";
 }

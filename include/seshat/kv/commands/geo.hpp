@@ -55,17 +55,17 @@ struct GeoQuery {
   std::optional<std::string_view> member = {};  // if set, the search is centered on this member
   double unit_m = 1;
   Order order = Order::kNone;
-  std::uint64_t count = 0;  // maximum number of results; 0: no limit
-  bool any = false;         // ANY: return the first matches found, not the nearest
+  std::uint64_t count = 0;   // maximum number of results; 0: no limit
+  bool accepts_any = false;  // ANY: return the first matches found, not the nearest
   bool with_distance = false;
   bool with_score = false;
-  bool with_place = false;
+  bool with_coordinates = false;
   std::optional<std::string_view> store = {};
   bool stores_distance = false;
 };
 
 // The variant of a search command, which decides which options it accepts.
-enum class Form : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
+enum class SearchVariant : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
 
 // Parses a longitude and a latitude. On failure, writes an error reply and returns nullopt.
 inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
@@ -134,7 +134,7 @@ inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
 }
 
 // Records which of the FROM... and BY... options of GEOSEARCH were given.
-struct SearchOptions {
+struct SeenSearchOptions {
   bool has_center = false;
   bool has_box = false;
   bool has_radius = false;
@@ -142,7 +142,7 @@ struct SearchOptions {
 
 // Parses one FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX option. Returns the number of arguments
 // consumed, or 0 if it does not recognize the option or has written an error reply.
-inline std::size_t parse_search_option(Args options, SearchOptions& found, GeoQuery& query,
+inline std::size_t parse_search_option(Args options, SeenSearchOptions& found, GeoQuery& query,
                                        resp::Writer& reply) {
   const std::string_view name = options[0];
   const std::size_t values = options.size() - 1;
@@ -171,43 +171,46 @@ inline std::size_t parse_search_option(Args options, SearchOptions& found, GeoQu
 
 // Parses one option that shapes the result, such as WITHDIST, COUNT or STORE. Returns the number of
 // arguments consumed, or 0 if it does not recognize the option or has written an error reply.
-inline std::size_t parse_common_option(Args options, Form form, GeoQuery& query,
+inline std::size_t parse_common_option(Args options, SearchVariant form, GeoQuery& query,
                                        resp::Writer& reply) {
-  const auto is = [&](std::string_view name) { return equals_ignoring_case(options[0], name); };
+  const auto is_option = [&](std::string_view name) {
+    return equals_ignoring_case(options[0], name);
+  };
   const auto set = [](bool& option) -> std::size_t {
     option = true;
     return 1;
   };
-  if (is("withdist")) return set(query.with_distance);
-  if (is("withhash")) return set(query.with_score);
-  if (is("withcoord")) return set(query.with_place);
-  if (is("any")) return set(query.any);
-  if (is("asc") || is("desc")) {
-    query.order = is("asc") ? Order::kNearestFirst : Order::kFarthestFirst;
+  if (is_option("withdist")) return set(query.with_distance);
+  if (is_option("withhash")) return set(query.with_score);
+  if (is_option("withcoord")) return set(query.with_coordinates);
+  if (is_option("any")) return set(query.accepts_any);
+  if (is_option("asc") || is_option("desc")) {
+    query.order = is_option("asc") ? Order::kNearestFirst : Order::kFarthestFirst;
     return 1;
   }
-  if (is("storedist") && form == Form::kSearchStore) return set(query.stores_distance);
+  if (is_option("storedist") && form == SearchVariant::kSearchStore)
+    return set(query.stores_distance);
   if (options.size() < 2) return 0;
-  if (is("count")) {
+  if (is_option("count")) {
     const auto count = arguments::integer(reply, options[1]);
     if (count && *count <= 0) reply.error("ERR COUNT must be > 0");
     if (!count || *count <= 0) return 0;
     query.count = static_cast<std::uint64_t>(*count);
     return 2;
   }
-  if (form == Form::kRadius && (is("store") || is("storedist"))) {
+  if (form == SearchVariant::kRadius && (is_option("store") || is_option("storedist"))) {
     query.store = options[1];
-    query.stores_distance = is("storedist");
+    query.stores_distance = is_option("storedist");
     return 2;
   }
   return 0;
 }
 
 // Returns the error message for conflicting or missing options, or "" if the options are valid.
-inline std::string conflict(const GeoQuery& query, Form form, const SearchOptions& found,
-                            std::string_view command) {
-  const bool is_search = form == Form::kSearch || form == Form::kSearchStore;
-  if (query.store && (query.with_distance || query.with_score || query.with_place)) {
+inline std::string options_error(const GeoQuery& query, SearchVariant form,
+                                 const SeenSearchOptions& found, std::string_view command) {
+  const bool is_search = form == SearchVariant::kSearch || form == SearchVariant::kSearchStore;
+  if (query.store && (query.with_distance || query.with_score || query.with_coordinates)) {
     return std::string("ERR ") + (is_search ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
            " is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
   }
@@ -218,15 +221,16 @@ inline std::string conflict(const GeoQuery& query, Form form, const SearchOption
   if (is_search && !found.has_box && !found.has_radius) {
     return "ERR exactly one of BYRADIUS and BYBOX" + end;
   }
-  return query.any && query.count == 0 ? "ERR the ANY argument requires COUNT argument" : "";
+  return query.accepts_any && query.count == 0 ? "ERR the ANY argument requires COUNT argument"
+                                               : "";
 }
 
 // Parses all options of a search into `query`. On failure, writes an error reply and returns false.
-inline bool parse_options(Args options, Form form, std::string_view command, GeoQuery& query,
-                          resp::Writer& reply) {
-  const bool is_search = form == Form::kSearch || form == Form::kSearchStore;
+inline bool parse_options(Args options, SearchVariant form, std::string_view command,
+                          GeoQuery& query, resp::Writer& reply) {
+  const bool is_search = form == SearchVariant::kSearch || form == SearchVariant::kSearchStore;
   const std::size_t begin = reply.size();
-  SearchOptions found;
+  SeenSearchOptions found;
   while (!options.empty()) {
     std::size_t used = parse_common_option(options, form, query, reply);
     if (used == 0 && is_search && reply.size() == begin) {
@@ -238,17 +242,17 @@ inline bool parse_options(Args options, Form form, std::string_view command, Geo
     }
     options = options.subspan(used);
   }
-  const std::string problem = conflict(query, form, found, command);
+  const std::string problem = options_error(query, form, found, command);
   if (!problem.empty()) reply.error(problem);
   // COUNT without ANY returns the nearest places, so they must be sorted.
-  if (query.count > 0 && !query.any && query.order == Order::kNone) {
+  if (query.count > 0 && !query.accepts_any && query.order == Order::kNone) {
     query.order = Order::kNearestFirst;
   }
   return problem.empty();
 }
 
 // Parses `GEORADIUS key longitude latitude radius unit ...`.
-inline bool parse_around_place(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
+inline bool parse_georadius(Args args, SearchVariant form, GeoQuery& query, resp::Writer& reply) {
   const auto place = parse_place(args.subspan(2), reply);
   if (!place) return false;
   query.area.center = *place;
@@ -257,7 +261,8 @@ inline bool parse_around_place(Args args, Form form, GeoQuery& query, resp::Writ
 }
 
 // Parses `GEORADIUSBYMEMBER key member radius unit ...`.
-inline bool parse_around_member(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
+inline bool parse_georadiusbymember(Args args, SearchVariant form, GeoQuery& query,
+                                    resp::Writer& reply) {
   query.member = args[2];
   return parse_radius(args.subspan(3), query, reply) &&
          parse_options(args.subspan(5), form, args[0], query, reply);
@@ -265,17 +270,17 @@ inline bool parse_around_member(Args args, Form form, GeoQuery& query, resp::Wri
 
 // ---- Searching
 
-struct Found {
+struct GeoMatch {
   std::string member;
   double score = 0;
   Place place;
   double distance_m = 0;
 };
 
-inline void sort_and_cut(std::vector<Found>& found, const GeoQuery& query) {
+inline void sort_and_limit(std::vector<GeoMatch>& found, const GeoQuery& query) {
   if (query.order != Order::kNone) {
     const bool nearest_first = query.order == Order::kNearestFirst;
-    std::ranges::stable_sort(found, [&](const Found& a, const Found& b) {
+    std::ranges::stable_sort(found, [&](const GeoMatch& a, const GeoMatch& b) {
       return nearest_first ? a.distance_m < b.distance_m : b.distance_m < a.distance_m;
     });
   }
@@ -284,32 +289,33 @@ inline void sort_and_cut(std::vector<Found>& found, const GeoQuery& query) {
 
 // Finds the places in the query's area, one geohash cell after another. With ANY, the search ends
 // after COUNT places. With COUNT alone, it periodically drops all but the best COUNT places.
-inline std::vector<Found> search(CollectionReader& in, SortedSet& set, const GeoQuery& query) {
-  constexpr std::uint64_t kMany = 2000;  // checking one candidate takes 1 to 2 us
-  constexpr std::uint64_t kBytesPerPlace = 1000;
-  constexpr std::size_t kMostExtra = 1000;
-  std::vector<Found> found;
-  std::size_t most_kept = 0;
+inline std::vector<GeoMatch> search(CollectionReader& in, SortedSet& set, const GeoQuery& query) {
+  constexpr std::uint64_t kMaxQuickCandidates = 2000;  // checking one candidate takes 1 to 2 us
+  constexpr std::uint64_t kWorkPerCandidate = 1000;
+  constexpr std::size_t kMaxSurplusMatches = 1000;
+  std::vector<GeoMatch> found;
+  std::size_t peak_matches = 0;
   std::uint64_t candidates = 0;
-  const std::uint64_t most = query.any ? query.count : arguments::kMost;
-  for (const geohash::Scores& scores : geohash::search_cells(query.area)) {
-    if (found.size() >= most) break;
+  const std::uint64_t max_matches = query.accepts_any ? query.count : arguments::kMaxInteger;
+  for (const geohash::ScoreRange& scores : geohash::search_cells(query.area)) {
+    if (found.size() >= max_matches) break;
     const std::uint64_t first = set.count_below(scores.first);
     const std::uint64_t end = set.count_below(scores.end);
     if (end <= first) continue;
     candidates += end - first;
-    if (!in.count_work((end - first) * kBytesPerPlace)) break;
-    if (candidates > kMany && !in.begin_long_work()) break;
+    if (!in.count_work((end - first) * kWorkPerCandidate)) break;
+    if (candidates > kMaxQuickCandidates && !in.begin_long_work()) break;
     set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
       const Place place = geohash::place_of(score);
       const std::optional<double> distance_m = query.area.distance_to(place);
       if (!distance_m) return true;
       found.push_back({std::string(member), score, place, *distance_m});
-      if (query.count > 0 && found.size() / 2 > query.count + kMostExtra)
-        sort_and_cut(found, query);
-      const bool is_more = found.size() > most_kept;
-      most_kept = std::max(most_kept, found.size());
-      return (!is_more || in.keep(member.size() + sizeof(Found))) && found.size() < most;
+      if (query.count > 0 && found.size() / 2 > query.count + kMaxSurplusMatches)
+        sort_and_limit(found, query);
+      const bool is_new_peak = found.size() > peak_matches;
+      peak_matches = std::max(peak_matches, found.size());
+      return (!is_new_peak || in.keep(member.size() + sizeof(GeoMatch))) &&
+             found.size() < max_matches;
     });
   }
   return found;
@@ -317,9 +323,9 @@ inline std::vector<Found> search(CollectionReader& in, SortedSet& set, const Geo
 
 // Runs `query` on the sorted set at `key` and returns the matches in the requested order.
 // Writes an error reply and returns nullopt if the member at the center does not exist.
-inline std::optional<std::vector<Found>> results(CollectionReader& in, std::string_view key,
-                                                 GeoQuery query, resp::Writer& reply) {
-  std::vector<Found> found;
+inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std::string_view key,
+                                                      GeoQuery query, resp::Writer& reply) {
+  std::vector<GeoMatch> found;
   SortedSet* set = in.open<ValueType::kSortedSet>(key);
   if (set == nullptr) return found;
   if (query.member) {
@@ -331,7 +337,7 @@ inline std::optional<std::vector<Found>> results(CollectionReader& in, std::stri
     query.area.center = geohash::place_of(*score);
   }
   found = search(in, *set, query);
-  sort_and_cut(found, query);
+  sort_and_limit(found, query);
   return found;
 }
 
@@ -353,64 +359,65 @@ inline void reply_distance(resp::Writer& reply, double distance) {
   reply.bulk(text_with_decimals(distance, 4));
 }
 
-inline void reply_found(resp::Writer& reply, const Found& one, const GeoQuery& query) {
-  const std::size_t details =
-      (query.with_distance ? 1U : 0U) + (query.with_score ? 1U : 0U) + (query.with_place ? 1U : 0U);
+inline void reply_match(resp::Writer& reply, const GeoMatch& match, const GeoQuery& query) {
+  const std::size_t details = (query.with_distance ? 1U : 0U) + (query.with_score ? 1U : 0U) +
+                              (query.with_coordinates ? 1U : 0U);
   if (details > 0) reply.array(1 + details);
-  reply.bulk(one.member);
-  if (query.with_distance) reply_distance(reply, one.distance_m / query.unit_m);
-  if (query.with_score) reply.integer(static_cast<std::int64_t>(geohash::bits_of(one.score)));
-  if (query.with_place) reply_place(reply, one.place);
+  reply.bulk(match.member);
+  if (query.with_distance) reply_distance(reply, match.distance_m / query.unit_m);
+  if (query.with_score) reply.integer(static_cast<std::int64_t>(geohash::bits_of(match.score)));
+  if (query.with_coordinates) reply_place(reply, match.place);
 }
 
-using Parse = bool (*)(Args args, Form form, GeoQuery& query, resp::Writer& reply);
+using Parse = bool (*)(Args args, SearchVariant form, GeoQuery& query, resp::Writer& reply);
 
 // Implements GEOSEARCH and the read-only forms of GEORADIUS.
 // As in Redis, WRONGTYPE takes precedence over an invalid option.
-inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, Form form, Parse parse) {
+inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVariant form,
+                           Parse parse) {
   GeoQuery query;
   std::string problem;
-  resp::Writer parsing(problem, reply.protocol());
-  (void)parse(call.args, form, query, parsing);
+  resp::Writer error_writer(problem, reply.protocol());
+  (void)parse(call.args, form, query, error_writer);
   return answer_from(call, reply, [&](CollectionReader& in) {
     if (!problem.empty()) {
       (void)in.open<ValueType::kSortedSet>(call.args[1]);
       return reply.raw(problem);
     }
-    const auto found = results(in, call.args[1], query, reply);
+    const auto found = run_query(in, call.args[1], query, reply);
     if (!found) return;
     reply.array(found->size());
-    for (const Found& one : *found) {
+    for (const GeoMatch& match : *found) {
       if (!in.has_room()) return;
-      reply_found(reply, one, query);
+      reply_match(reply, match, query);
     }
   });
 }
 
-inline void search_and_store(WriteCall& call, Form form, Parse parse) {
+inline void search_and_store(WriteCall& call, SearchVariant form, Parse parse) {
   GeoQuery query;
   if (!parse(call.args, form, query, call.reply) || call.checking()) return;
-  const std::string_view source = call.args[form == Form::kSearchStore ? 2 : 1];
-  std::optional<std::vector<Found>> found;
-  const bool is_read = read_within(
-      call, [&](CollectionReader& in) { found = results(in, source, query, call.reply); });
-  if (!is_read || !found) return;
+  const std::string_view source = call.args[form == SearchVariant::kSearchStore ? 2 : 1];
+  std::optional<std::vector<GeoMatch>> found;
+  const bool read_ok = read_during_write(
+      call, [&](CollectionReader& in) { found = run_query(in, source, query, call.reply); });
+  if (!read_ok || !found) return;
   if (!query.store) {
     call.reply.array(found->size());
-    for (const Found& one : *found) reply_found(call.reply, one, query);
+    for (const GeoMatch& match : *found) reply_match(call.reply, match, query);
     return;
   }
   std::vector<Scored> members;
   members.reserve(found->size());
-  for (Found& one : *found) {
-    const double score = query.stores_distance ? one.distance_m / query.unit_m : one.score;
-    members.push_back({std::move(one.member), score});
+  for (GeoMatch& match : *found) {
+    const double score = query.stores_distance ? match.distance_m / query.unit_m : match.score;
+    members.push_back({std::move(match.member), score});
   }
   sorted_set_commands::store(call, *query.store, members);
 }
 
-inline bool parse_search(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
-  const bool is_stored = form == Form::kSearchStore;
+inline bool parse_search(Args args, SearchVariant form, GeoQuery& query, resp::Writer& reply) {
+  const bool is_stored = form == SearchVariant::kSearchStore;
   if (is_stored) query.store = args[1];
   return parse_options(args.subspan(is_stored ? 3 : 2), form, args[0], query, reply);
 }
@@ -466,7 +473,8 @@ inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
 
 inline void geoadd(WriteCall& call) {
   sorted_set_commands::AddOptions options;
-  const Args places = call.args.subspan(sorted_set_commands::parse_add(call.args, options, true));
+  const Args places =
+      call.args.subspan(sorted_set_commands::parse_add_options(call.args, options, true));
   if (places.empty() || places.size() % 3 != 0 || (options.nx && options.xx)) {
     return call.reply.error(arguments::kSyntaxError);
   }
@@ -506,7 +514,7 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
      .summary = "Returns the longitude and latitude of members", .arguments = "key [member ...]",
      .resp2 = Resp2Form::kNullArrays},
-    {.name = "georadius", .write = &write_with<search_and_store, Form::kRadius, parse_around_place>,
+    {.name = "georadius", .write = &write_with<search_and_store, SearchVariant::kRadius, parse_georadius>,
      .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
      .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -514,29 +522,29 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
-    {.name = "georadius_ro", .read = &read_with<reply_search, Form::kRadiusReadOnly,
-     parse_around_place>, .arity = -6, .flags = kReadOnly | kReturnsValues,
+    {.name = "georadius_ro", .read = &read_with<reply_search, SearchVariant::kRadiusReadOnly,
+     parse_georadius>, .arity = -6, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from a point",
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
-    {.name = "georadiusbymember", .write = &write_with<search_and_store, Form::kRadius,
-     parse_around_member>, .arity = -5, .flags = kWrite | kDenyOom,
+    {.name = "georadiusbymember", .write = &write_with<search_and_store, SearchVariant::kRadius,
+     parse_georadiusbymember>, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds or stores the members within a distance from another member",
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
-    {.name = "georadiusbymember_ro", .read = &read_with<reply_search, Form::kRadiusReadOnly,
-     parse_around_member>, .arity = -5, .flags = kReadOnly | kReturnsValues,
+    {.name = "georadiusbymember_ro", .read = &read_with<reply_search, SearchVariant::kRadiusReadOnly,
+     parse_georadiusbymember>, .arity = -5, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from another member",
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
-    {.name = "geosearch", .read = &read_with<reply_search, Form::kSearch, parse_search>,
+    {.name = "geosearch", .read = &read_with<reply_search, SearchVariant::kSearch, parse_search>,
      .arity = -7, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -545,7 +553,7 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
          "latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | FT | MI)) | (box: "
          "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
-    {.name = "geosearchstore", .write = &write_with<search_and_store, Form::kSearchStore,
+    {.name = "geosearchstore", .write = &write_with<search_and_store, SearchVariant::kSearchStore,
      parse_search>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "

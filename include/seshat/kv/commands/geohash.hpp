@@ -58,17 +58,17 @@ struct Area {
 };
 
 // The half-open range of scores [first, end).
-struct Scores {
+struct ScoreRange {
   double first = 0;
   double end = 0;
 };
 
-inline constexpr int kMostSteps = 26;
+inline constexpr int kMaxSteps = 26;
 inline constexpr double kEarthRadiusMeters = 6372797.560856;
-inline constexpr double kRadian = 3.14159265358979323846 / 180.0;
+inline constexpr double kRadiansPerDegree = 3.14159265358979323846 / 180.0;
 
 // Inserts a zero bit before each bit of `number`: 0110 becomes 00010100.
-inline std::uint64_t spread(std::uint32_t number) {
+inline std::uint64_t spread_bits(std::uint32_t number) {
   std::uint64_t bits = number;
   bits = (bits | bits << 16) & 0x0000ffff0000ffff;
   bits = (bits | bits << 8) & 0x00ff00ff00ff00ff;
@@ -77,7 +77,7 @@ inline std::uint64_t spread(std::uint32_t number) {
   return (bits | bits << 1) & 0x5555555555555555;
 }
 
-inline std::uint32_t gather(std::uint64_t bits) {
+inline std::uint32_t gather_even_bits(std::uint64_t bits) {
   bits &= 0x5555555555555555;
   bits = (bits | bits >> 1) & 0x3333333333333333;
   bits = (bits | bits >> 2) & 0x0f0f0f0f0f0f0f0f;
@@ -98,7 +98,7 @@ struct Cell {
   std::uint32_t row = 0;
   int steps = 0;
 
-  [[nodiscard]] std::uint64_t bits() const { return spread(column) << 1 | spread(row); }
+  [[nodiscard]] std::uint64_t bits() const { return spread_bits(column) << 1 | spread_bits(row); }
   // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
     const std::uint32_t last = (1U << steps) - 1;
@@ -107,22 +107,25 @@ struct Cell {
     if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & last;
     return next;
   }
-  [[nodiscard]] Range longitudes() const { return part(column, kMaxLongitude); }
-  [[nodiscard]] Range latitudes() const { return part(row, kMaxLatitude); }
+  [[nodiscard]] Range longitudes() const { return degree_range(column, kMaxLongitude); }
+  [[nodiscard]] Range latitudes() const { return degree_range(row, kMaxLatitude); }
   bool operator==(const Cell&) const = default;
 
  private:
-  [[nodiscard]] Range part(std::uint32_t number, double most) const {
+  [[nodiscard]] Range degree_range(std::uint32_t number, double max_degrees) const {
     const auto cells = static_cast<double>(1U << steps);
-    const auto at = [&](double edge) { return -most + edge / cells * (most + most); };
+    const auto at = [&](double edge) {
+      return -max_degrees + edge / cells * (max_degrees + max_degrees);
+    };
     return {at(number), at(number + 1.0)};
   }
 };
 
 inline Cell cell_of(const Place& place, int steps, double max_latitude = kMaxLatitude) {
   const auto cells = static_cast<double>(1U << steps);
-  const auto number = [&](double degrees, double most) {
-    return static_cast<std::uint32_t>((degrees + most) / (most + most) * cells);
+  const auto number = [&](double degrees, double max_degrees) {
+    return static_cast<std::uint32_t>((degrees + max_degrees) / (max_degrees + max_degrees) *
+                                      cells);
   };
   return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), steps};
 }
@@ -130,28 +133,28 @@ inline Cell cell_of(const Place& place, int steps, double max_latitude = kMaxLat
 // Converts a score to its geohash bits.
 // Out-of-range scores, which ZADD can store, are converted as on x86, whatever the machine.
 inline std::uint64_t bits_of(double score) {
-  constexpr double kEnd = 9223372036854775808.0;  // 2^63
-  if (score >= 0 && score < 2 * kEnd) return static_cast<std::uint64_t>(score);
-  if (score < 0 && score >= -kEnd) {
+  constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
+  if (score >= 0 && score < 2 * kTwoToThe63) return static_cast<std::uint64_t>(score);
+  if (score < 0 && score >= -kTwoToThe63) {
     return static_cast<std::uint64_t>(static_cast<std::int64_t>(score));
   }
   return std::uint64_t{1} << 63;
 }
 
 inline double latitude_distance_m(double from, double to) {
-  return kEarthRadiusMeters * std::abs(to * kRadian - from * kRadian);
+  return kEarthRadiusMeters * std::abs(to * kRadiansPerDegree - from * kRadiansPerDegree);
 }
 
 // Returns the precision (Cell::steps) of a grid whose cells are about as large as the search area.
 inline int steps_for(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
-  if (radius_m == 0) return kMostSteps;
+  if (radius_m == 0) return kMaxSteps;
   int steps = -1;
   for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++steps;
   // Cells are narrower near the poles.
   if (std::abs(latitude) > 66) --steps;
   if (std::abs(latitude) > 80) --steps;
-  return std::clamp(steps, 1, kMostSteps);
+  return std::clamp(steps, 1, kMaxSteps);
 }
 
 // The smallest and largest coordinates of an area.
@@ -164,11 +167,11 @@ inline Bounds bounds_of(const Area& area) {
   const double height_m = area.radius_m.value_or(area.height_m / 2);
   const double width_m = area.radius_m.value_or(area.width_m / 2);
   const Place& center = area.center;
-  const double north = height_m / kEarthRadiusMeters / kRadian;
+  const double north = height_m / kEarthRadiusMeters / kRadiansPerDegree;
   // The area spans the most degrees of longitude at the edge that is nearer to the pole.
   const double edge = center.latitude < 0 ? center.latitude - north : center.latitude + north;
-  const double east =
-      width_m / kEarthRadiusMeters / script::elementary::cos(edge * kRadian) / kRadian;
+  const double east = width_m / kEarthRadiusMeters /
+                      script::elementary::cos(edge * kRadiansPerDegree) / kRadiansPerDegree;
   return {{center.longitude - east, center.longitude + east},
           {center.latitude - north, center.latitude + north}};
 }
@@ -183,13 +186,13 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
 
 // Encodes `place`, which must be valid, as a sorted-set score.
 [[nodiscard]] inline double score_of(const Place& place) {
-  return static_cast<double>(cell_of(place, kMostSteps).bits());
+  return static_cast<double>(cell_of(place, kMaxSteps).bits());
 }
 
 // Decodes a score: returns the center of its cell in the finest grid.
 [[nodiscard]] inline Place place_of(double score) {
   const std::uint64_t bits = bits_of(score);
-  const Cell cell{gather(bits >> 1), gather(bits), kMostSteps};
+  const Cell cell{gather_even_bits(bits >> 1), gather_even_bits(bits), kMaxSteps};
   const Range longitudes = cell.longitudes();
   const Range latitudes = cell.latitudes();
   return {std::clamp((longitudes.min + longitudes.max) / 2, -kMaxLongitude, kMaxLongitude),
@@ -201,7 +204,7 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
 [[nodiscard]] inline std::string text_of(const Place& place) {
   constexpr std::string_view kDigits = "0123456789bcdefghjkmnpqrstuvwxyz";
   constexpr double kPole = 90;
-  const std::uint64_t bits = cell_of(place, kMostSteps, kPole).bits();
+  const std::uint64_t bits = cell_of(place, kMaxSteps, kPole).bits();
   std::string text;
   for (int shift = 47; shift > 0; shift -= 5) text += kDigits[bits >> shift & 31];
   return text + '0';
@@ -212,10 +215,11 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
   using script::elementary::asin;
   using script::elementary::cos;
   using script::elementary::sin;
-  const double east = sin((to.longitude * kRadian - from.longitude * kRadian) / 2);
+  const double east =
+      sin((to.longitude * kRadiansPerDegree - from.longitude * kRadiansPerDegree) / 2);
   if (east == 0) return latitude_distance_m(from.latitude, to.latitude);
-  const double from_latitude = from.latitude * kRadian;
-  const double to_latitude = to.latitude * kRadian;
+  const double from_latitude = from.latitude * kRadiansPerDegree;
+  const double to_latitude = to.latitude * kRadiansPerDegree;
   const double north = sin((to_latitude - from_latitude) / 2);
   const double square = north * north + cos(from_latitude) * cos(to_latitude) * east * east;
   return 2.0 * kEarthRadiusMeters * asin(std::sqrt(square));
@@ -230,16 +234,16 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
     return distance_m(center, place);
   }
   // Reject distant places early: the north-south distance is a cheap lower bound.
-  const double least_m = latitude_distance_m(center.latitude, place.latitude);
-  constexpr double kRounding = 1.000001;
-  if (least_m > *radius_m * kRounding) return std::nullopt;
+  const double min_distance_m = latitude_distance_m(center.latitude, place.latitude);
+  constexpr double kRoundingMargin = 1.000001;
+  if (min_distance_m > *radius_m * kRoundingMargin) return std::nullopt;
   const double distance = distance_m(center, place);
   return distance <= *radius_m ? std::optional(distance) : std::nullopt;
 }
 
 // Returns the score ranges of the cells (at most 9) that cover `area`. They are in the order in
 // which Redis searches them, because that is the order of unsorted results.
-[[nodiscard]] inline std::vector<Scores> search_cells(const Area& area) {
+[[nodiscard]] inline std::vector<ScoreRange> search_cells(const Area& area) {
   const Bounds bounds = bounds_of(area);
   const double radius_m = area.radius_m.value_or(
       std::sqrt(area.width_m / 2 * (area.width_m / 2) + area.height_m / 2 * (area.height_m / 2)));
@@ -263,13 +267,13 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
   };
   constexpr std::array<Step, 9> kOrder = {
       {{0, 0}, {0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}}};
-  std::vector<Scores> found;
+  std::vector<ScoreRange> found;
   // The previous cell, to skip duplicates: in a coarse grid, two neighbors can be the same cell.
   std::optional<Cell> last;
   for (const auto [east, north] : kOrder) {
     const Cell cell = center.neighbor(east, north);
     if (!is_needed(east, north) || cell == last) continue;
-    const int shift = 2 * (kMostSteps - cell.steps);
+    const int shift = 2 * (kMaxSteps - cell.steps);
     found.push_back({static_cast<double>(cell.bits() << shift),
                      static_cast<double>((cell.bits() + 1) << shift)});
     last = cell;

@@ -24,18 +24,18 @@ namespace seshat::hash_commands {
 
 using ChangedHash = ChangedValue<ValueType::kHash>;
 
-enum class Shown : std::uint8_t { kFields, kValues, kBoth };
+enum class ReplyContent : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.
-inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, Shown shown) {
+inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, ReplyContent content) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
-    shown == Shown::kBoth ? reply.map(size) : reply.array(size);
+    content == ReplyContent::kBoth ? reply.map(size) : reply.array(size);
     if (hash == nullptr) return;
     hash->visit(0, hash->size(), Direction::kForward, [&](const Element& element) {
-      if (shown != Shown::kValues) reply.bulk(element.key);
-      if (shown != Shown::kFields) reply.bulk(element.value);
+      if (content != ReplyContent::kValues) reply.bulk(element.key);
+      if (content != ReplyContent::kFields) reply.bulk(element.value);
       return in.has_room();
     });
   });
@@ -43,7 +43,7 @@ inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, Shown shown) 
 
 // Stores the field-value pairs of HSET or HMSET and returns the number of new fields.
 // Returns nullopt after an error reply, or if the call only checks the arguments.
-inline std::optional<std::int64_t> set_all(WriteCall& call) {
+inline std::optional<std::int64_t> set_fields(WriteCall& call) {
   if (call.args.size() % 2 != 0) {
     call.reply.error(wrong_arity_text(call.name));
     return std::nullopt;
@@ -119,11 +119,11 @@ inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void hset(WriteCall& call) {
-  if (const auto added = set_all(call)) call.reply.integer(*added);
+  if (const auto added = set_fields(call)) call.reply.integer(*added);
 }
 
 inline void hmset(WriteCall& call) {
-  if (set_all(call)) call.reply.simple_string("OK");
+  if (set_fields(call)) call.reply.simple_string("OK");
 }
 
 inline void hsetnx(WriteCall& call) {
@@ -185,7 +185,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
     {.name = "hget", .read = &hget, .arity = 3, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Gets the value of a field", .arguments = "key field"},
-    {.name = "hgetall", .read = &read_with<reply_all, Shown::kBoth>, .arity = 2,
+    {.name = "hgetall", .read = &read_with<reply_all, ReplyContent::kBoth>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash",
      .summary = "Gets all fields of a hash and their values", .arguments = "key"},
@@ -196,7 +196,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Adds to the floating-point number in a field",
      .arguments = "key field increment=double"},
-    {.name = "hkeys", .read = &read_with<reply_all, Shown::kFields>, .arity = 2,
+    {.name = "hkeys", .read = &read_with<reply_all, ReplyContent::kFields>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash", .summary = "Lists the fields of a hash",
      .arguments = "key"},
@@ -231,7 +231,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
     {.name = "hstrlen", .read = &hstrlen, .arity = 3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "3.2.0", .complexity = "O(1)",
      .summary = "Returns the length of the value of a field", .arguments = "key field"},
-    {.name = "hvals", .read = &read_with<reply_all, Shown::kValues>, .arity = 2,
+    {.name = "hvals", .read = &read_with<reply_all, ReplyContent::kValues>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash", .summary = "Lists the values of a hash",
      .arguments = "key"},

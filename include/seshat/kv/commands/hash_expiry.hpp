@@ -23,12 +23,12 @@
 
 namespace seshat::hash_commands {
 
-using key_commands::From;
+using key_commands::TimeOrigin;
 using key_commands::Unit;
 
 // Status codes that HEXPIRE, HTTL and related commands return for each field.
 inline constexpr int kNoField = -2;
-inline constexpr int kNoTime = -1;
+inline constexpr int kNoExpiry = -1;
 inline constexpr int kDeleted = 2;
 
 // ---- Arguments ----------------------------------------------------------------------------------
@@ -38,12 +38,12 @@ inline constexpr std::string_view kFieldsMissing =
 
 // Parses `FIELDS numfields field ...` and returns the fields.
 // On failure, writes an error reply and returns an empty span.
-inline Args fields_in(
+inline Args parse_fields(
     Args args, resp::Writer& reply,
-    std::string_view wrong_count = "ERR Number of fields must be a positive integer") {
+    std::string_view count_error = "ERR Number of fields must be a positive integer") {
   if (!equals_ignoring_case(args[0], "fields")) {
     reply.error(kFieldsMissing);
-  } else if (const auto count = arguments::at_least(reply, args[1], 1, wrong_count)) {
+  } else if (const auto count = arguments::at_least(reply, args[1], 1, count_error)) {
     if (static_cast<std::size_t>(*count) == args.size() - 2) return args.subspan(2);
     reply.error("ERR The `numfields` parameter must match the number of arguments");
   }
@@ -52,10 +52,11 @@ inline Args fields_in(
 
 // Converts a field's expiry argument to milliseconds since 1970. On failure, writes an error reply
 // and returns nullopt.
-inline std::optional<std::uint64_t> field_time(const WriteCall& call, const ExpireTime& time) {
+inline std::optional<std::uint64_t> parse_field_expiry(const WriteCall& call,
+                                                       const ExpireTime& time) {
   if (resp::parse_integer(time.text).value_or(0) < 0) {
     call.reply.error("ERR invalid expire time, must be >= 0");
-  } else if (const auto at_ms = any_expire_time(call, time)) {
+  } else if (const auto at_ms = signed_expire_time(call, time)) {
     if (static_cast<std::uint64_t>(*at_ms) <= collections::kMaxFieldTimeMs)
       return static_cast<std::uint64_t>(*at_ms);
     refuse_expire_time(call);
@@ -67,13 +68,13 @@ inline std::optional<std::uint64_t> field_time(const WriteCall& call, const Expi
 struct FieldOptions {
   Args fields;  // field names; for HSETEX, field-value pairs
   std::optional<std::uint64_t> at_ms;
-  bool has_keyword = false;        // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
-  std::optional<bool> must_exist;  // true for FXX, false for FNX
+  bool has_persist_or_keepttl = false;  // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
+  std::optional<bool> must_exist;       // true for FXX, false for FNX
 };
 
 // Parses the options of HSETEX (if `has_values`) or HGETEX.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<FieldOptions> field_options(const WriteCall& call, bool has_values) {
+inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bool has_values) {
   const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
   const std::size_t step = has_values ? 2 : 1;
   const auto refuse = [&](std::string_view error) {
@@ -94,11 +95,11 @@ inline std::optional<FieldOptions> field_options(const WriteCall& call, bool has
       options.fields = call.args.subspan(i + 1, words);
       i += words;
     } else if (kind || name == keyword) {
-      if (options.at_ms || options.has_keyword)
+      if (options.at_ms || options.has_persist_or_keepttl)
         return refuse("ERR Only one of EX, PX, EXAT, PXAT or " + keyword +
                       " arguments can be specified");
-      options.has_keyword = !kind;
-      if (kind) options.at_ms = field_time(call, {*kind, call.args[++i]});
+      options.has_persist_or_keepttl = !kind;
+      if (kind) options.at_ms = parse_field_expiry(call, {*kind, call.args[++i]});
       if (kind && !options.at_ms) return std::nullopt;
     } else if (has_values && (name == "FNX" || name == "FXX")) {
       if (options.must_exist)
@@ -115,11 +116,12 @@ inline std::optional<FieldOptions> field_options(const WriteCall& call, bool has
 // ---- Reading ------------------------------------------------------------------------------------
 
 // Implements HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME. Unlike TTL, it always rounds seconds up.
-inline Lookup reply_times(const ReadCall& call, resp::Writer& reply, From from, Unit unit) {
-  const std::uint64_t from_ms = from == From::kNow ? call.times().latest_ms() : 0;
+inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
+                                   Unit unit) {
+  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
   return answer_from(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
-    const Args fields = fields_in(call.args.subspan(2), reply);
+    const Args fields = parse_fields(call.args.subspan(2), reply);
     if (!fields.empty()) reply.array(fields.size());
     for (const std::string_view field : fields) {
       if (hash == nullptr || !hash->find(field).found) {
@@ -128,7 +130,7 @@ inline Lookup reply_times(const ReadCall& call, resp::Writer& reply, From from, 
         const std::uint64_t ms = *at_ms - std::min(*at_ms - 1, from_ms);
         reply.integer(unit == Unit::kSeconds ? (ms + 999) / 1000 : ms);
       } else {
-        reply.integer(kNoTime);
+        reply.integer(kNoExpiry);
       }
     }
   });
@@ -138,9 +140,9 @@ inline Lookup reply_times(const ReadCall& call, resp::Writer& reply, From from, 
 
 // Sets the expiry time of hash fields to `at_ms`, or removes it if `at_ms` is nullopt.
 // A time in the past deletes the fields.
-class TimeChange {
+class ExpiryChange {
  public:
-  TimeChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> at_ms)
+  ExpiryChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> at_ms)
       : keys_(*call.keys), hash_(hash), at_ms_(at_ms) {}
 
   [[nodiscard]] bool deletes() const { return at_ms_ && *at_ms_ <= keys_.expired_by_ms(); }
@@ -150,13 +152,13 @@ class TimeChange {
   // Changes the expiry time of `field`, which must exist.
   // Returns the field's status code for the reply of HEXPIRE or HPERSIST.
   int apply(std::string_view field) {
-    if (!at_ms_ && !hash_->expiry(field)) return kNoTime;
+    if (!at_ms_ && !hash_->expiry(field)) return kNoExpiry;
     has_changed_ = true;
     deletes() ? (void)hash_->erase_all({&field, 1}) : hash_->set_expiry(field, at_ms_);
     return deletes() ? kDeleted : 1;
   }
   void save() {
-    keys_.name_events(event());
+    keys_.set_event_names(event());
     if (has_changed_) hash_.save();
   }
 
@@ -167,11 +169,11 @@ class TimeChange {
   bool has_changed_ = false;
 };
 
-inline void change_times(WriteCall& call, ChangedHash& hash, Args fields,
-                         std::optional<std::uint64_t> at_ms,
-                         const key_commands::ExpireFlags& flags = {}) {
+inline void change_expiries(WriteCall& call, ChangedHash& hash, Args fields,
+                            std::optional<std::uint64_t> at_ms,
+                            const key_commands::ExpireFlags& flags = {}) {
   if (fields.empty()) return;
-  TimeChange change(call, hash, at_ms);
+  ExpiryChange change(call, hash, at_ms);
   call.reply.array(fields.size());
   for (const std::string_view field : fields) {
     const bool is_allowed =
@@ -187,61 +189,62 @@ inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
   if (call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  const auto at_ms = field_time(call, {kind, call.args[2]});
+  const auto at_ms = parse_field_expiry(call, {kind, call.args[2]});
   if (!at_ms) return;
-  Args rest = call.args.subspan(3);
+  Args remaining = call.args.subspan(3);
   const auto take = [&](std::string_view name) {
-    const bool is_next = rest.size() > 2 && equals_ignoring_case(rest[0], name);
-    if (is_next) rest = rest.subspan(1);
+    const bool is_next = remaining.size() > 2 && equals_ignoring_case(remaining[0], name);
+    if (is_next) remaining = remaining.subspan(1);
     return is_next;
   };
   key_commands::ExpireFlags flags{take("nx")};
   if (!flags.nx) flags = {false, take("xx"), take("gt")};  // Valkey allows XX with GT or LT
   flags.lt = !flags.nx && !flags.gt && take("lt");
-  change_times(call, hash,
-               fields_in(rest, call.reply, "ERR Parameter `numFields` should be greater than 0"),
-               at_ms, flags);
+  change_expiries(
+      call, hash,
+      parse_fields(remaining, call.reply, "ERR Parameter `numFields` should be greater than 0"),
+      at_ms, flags);
 }
 
 inline void hpersist(WriteCall& call) {
   if (call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (!hash.is_refused())
-    change_times(call, hash, fields_in(call.args.subspan(2), call.reply), std::nullopt);
+    change_expiries(call, hash, parse_fields(call.args.subspan(2), call.reply), std::nullopt);
 }
 
 // Implements HGETEX and HGETDEL: replies with the fields' values and changes their expiry times.
 // The reply size is limited, because a short request can name a large field many times.
-inline void get_and_change(WriteCall& call, const FieldOptions& options) {
+inline void get_and_change_expiry(WriteCall& call, const FieldOptions& options) {
   if (call.checking() || options.fields.empty()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  TimeChange change(call, hash, options.at_ms);
+  ExpiryChange change(call, hash, options.at_ms);
   const std::size_t begin = call.reply.size();
   call.reply.array(options.fields.size());
   for (const std::string_view field : options.fields) {
     const bool is_found = hash->find(field).found;
     is_found ? call.reply.bulk(hash->value()) : call.reply.null();
     if (call.reply.size() - begin > call.keys->rows().budget().memory_bytes / 2)
-      return call.keys->rows().exceed();
-    if (is_found && (options.at_ms || options.has_keyword)) change.apply(field);
+      return call.keys->rows().mark_exceeded();
+    if (is_found && (options.at_ms || options.has_persist_or_keepttl)) change.apply(field);
   }
   change.save();
 }
 
 inline void hgetex(WriteCall& call) {
-  if (const auto options = field_options(call, false)) get_and_change(call, *options);
+  if (const auto options = parse_field_options(call, false)) get_and_change_expiry(call, *options);
 }
 
 inline void hgetdel(WriteCall& call) {
   FieldOptions options;
-  options.fields = fields_in(call.args.subspan(2), call.reply);
+  options.fields = parse_fields(call.args.subspan(2), call.reply);
   options.at_ms = 0;
-  get_and_change(call, options);
+  get_and_change_expiry(call, options);
 }
 
 inline void hsetex(WriteCall& call) {
-  const auto options = field_options(call, true);
+  const auto options = parse_field_options(call, true);
   if (!options || call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
@@ -249,12 +252,12 @@ inline void hsetex(WriteCall& call) {
   for (std::size_t i = 0; options->must_exist && i < pairs.size(); i += 2) {
     if (hash->find(pairs[i]).found != *options->must_exist) return call.reply.integer(0);
   }
-  TimeChange change(call, hash, options->at_ms);
+  ExpiryChange change(call, hash, options->at_ms);
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
     if (!change.deletes()) hash->put(pairs[i], pairs[i + 1]);
-    if (!options->has_keyword) change.apply(pairs[i]);
+    if (!options->has_persist_or_keepttl) change.apply(pairs[i]);
   }
-  call.keys->name_events("hset", options->at_ms ? change.event() : "");
+  call.keys->set_event_names("hset", options->at_ms ? change.event() : "");
   hash.save();
   call.reply.integer(1);
 }
@@ -276,7 +279,7 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .summary = "Sets when fields expire, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hexpiretime", .read = &read_with<reply_times, From::k1970, Unit::kSeconds>,
+    {.name = "hexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, Unit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
@@ -311,12 +314,12 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .summary = "Sets when fields expire, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hpexpiretime", .read = &read_with<reply_times, From::k1970, Unit::kMilliseconds>,
+    {.name = "hpexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, Unit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in milliseconds since 1970",
      .arguments = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hpttl", .read = &read_with<reply_times, From::kNow, Unit::kMilliseconds>,
+    {.name = "hpttl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, Unit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
@@ -328,7 +331,7 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .arguments = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
          "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
          "numfields (data: field value) ...)"},
-    {.name = "httl", .read = &read_with<reply_times, From::kNow, Unit::kSeconds>, .arity = -5,
+    {.name = "httl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, Unit::kSeconds>, .arity = -5,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in seconds",

@@ -64,9 +64,9 @@ class HyperLogLog {
   using Registers = std::array<std::uint8_t, kRegisters>;
   // Returns whether `bytes` has the header of a HyperLogLog and a plausible length.
   // The runs of a sparse value are not checked.
-  [[nodiscard]] static bool is_one(std::string_view bytes) {
+  [[nodiscard]] static bool has_valid_header(std::string_view bytes) {
     if (bytes.size() < kHeaderBytes || !bytes.starts_with("HYLL")) return false;
-    const char encoding = bytes[kEncodingAt];
+    const char encoding = bytes[kEncodingOffset];
     return encoding == 1 || (encoding == 0 && bytes.size() == kDenseBytes);
   }
 
@@ -75,11 +75,11 @@ class HyperLogLog {
     bytes_.resize(kHeaderBytes, '\0');
     append_run(0, kRegisters, bytes_);
   }
-  // Copies an encoded HyperLogLog. is_one(bytes) must be true.
+  // Copies an encoded HyperLogLog. has_valid_header(bytes) must be true.
   explicit HyperLogLog(std::string_view bytes) : bytes_(bytes) {}
 
   [[nodiscard]] const std::string& bytes() const { return bytes_; }
-  [[nodiscard]] bool is_sparse() const { return bytes_[kEncodingAt] != 0; }
+  [[nodiscard]] bool is_sparse() const { return bytes_[kEncodingOffset] != 0; }
 
   enum class Change : std::uint8_t { kNone, kChanged, kDamaged };
   [[nodiscard]] Change add(std::string_view element) { return add_all({&element, 1}); }
@@ -89,28 +89,31 @@ class HyperLogLog {
   // dense encoding first. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool raise_to(const Registers& registers, bool dense) {
     if (dense && !make_dense()) return false;
-    Start start;
+    RunCursor start;
     for (std::size_t i = 0; i < kRegisters; ++i) {
       if (registers[i] != 0 && raise(i, registers[i], start) == Change::kDamaged) return false;
     }
-    forget_count();
+    invalidate_cached_count();
     return true;
   }
   // Converts to the dense encoding. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool make_dense();
   // Marks the cardinality that is cached in the header as out of date.
-  void forget_count() { bytes_[kCountAt + 7] = static_cast<char>(bytes_[kCountAt + 7] | '\x80'); }
+  void invalidate_cached_count() {
+    bytes_[kCountOffset + 7] = static_cast<char>(bytes_[kCountOffset + 7] | '\x80');
+  }
 
  private:
   friend class HyperLogLogView;
-  static constexpr std::size_t kEncodingAt = 4;
-  static constexpr std::size_t kCountAt = 8;
+  static constexpr std::size_t kEncodingOffset = 4;
+  static constexpr std::size_t kCountOffset = 8;
   static constexpr std::size_t kHeaderBytes = 16;
   static constexpr int kRegisterBits = 6;
   static constexpr std::size_t kDenseBytes = kHeaderBytes + kRegisters * kRegisterBits / 8;
-  static constexpr std::size_t kMostSparseBytes = 3000;
-  static constexpr std::uint8_t kMostSparseValue = 32;
-  static constexpr std::size_t kMostInRun = 4;  // maximum length of a run of nonzero registers
+  static constexpr std::size_t kMaxSparseBytes = 3000;
+  static constexpr std::uint8_t kMaxSparseValue = 32;
+  static constexpr std::size_t kMaxValueRunLength =
+      4;  // maximum length of a run of nonzero registers
 
   struct Run {
     std::uint8_t value = 0;
@@ -130,15 +133,15 @@ class HyperLogLog {
 
   // The sparse run at which the search for a register begins.
   // Reusing it for registers in ascending order avoids rescanning the earlier runs.
-  struct Start {
+  struct RunCursor {
     std::size_t previous = 0;  // byte offset of the previous run; 0: there is none
     std::size_t at = kHeaderBytes;
     std::size_t first = 0;  // index of the first register in the run at `at`
   };
-  Change raise(std::size_t index, std::uint8_t value, Start& start) {
+  Change raise(std::size_t index, std::uint8_t value, RunCursor& start) {
     return is_sparse() ? raise_sparse(index, value, start) : raise_dense(index, value);
   }
-  Change raise_sparse(std::size_t index, std::uint8_t value, Start& start);
+  Change raise_sparse(std::size_t index, std::uint8_t value, RunCursor& start);
   Change raise_dense(std::size_t index, std::uint8_t value);
   void join_runs(std::size_t at);
 
@@ -149,18 +152,18 @@ class HyperLogLog {
 class HyperLogLogView {
  public:
   using Registers = HyperLogLog::Registers;
-  // Wraps `bytes`, for which HyperLogLog::is_one() must be true.
+  // Wraps `bytes`, for which HyperLogLog::has_valid_header() must be true.
   explicit HyperLogLogView(std::string_view bytes) : bytes_(bytes) {}
 
-  [[nodiscard]] bool is_sparse() const { return bytes_[HyperLogLog::kEncodingAt] != 0; }
+  [[nodiscard]] bool is_sparse() const { return bytes_[HyperLogLog::kEncodingOffset] != 0; }
   // Returns the cardinality that is cached in the header, or nullopt if it is out of date.
-  [[nodiscard]] std::optional<std::uint64_t> last_count() const {
-    const std::uint64_t count = read_little_endian(bytes_.substr(HyperLogLog::kCountAt, 8));
+  [[nodiscard]] std::optional<std::uint64_t> cached_count() const {
+    const std::uint64_t count = read_little_endian(bytes_.substr(HyperLogLog::kCountOffset, 8));
     return count >> 63 == 0 ? std::optional(count) : std::nullopt;
   }
-  // Merges this HyperLogLog into `most` by taking the maximum of each register.
+  // Merges this HyperLogLog into `maxima` by taking the maximum of each register.
   // Returns false if this HyperLogLog is damaged.
-  [[nodiscard]] bool merge_into(Registers& most) const;
+  [[nodiscard]] bool merge_into(Registers& maxima) const;
   // Calls visit(value, length) for each run of a sparse value. Returns false if it is damaged.
   template <class Visit>
   [[nodiscard]] bool visit_runs(Visit visit) const {
@@ -198,25 +201,25 @@ inline std::uint64_t hash_of(std::string_view bytes) {
   return hash ^ hash >> kShift;
 }
 
-struct Seen {
+struct RegisterUpdate {
   std::size_t index;
   std::uint8_t value;
 };
 
-inline Seen seen_in(std::string_view element) {
+inline RegisterUpdate register_update_for(std::string_view element) {
   constexpr int kIndexBits = 14;
   const std::uint64_t hash = hash_of(element);
-  const std::uint64_t rest = hash >> kIndexBits | std::uint64_t{1} << (64 - kIndexBits);
+  const std::uint64_t remaining_bits = hash >> kIndexBits | std::uint64_t{1} << (64 - kIndexBits);
   return {static_cast<std::size_t>(hash % HyperLogLog::kRegisters),
-          static_cast<std::uint8_t>(std::countr_zero(rest) + 1)};
+          static_cast<std::uint8_t>(std::countr_zero(remaining_bits) + 1)};
 }
 
 inline std::uint8_t dense_register(std::string_view registers, std::size_t index) {
   const std::size_t bit = index * 6;
   const std::size_t at = bit / 8;
-  unsigned both = static_cast<unsigned char>(registers[at]);
-  if (at + 1 < registers.size()) both |= static_cast<unsigned char>(registers[at + 1]) * 256U;
-  return static_cast<std::uint8_t>(both >> bit % 8 & 63U);
+  unsigned two_bytes = static_cast<unsigned char>(registers[at]);
+  if (at + 1 < registers.size()) two_bytes |= static_cast<unsigned char>(registers[at + 1]) * 256U;
+  return static_cast<std::uint8_t>(two_bytes >> bit % 8 & 63U);
 }
 
 // sigma() and tau() compute the correction terms of Ertl's estimator (arXiv:1702.01284).
@@ -253,29 +256,32 @@ inline double tau(double x) {
 
 // Estimates the number of distinct elements from the registers.
 [[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
-  constexpr int kHighest = 51;                        // maximum register value: 50 zeros plus 1
+  constexpr int kMaxRegisterValue = 51;               // maximum register value: 50 zeros plus 1
   constexpr double kAlpha = 0.721347520444481703680;  // 1 / (2 log 2)
-  constexpr auto kAll = static_cast<double>(HyperLogLog::kRegisters);
-  std::array<int, 64> with_value{};
-  for (const std::uint8_t value : registers) ++with_value[value & 63U];
-  double sum = kAll * hyperloglog_detail::tau((kAll - with_value[kHighest]) / kAll);
-  for (int value = kHighest - 1; value >= 1; --value) {
-    sum = (sum + with_value[static_cast<std::size_t>(value)]) / 2;
+  constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisters);
+  std::array<int, 64> histogram{};
+  for (const std::uint8_t value : registers) ++histogram[value & 63U];
+  double sum =
+      kRegisterCount *
+      hyperloglog_detail::tau((kRegisterCount - histogram[kMaxRegisterValue]) / kRegisterCount);
+  for (int value = kMaxRegisterValue - 1; value >= 1; --value) {
+    sum = (sum + histogram[static_cast<std::size_t>(value)]) / 2;
   }
-  sum += kAll * hyperloglog_detail::sigma(with_value[0] / kAll);
-  const double count = std::round(kAlpha * kAll * kAll / sum);
-  constexpr double kEnd = 9223372036854775808.0;  // 2^63; only damaged registers give such a count
-  return count < kEnd ? static_cast<std::uint64_t>(count) : 0;
+  sum += kRegisterCount * hyperloglog_detail::sigma(histogram[0] / kRegisterCount);
+  const double count = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
+  constexpr double kTwoToThe63 =
+      9223372036854775808.0;  // 2^63; only damaged registers give such a count
+  return count < kTwoToThe63 ? static_cast<std::uint64_t>(count) : 0;
 }
 
 // ---- Reading
 
-inline bool HyperLogLogView::merge_into(Registers& most) const {
+inline bool HyperLogLogView::merge_into(Registers& maxima) const {
   std::size_t index = 0;
   if (is_sparse()) {
     return visit_runs([&](std::uint8_t value, std::size_t length) {
       const std::size_t end = index + length;
-      for (; value != 0 && index < end; ++index) most[index] = std::max(most[index], value);
+      for (; value != 0 && index < end; ++index) maxima[index] = std::max(maxima[index], value);
       index = end;
     });
   }
@@ -283,7 +289,7 @@ inline bool HyperLogLogView::merge_into(Registers& most) const {
   for (std::size_t at = HyperLogLog::kHeaderBytes; at + 2 < bytes_.size(); at += 3) {
     std::uint64_t bits = read_little_endian({bytes_.data() + at, 3});
     for (const std::size_t end = index + 4; index < end; ++index, bits >>= 6) {
-      most[index] = std::max(most[index], static_cast<std::uint8_t>(bits & 63U));
+      maxima[index] = std::max(maxima[index], static_cast<std::uint8_t>(bits & 63U));
     }
   }
   return true;
@@ -292,12 +298,12 @@ inline bool HyperLogLogView::merge_into(Registers& most) const {
 // ---- Changing
 
 inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std::string& out) {
-  constexpr std::size_t kMostInByte = 64;
+  constexpr std::size_t kMaxShortZeroRun = 64;
   if (length == 0) return;
   const std::size_t number = length - 1;
   if (value > 0) {
     out += static_cast<char>(0x80U | (value - 1U) << 2 | number);
-  } else if (length <= kMostInByte) {
+  } else if (length <= kMaxShortZeroRun) {
     out += static_cast<char>(number);
   } else {
     append_big_endian(out, 0x4000U | number, 2);
@@ -307,22 +313,22 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 // Adds the elements. In a large batch most of them change nothing, so they are first checked
 // against a decoded copy of the registers, which is faster than searching the sparse runs.
 inline HyperLogLog::Change HyperLogLog::add_all(std::span<const std::string_view> elements) {
-  constexpr std::size_t kMany = 100;
-  const bool has_copy = elements.size() >= kMany;
+  constexpr std::size_t kMinElementsForCopy = 100;
+  const bool has_copy = elements.size() >= kMinElementsForCopy;
   const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;
   if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return Change::kDamaged;
-  Change all = Change::kNone;
+  Change overall_change = Change::kNone;
   for (const std::string_view element : elements) {
-    const auto [index, value] = hyperloglog_detail::seen_in(element);
+    const auto [index, value] = hyperloglog_detail::register_update_for(element);
     if (has_copy && (*registers)[index] >= value) continue;
     if (has_copy) (*registers)[index] = value;
-    Start start;
+    RunCursor start;
     const Change change = raise(index, value, start);
     if (change == Change::kDamaged) return change;
-    if (change == Change::kChanged) all = change;
+    if (change == Change::kChanged) overall_change = change;
   }
-  if (all == Change::kChanged) forget_count();
-  return all;
+  if (overall_change == Change::kChanged) invalidate_cached_count();
+  return overall_change;
 }
 
 inline bool HyperLogLog::make_dense() {
@@ -331,7 +337,7 @@ inline bool HyperLogLog::make_dense() {
   if (!HyperLogLogView(bytes_).merge_into(registers)) return false;
   bytes_.resize(kHeaderBytes);
   bytes_.resize(kDenseBytes, '\0');
-  bytes_[kEncodingAt] = 0;
+  bytes_[kEncodingOffset] = 0;
   for (std::size_t i = 0; i < kRegisters; ++i) {
     if (registers[i] != 0) (void)raise_dense(i, registers[i]);
   }
@@ -357,8 +363,8 @@ inline HyperLogLog::Change HyperLogLog::raise_dense(std::size_t index, std::uint
 // Raises register `index` of a sparse value by splitting its run into up to three runs.
 // Converts to the dense encoding if the result does not fit the sparse one.
 inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
-                                                     Start& start) {
-  Start place = start;  // advances to the run that contains register `index`
+                                                     RunCursor& start) {
+  RunCursor place = start;  // advances to the run that contains register `index`
   std::optional<Run> run;
   for (;;) {
     run = place.at < bytes_.size() ? run_at(bytes_, place.at) : std::nullopt;
@@ -370,31 +376,31 @@ inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uin
   if (run->value >= value) return Change::kNone;
   std::string runs;
   append_run(run->value, index - place.first, runs);
-  if (value <= kMostSparseValue) append_run(value, 1, runs);
+  if (value <= kMaxSparseValue) append_run(value, 1, runs);
   append_run(run->value, place.first + run->length - 1 - index, runs);
   const bool is_too_long =
-      runs.size() > run->bytes && bytes_.size() + runs.size() - run->bytes > kMostSparseBytes;
-  if (value > kMostSparseValue || is_too_long) {
+      runs.size() > run->bytes && bytes_.size() + runs.size() - run->bytes > kMaxSparseBytes;
+  if (value > kMaxSparseValue || is_too_long) {
     return make_dense() ? raise_dense(index, value) : Change::kDamaged;
   }
   bytes_.replace(place.at, run->bytes, runs);
   join_runs(place.previous != 0 ? place.previous : kHeaderBytes);
   // Reset `start` if its run may have been merged into the previous one.
-  if (place.at == start.at) start = Start{};
+  if (place.at == start.at) start = RunCursor{};
   return Change::kChanged;
 }
 
 // Merges adjacent runs of equal value among the five runs from offset `at`.
 // The limit is that of Redis, so that both produce identical bytes.
 inline void HyperLogLog::join_runs(std::size_t at) {
-  constexpr int kLookedAt = 5;
-  for (int i = 0; i < kLookedAt && at < bytes_.size(); ++i) {
+  constexpr int kMaxRunsToCheck = 5;
+  for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
     const auto run = run_at(bytes_, at);
     if (!run) return;
     const std::size_t next_at = at + run->bytes;
     const auto next = next_at < bytes_.size() ? run_at(bytes_, next_at) : std::nullopt;
     const bool are_equal = run->value != 0 && next && next->value == run->value &&
-                           run->length + next->length <= kMostInRun;
+                           run->length + next->length <= kMaxValueRunLength;
     if (!are_equal) {
       at = next_at;
       continue;
@@ -412,9 +418,9 @@ namespace seshat::hyperloglog_commands {
 inline constexpr std::string_view kDamaged = "INVALIDOBJ Corrupted HLL object detected";
 
 // Writes a WRONGTYPE error and returns true if `value` is not a HyperLogLog.
-inline bool refuses(const StoredValue& value, resp::Writer& reply) {
+inline bool reject_if_not_hll(const StoredValue& value, resp::Writer& reply) {
   if (arguments::refuses(&value, reply)) return true;
-  if (HyperLogLog::is_one(value.data)) return false;
+  if (HyperLogLog::has_valid_header(value.data)) return false;
   reply.error("WRONGTYPE Key is not a valid HyperLogLog string value.");
   return true;
 }
@@ -427,32 +433,32 @@ inline void save(const WriteCall& call, std::string_view key, const HyperLogLog&
 // Replies to PFDEBUG DECODE with the sparse runs as text, such as "Z:10000 v:3,1 z:20". If the
 // value is damaged, the text ends before the damage.
 inline void reply_runs(resp::Writer& reply, HyperLogLogView counter) {
-  constexpr std::size_t kMostInByte = 64;
+  constexpr std::size_t kMaxShortZeroRun = 64;
   std::string text;
   (void)counter.visit_runs([&](std::uint8_t value, std::size_t length) {
     if (!text.empty()) text += ' ';
     const std::string count = std::to_string(length);
-    text += value > 0               ? "v:" + std::to_string(value) + "," + count
-            : length <= kMostInByte ? "z:" + count
-                                    : "Z:" + count;
+    text += value > 0                    ? "v:" + std::to_string(value) + "," + count
+            : length <= kMaxShortZeroRun ? "z:" + count
+                                         : "Z:" + count;
   });
   reply.bulk(text);
 }
 
 // Implements PFCOUNT. The registers of several keys are merged first, so no element counts twice.
 inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
-  const std::vector<std::string_view> keys = arguments::different(call.args.subspan(1));
+  const std::vector<std::string_view> keys = arguments::distinct(call.args.subspan(1));
   const std::size_t begin = reply.size();
   const auto registers = std::make_unique<HyperLogLog::Registers>();
   std::optional<std::uint64_t> count;
   const Lookup lookup = get_strings(call, keys, [&](const StoredValue* value) {
     if (value == nullptr) return true;
-    if (refuses(*value, reply)) return false;
+    if (reject_if_not_hll(*value, reply)) return false;
     const HyperLogLogView counter(value->data);
-    if (call.args.size() == 2) count = counter.last_count();
-    const bool is_sound = count || counter.merge_into(*registers);
-    if (!is_sound) reply.error(kDamaged);
-    return is_sound;
+    if (call.args.size() == 2) count = counter.cached_count();
+    const bool is_intact = count || counter.merge_into(*registers);
+    if (!is_intact) reply.error(kDamaged);
+    return is_intact;
   });
   if (lookup != Lookup::kFound) {
     reply.cut_back(begin);
@@ -465,11 +471,11 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
 inline void pfadd(WriteCall& call) {
   if (call.checking()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
-  if (value != nullptr && refuses(*value, call.reply)) return;
+  if (value != nullptr && reject_if_not_hll(*value, call.reply)) return;
   HyperLogLog counter = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   bool is_changed = value == nullptr;
-  if (is_changed) counter.forget_count();
+  if (is_changed) counter.invalidate_cached_count();
   const HyperLogLog::Change change = counter.add_all(call.args.subspan(2));
   if (change == HyperLogLog::Change::kDamaged) return call.reply.error(kDamaged);
   is_changed = is_changed || change == HyperLogLog::Change::kChanged;
@@ -485,11 +491,11 @@ inline void pfmerge(WriteCall& call) {
   bool is_dense = false;
   HyperLogLog merged;
   std::optional<std::uint64_t> expires_at_ms;
-  for (const std::string_view key : arguments::different(call.args.subspan(1))) {
+  for (const std::string_view key : arguments::distinct(call.args.subspan(1))) {
     const StoredValue* value = call.keys->get_string(key);
     if (value == nullptr) continue;
-    if (refuses(*value, call.reply)) return;
-    if (!call.keys->rows().count_work(kLookupBytes + value->data.size())) return;
+    if (reject_if_not_hll(*value, call.reply)) return;
+    if (!call.keys->rows().count_work(kLookupCostBytes + value->data.size())) return;
     const HyperLogLogView counter(value->data);
     is_dense = is_dense || !counter.is_sparse();
     if (!counter.merge_into(*registers)) return call.reply.error(kDamaged);
@@ -510,7 +516,7 @@ inline void pfdebug(WriteCall& call) {
   const std::string_view name = call.args[1];
   const StoredValue* value = call.keys->get_string(call.args[2]);
   if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
-  if (refuses(*value, call.reply)) return;
+  if (reject_if_not_hll(*value, call.reply)) return;
   const bool is_sparse = HyperLogLogView(value->data).is_sparse();
   const bool wants_registers = equals_ignoring_case(name, "getreg");
   if (equals_ignoring_case(name, "encoding")) {
@@ -532,7 +538,7 @@ inline void pfdebug(WriteCall& call) {
   HyperLogLog::Registers registers{};
   (void)HyperLogLogView(counter.bytes()).merge_into(registers);
   call.reply.array(registers.size());
-  for (const std::uint8_t one : registers) call.reply.integer(one);
+  for (const std::uint8_t register_value : registers) call.reply.integer(register_value);
 }
 
 // ---- The table ----------------------------------------------------------------------------------

@@ -38,18 +38,21 @@ inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
 
 // Runs the commands of a batch, or only validates them if `call.checking()`.
 // Returns the error of the first command that fails, or "" if none fails.
-inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only) {
+inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only_database) {
   std::string reply;
-  for (ArgumentReader in(call.args.subspan(only ? 6 : 5)); !in.at_end(); reply.clear()) {
+  for (ArgumentReader in(call.args.subspan(only_database ? 6 : 5)); !in.at_end(); reply.clear()) {
     const std::uint32_t database = in.database();
     const Args args = in.take(in.number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
     if (command != nullptr && !call.checking() &&
         command->first_version > call.keys->cluster_version())
       command = nullptr;  // treat it as unknown, as replicas of an older release do
-    const bool is_plain = command != nullptr && command->has(kWrite) && !command->has(kScripting);
-    if (!is_plain || !arity_fits(*command, args.size())) return "a batch may contain only writes";
-    if (only && database != *only) return "a batch may change only its own database";
+    const bool is_plain_write =
+        command != nullptr && command->has(kWrite) && !command->has(kScripting);
+    if (!is_plain_write || !arity_fits(*command, args.size()))
+      return "a batch may contain only writes";
+    if (only_database && database != *only_database)
+      return "a batch may change only its own database";
     if (call.checking()) continue;
     call.keys->select(database);
     (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
@@ -57,7 +60,7 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only)
     // This limit keeps a batch from running out of collection ids (Keyspace::new_collection()).
     constexpr std::uint64_t kMaxCostBytes = 512 << 20;
     if (call.keys->cost_bytes() > kMaxCostBytes + call.max_value_size_bytes / 2)
-      call.keys->rows().exceed();
+      call.keys->rows().mark_exceeded();
     if (!reply.starts_with('-')) continue;
     return to_upper(command->name) + " " +
            std::string(args.size() > 1 ? args[1].substr(0, 60) : "") + ": " +
@@ -72,17 +75,17 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only)
 //
 // An empty next-mark ends the import. If a command fails, the later ones do not run, and the mark
 // gets the prefix "failed ", so that no import resumes from it.
-inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only) {
+inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
   if (call.checking()) {
-    if (const std::string problem = apply_all(call, only); !problem.empty())
+    if (const std::string problem = apply_all(call, only_database); !problem.empty())
       call.reply.error("ERR " + problem);
     return;
   }
-  if (const auto other = call.keys->imported_database(); other && other != only) {
+  if (const auto other = call.keys->imported_database(); other && other != only_database) {
     return call.reply.error("OTHERIMPORT an import into database " + std::to_string(*other) +
                             " is not finished yet");
   }
-  if (only && !call.keys->imported_database() && call.keys->is_read_only())
+  if (only_database && !call.keys->imported_database() && call.keys->is_read_only())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
   std::string stored;
   const Lookup lookup = call.keys->rows().get(kImportKey, stored);
@@ -91,8 +94,8 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only) {
   std::string next(call.args[4]);
   if (stored == next) return call.reply.simple_string("OK");
   if (stored != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
-  call.keys->begin_import_batch(next.empty(), only);
-  const std::string problem = apply_all(call, only);
+  call.keys->begin_import_batch(next.empty(), only_database);
+  const std::string problem = apply_all(call, only_database);
   if (!problem.empty() && !next.empty()) next.insert(0, "failed ");
   next.empty() ? call.keys->rows().erase(kImportKey) : call.keys->rows().put(kImportKey, next);
   problem.empty() ? call.reply.simple_string("OK")
@@ -114,23 +117,23 @@ inline void apply_to_database(WriteCall& call) {
 
 // Flags of the SESHAT.IMPORT subcommands.
 // They omit kWrite: APPLY can change any key, so the ACL category @write must not grant it.
-inline constexpr std::uint32_t kForTool = kAdmin | kNoScript | kNoMulti;
+inline constexpr std::uint32_t kImportFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off
 inline constexpr auto kImportCommands = in_group("server", std::to_array<Command>({
     {.name = "seshat.import|apply", .write = &apply, .arity = -5,
-     .flags = kForTool | kDenyOom | kChecksSizes, .since = "1.0.0",
+     .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .reach = Reach::kSlot},
     {.name = "seshat.import|applydb", .write = &apply_to_database, .arity = -6,
-     .flags = kForTool | kDenyOom | kChecksSizes, .since = "1.1.0",
+     .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
      .reach = Reach::kSlot, .first_version = ClusterVersion::k1_1},
-    {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kForTool, .since = "1.0.0",
+    {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kImportFlags, .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
      .arguments = "slot", .reach = Reach::kSlot},

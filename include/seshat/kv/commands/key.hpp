@@ -28,12 +28,12 @@ using arguments::kSyntaxError;
 
 enum class Unit : std::uint8_t { kSeconds, kMilliseconds };
 
-enum class From : std::uint8_t { kNow, k1970 };
+enum class TimeOrigin : std::uint8_t { kNow, kUnixEpoch };
 
 // Implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 // Replies with -2 if the key does not exist, and with -1 if it does not expire.
-inline Lookup reply_time(const ReadCall& call, resp::Writer& reply, From from, Unit unit) {
-  const std::uint64_t from_ms = from == From::kNow ? call.times().latest_ms() : 0;
+inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin from, Unit unit) {
+  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kAbsent) reply.integer(-2);
@@ -82,20 +82,21 @@ inline bool parse_flags(const WriteCall& call, ExpireFlags& flags) {
   return true;
 }
 
-// Returns whether `flags` allow changing an expiry time from `now_ms` to `next_ms`.
+// Returns whether `flags` allow changing an expiry time from `old_expiry_ms` to `new_expiry_ms`.
 // For GT and LT, a missing expiry time counts as infinitely late.
-inline bool flags_allow(const ExpireFlags& flags, const std::optional<std::uint64_t>& now_ms,
-                        std::int64_t next_ms) {
-  if (flags.nx && now_ms) return false;
-  if (flags.xx && !now_ms) return false;
-  if (flags.gt && (!now_ms || next_ms <= static_cast<std::int64_t>(*now_ms))) return false;
-  return !(flags.lt && now_ms && next_ms >= static_cast<std::int64_t>(*now_ms));
+inline bool flags_allow(const ExpireFlags& flags, const std::optional<std::uint64_t>& old_expiry_ms,
+                        std::int64_t new_expiry_ms) {
+  if (flags.nx && old_expiry_ms) return false;
+  if (flags.xx && !old_expiry_ms) return false;
+  if (flags.gt && (!old_expiry_ms || new_expiry_ms <= static_cast<std::int64_t>(*old_expiry_ms)))
+    return false;
+  return !(flags.lt && old_expiry_ms && new_expiry_ms >= static_cast<std::int64_t>(*old_expiry_ms));
 }
 
 inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
   ExpireFlags flags;
   if (!parse_flags(call, flags)) return;
-  const auto at_ms = any_expire_time(call, ExpireTime{kind, call.args[2]});
+  const auto at_ms = signed_expire_time(call, ExpireTime{kind, call.args[2]});
   if (!at_ms || call.checking()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
   if (value == nullptr || !flags_allow(flags, value->expires_at_ms, *at_ms)) {
@@ -141,9 +142,10 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
 
 // ---- Databases
 
-inline constexpr std::string_view kSameObject = "ERR source and destination objects are the same";
+inline constexpr std::string_view kSameObjectError =
+    "ERR source and destination objects are the same";
 
-inline bool exists_database(const WriteCall& call, std::int64_t database) {
+inline bool database_exists(const WriteCall& call, std::int64_t database) {
   return database >= 0 && database < std::int64_t{call.databases};
 }
 
@@ -184,8 +186,8 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
 
 // Returns the reason why a paged collection could not be read. Pages can look damaged if the key
 // changed during the read. In that case it returns kNotInMemory, so that the command is retried.
-inline Lookup problem_of(const Collection& collection, const ReadCall& call, std::string_view key,
-                         Index mod_index) {
+inline Lookup read_failure_of(const Collection& collection, const ReadCall& call,
+                              std::string_view key, Index mod_index) {
   if (collection.problem() != Lookup::kFailed) return collection.problem();
   StoredValue now;
   const bool is_same = call.get(key, now) == Lookup::kFound && now.mod_index == mod_index;
@@ -206,14 +208,14 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   Collection collection(call.map, value.data, collections::order_of(value.type));
   const std::string_view encoding = encoding_of(value.type, collection);
   if (collection.failed()) {
-    return problem_of(collection, call, call.args[2], value.mod_index);
+    return read_failure_of(collection, call, call.args[2], value.mod_index);
   }
   reply.bulk(encoding);
   return lookup;
 }
 
 // Calls `answer` if the key of an OBJECT subcommand exists. Otherwise, replies with null.
-inline Lookup if_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
+inline Lookup reply_if_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
@@ -222,13 +224,13 @@ inline Lookup if_exists(const ReadCall& call, resp::Writer& reply, const auto& a
 }
 
 inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
-  return if_exists(call, reply, [&] { reply.integer(1); });
+  return reply_if_exists(call, reply, [&] { reply.integer(1); });
 }
 
 // Implements OBJECT FREQ, which fails for every existing key. The error begins like that of Redis
 // with default settings; `redis-cli --hotkeys` shows it to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
-  return if_exists(call, reply, [&] {
+  return reply_if_exists(call, reply, [&] {
     reply.error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
         "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
@@ -239,7 +241,7 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
 // Implements OBJECT IDLETIME. The result never exceeds the key's real idle time on this node,
 // because some programs delete idle keys.
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
-  return if_exists(call, reply, [&] {
+  return reply_if_exists(call, reply, [&] {
     if (call.uses != nullptr) return reply.integer(call.uses->idle_s(call.number, call.args[2]));
     reply.error(
         "ERR every node has its own idle times: use OBJECT IDLETIME outside of transactions and "
@@ -250,12 +252,12 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
 // Estimates the total size of a large collection's pages from `samples` elements, or from all
 // elements if `samples` is 0.
 inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t samples) {
-  constexpr std::uint64_t kHeadBytes = 3;  // overhead of each element in a page
+  constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page
   const std::uint64_t size = collection.size();
   if (samples == 0 || samples > size) samples = size;
   std::uint64_t sampled_bytes = 0;
   const auto sample = [&](const Element& element) {
-    sampled_bytes += element.key.size() + element.value.size() + kHeadBytes;
+    sampled_bytes += element.key.size() + element.value.size() + kElementHeaderBytes;
     return true;
   };
   if (samples == size) {
@@ -272,8 +274,8 @@ inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t
 
 // Implements MEMORY USAGE: replies with the uncompressed size of the key's rows in storage.
 inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
-  constexpr std::int64_t kUsualSamples = 5;
-  std::optional<std::int64_t> samples = kUsualSamples;
+  constexpr std::int64_t kDefaultSamples = 5;
+  std::optional<std::int64_t> samples = kDefaultSamples;
   if (call.args.size() != 3) {
     const bool has_samples = call.args.size() == 5 && equals_ignoring_case(call.args[3], "samples");
     samples = has_samples ? resp::parse_integer(call.args[4]) : std::nullopt;
@@ -291,12 +293,12 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
         may_expire(value) ? map_key_bytes + kExpiryKeyHeadBytes - kValueKeyHeadBytes : 0;
     std::uint64_t bytes = map_key_bytes + call.scratch.record.size() + index_bytes;
     if (value.type == ValueType::kPagedString) {
-      bytes += collections::count_in(value.data);
+      bytes += collections::element_count_in(value.data);
     } else if (value.type != ValueType::kString && collections::read_header(value.data)) {
       Collection collection(call.map, value.data, collections::order_of(value.type));
       bytes += estimated_pages_bytes(collection, static_cast<std::uint64_t>(*samples));
       if (collection.failed()) {
-        return problem_of(collection, call, call.args[2], value.mod_index);
+        return read_failure_of(collection, call, call.args[2], value.mod_index);
       }
     }
     reply.integer(static_cast<std::int64_t>(bytes));
@@ -317,7 +319,7 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
       return lookup;
     }
     reply.integer(static_cast<std::int64_t>(token.mod_index.value));
-    reply.integer(token.there ? 1 : 0);
+    reply.integer(token.is_present ? 1 : 0);
     reply.integer(static_cast<std::int64_t>(token.seen_at.value));
     reply.integer(token.number);
   }
@@ -343,10 +345,10 @@ inline void persist(WriteCall& call) {
 
 inline void rename(WriteCall& call) {
   if (call.checking()) return;
-  const bool same = call.args[1] == call.args[2];
-  const bool there = same ? call.keys->get(call.args[1]) != nullptr
-                          : call.keys->rename(call.args[1], call.args[2]);
-  if (!there) return call.reply.error("ERR no such key");
+  const bool is_same_key = call.args[1] == call.args[2];
+  const bool source_exists = is_same_key ? call.keys->get(call.args[1]) != nullptr
+                                         : call.keys->rename(call.args[1], call.args[2]);
+  if (!source_exists) return call.reply.error("ERR no such key");
   call.reply.simple_string("OK");
 }
 
@@ -375,7 +377,7 @@ inline bool parse_copy(const WriteCall& call, CopyOptions& options) {
     } else if (equals_ignoring_case(call.args[i], "db") && i + 1 < call.args.size()) {
       const auto database = arguments::parse_database(call.args[++i]);
       if (!database) return refuse(arguments::database_error(call.args[i]));
-      if (!exists_database(call, *database)) return refuse("ERR DB index is out of range");
+      if (!database_exists(call, *database)) return refuse("ERR DB index is out of range");
       options.database = static_cast<std::uint32_t>(*database);
     } else {
       return refuse(kSyntaxError);
@@ -389,7 +391,7 @@ inline void copy(WriteCall& call) {
   if (!parse_copy(call, options)) return;
   const std::uint32_t target = options.database.value_or(call.database);
   if (call.args[1] == call.args[2] && target == call.database) {
-    return call.reply.error(kSameObject);
+    return call.reply.error(kSameObjectError);
   }
   if (call.checking()) return;
   Keyspace& keys = *call.keys;
@@ -409,11 +411,11 @@ inline void copy(WriteCall& call) {
 inline void move(WriteCall& call) {
   const auto database = arguments::parse_database(call.args[2]);
   if (!database) return call.reply.error(arguments::database_error(call.args[2]));
-  if (!exists_database(call, *database)) {
+  if (!database_exists(call, *database)) {
     return call.reply.error("ERR DB index is out of range");
   }
   const auto target = static_cast<std::uint32_t>(*database);
-  if (target == call.database) return call.reply.error(kSameObject);
+  if (target == call.database) return call.reply.error(kSameObjectError);
   if (call.checking()) return;
   Keyspace& keys = *call.keys;
   keys.select(target);
@@ -430,7 +432,7 @@ inline void swapdb(WriteCall& call) {
   if (!first) return call.reply.error("ERR invalid first DB index");
   const auto second = arguments::parse_database(call.args[2]);
   if (!second) return call.reply.error("ERR invalid second DB index");
-  if (!exists_database(call, *first) || !exists_database(call, *second)) {
+  if (!database_exists(call, *first) || !database_exists(call, *second)) {
     return call.reply.error("ERR DB index is out of range");
   }
   if (call.checking()) return;
@@ -467,7 +469,7 @@ inline void flushall(WriteCall& call) {
 // clang-format off
 inline constexpr auto kMemoryCommands = std::to_array<Command>({
     {.name = "memory|usage", .read = &memory_usage, .arity = -3,
-     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .group = "server",
+     .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .group = "server",
      .since = "4.0.0", .complexity = "O(1)",
      .summary = "Returns the size of a key with its value, in bytes",
      .arguments = "key [SAMPLES count]"},
@@ -475,19 +477,19 @@ inline constexpr auto kMemoryCommands = std::to_array<Command>({
 
 inline constexpr auto kObjectCommands = in_group("generic", std::to_array<Command>({
     {.name = "object|encoding", .read = &object_encoding, .arity = 3,
-     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
+     .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
      .complexity = "O(1)", .summary = "Returns how Redis would store a value", .arguments = "key"},
-    {.name = "object|freq", .read = &object_freq, .arity = 3, .flags = kReadOnly | kAsksAboutKeys,
+    {.name = "object|freq", .read = &object_freq, .arity = 3, .flags = kReadOnly | kNoTouch,
      .keys = {2, 2, 1, "RO"}, .since = "4.0.0", .complexity = "O(1)",
      .summary = "Always an error: uses are not counted, because nothing is evicted",
      .arguments = "key"},
     {.name = "object|idletime", .read = &object_idletime, .arity = 3,
-     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
+     .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
      .complexity = "O(1)",
      .summary = "Returns how long a key has not been used on this node, in seconds",
      .arguments = "key"},
     {.name = "object|refcount", .read = &object_refcount, .arity = 3,
-     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
+     .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
      .complexity = "O(1)", .summary = "Always returns 1", .arguments = "key"},
 }));
 
@@ -497,14 +499,14 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .summary = "Copies a value to another key, also of another database",
      .arguments = "source destination [DB destination-db] [REPLACE]",
      .reach = Reach::kDatabaseOption},
-    {.name = "dbsize", .read = &dbsize, .arity = 1, .flags = kOnFollowers | kReadOnly | kFast, .group = "server",
+    {.name = "dbsize", .read = &dbsize, .arity = 1, .flags = kAllowedOnFollowers | kReadOnly | kFast, .group = "server",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Counts the keys of the selected database",
      .reach = Reach::kDatabase, .merge = Merge::kSum},
     {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Deletes keys and returns how many existed", .arguments = "key ...",
      .plain = OperationType::kDelete, .reach = Reach::kEachKey, .merge = Merge::kSum},
-    {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kAsksAboutKeys | kFast,
+    {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = Merge::kSum},
     {.name = "expire", .write = &write_with<set_time_to_live, ExpireTime::Kind::kSeconds>,
@@ -515,8 +517,8 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "expiretime", .read = &read_with<reply_time, From::k1970, Unit::kSeconds>, .arity = 2,
-     .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.0.0",
+    {.name = "expiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, Unit::kSeconds>, .arity = 2,
+     .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.0.0",
      .complexity = "O(1)", .summary = "Returns when a key expires, in seconds since 1970",
      .arguments = "key"},
     {.name = "flushall", .write = &flushall, .arity = -1, .flags = kWrite | kDangerous,
@@ -547,12 +549,12 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "pexpiretime", .read = &read_with<reply_time, From::k1970, Unit::kMilliseconds>,
-     .arity = 2, .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"},
+    {.name = "pexpiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, Unit::kMilliseconds>,
+     .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
      .summary = "Returns when a key expires, in milliseconds since 1970", .arguments = "key"},
-    {.name = "pttl", .read = &read_with<reply_time, From::kNow, Unit::kMilliseconds>, .arity = 2,
-     .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
+    {.name = "pttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, Unit::kMilliseconds>, .arity = 2,
+     .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in milliseconds",
      .arguments = "key"},
     {.name = "rename", .write = &rename, .arity = 3, .flags = kWrite,
@@ -568,11 +570,11 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
     {.name = "touch", .read = &exists, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "3.2.1", .complexity = "O(N) where N is the number of keys",
      .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = Merge::kSum},
-    {.name = "ttl", .read = &read_with<reply_time, From::kNow, Unit::kSeconds>, .arity = 2,
-     .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+    {.name = "ttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, Unit::kSeconds>, .arity = 2,
+     .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in seconds",
      .arguments = "key"},
-    {.name = "type", .read = &type, .arity = 2, .flags = kReadOnly | kAsksAboutKeys | kFast,
+    {.name = "type", .read = &type, .arity = 2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns the type of a value", .arguments = "key"},
     {.name = "unlink", .write = &del, .arity = -2, .flags = kWrite | kFast,
@@ -580,7 +582,7 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
      .arguments = "key ...", .plain = OperationType::kDelete, .reach = Reach::kEachKey, .merge = Merge::kSum},
     {.name = "watch", .read = &watch, .arity = -2,
-     .flags = kReadOnly | kAsksAboutKeys | kNoScript | kLoading | kStale | kFast | kAllowBusy |
+     .flags = kReadOnly | kNoTouch | kNoScript | kLoading | kStale | kFast | kAllowBusy |
         kRunsInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Makes EXEC do nothing if one of these keys changes", .arguments = "key ...",

@@ -89,7 +89,7 @@ inline void pop(WriteCall& call, End end) {
 
 inline void move(WriteCall& call, End from_end, End to_end) {
   if (call.checking()) return;
-  if (call.waits_past(call.args[1], ValueType::kList)) return call.reply.null();
+  if (call.skips_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
   ChangedList from(call, call.args[1]);
   if (from.is_refused()) return;
   if (!from.existed()) return call.reply.null();
@@ -115,16 +115,16 @@ inline void move(WriteCall& call, End from_end, End to_end) {
 
 // Implements LMPOP and BLMPOP: pops from the first non-empty list. `args[0]` is ignored; it is the
 // command name for LMPOP and the timeout for BLMPOP.
-inline void pop_first(WriteCall& call, Args args) {
-  const auto counted = pop_arguments(args, "left", "right", call.reply);
-  if (!counted || call.checking()) return;
-  const End end = counted->is_first ? End::kLeft : End::kRight;
-  for (const std::string_view key : counted->keys) {
-    if (call.waits_past(key, ValueType::kList)) continue;
+inline void pop_first_non_empty(WriteCall& call, Args args) {
+  const auto parsed = pop_arguments(args, "left", "right", call.reply);
+  if (!parsed || call.checking()) return;
+  const End end = parsed->is_first ? End::kLeft : End::kRight;
+  for (const std::string_view key : parsed->keys) {
+    if (call.skips_wrong_type(key, ValueType::kList)) continue;
     ChangedList list(call, key);
     if (list.is_refused()) return;
     if (!list.existed()) continue;
-    const auto popped = pop_from(call, *list, end, counted->count);
+    const auto popped = pop_from(call, *list, end, parsed->count);
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -135,17 +135,17 @@ inline void pop_first(WriteCall& call, Args args) {
 
 // ---- LPOS
 
-struct Search {
+struct LposOptions {
   std::int64_t rank = 1;  // RANK: start at the nth match; negative: search from the tail
   std::optional<std::int64_t> count = {};
   std::int64_t max_compared = 0;  // MAXLEN; 0: no limit
 };
 
-inline bool parse_search(const ReadCall& call, resp::Writer& reply, Search& search) {
+inline bool parse_search(const ReadCall& call, resp::Writer& reply, LposOptions& search) {
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
     const bool has_next = i + 1 < call.args.size();
     if (has_next && equals_ignoring_case(call.args[i], "rank")) {
-      const auto rank = arguments::any_count(reply, call.args[i + 1]);
+      const auto rank = arguments::signed_count(reply, call.args[i + 1]);
       if (!rank) return false;
       search.rank = *rank;
       if (*rank == 0) {
@@ -158,10 +158,10 @@ inline bool parse_search(const ReadCall& call, resp::Writer& reply, Search& sear
       search.count = arguments::at_least(reply, call.args[i + 1], 0, "ERR COUNT can't be negative");
       if (!search.count) return false;
     } else if (has_next && equals_ignoring_case(call.args[i], "maxlen")) {
-      const auto most =
+      const auto max_length =
           arguments::at_least(reply, call.args[i + 1], 0, "ERR MAXLEN can't be negative");
-      if (!most) return false;
-      search.max_compared = *most;
+      if (!max_length) return false;
+      search.max_compared = *max_length;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
@@ -170,8 +170,8 @@ inline bool parse_search(const ReadCall& call, resp::Writer& reply, Search& sear
   return true;
 }
 
-inline std::vector<std::uint64_t> positions(Collection& list, std::string_view value,
-                                            const Search& search) {
+inline std::vector<std::uint64_t> find_positions(Collection& list, std::string_view value,
+                                                 const LposOptions& search) {
   std::vector<std::uint64_t> found;
   const bool forward = search.rank > 0;
   const std::int64_t wanted = search.count.value_or(1);
@@ -194,12 +194,12 @@ inline std::vector<std::uint64_t> positions(Collection& list, std::string_view v
 
 // Returns the positions of the elements that LREM removes, in ascending order. A positive `count`
 // selects the first matches of `value`, a negative one the last matches, and 0 all of them.
-inline std::vector<std::uint64_t> to_remove(Collection& list, std::string_view value,
-                                            std::int64_t count) {
-  Search search;
+inline std::vector<std::uint64_t> positions_to_remove(Collection& list, std::string_view value,
+                                                      std::int64_t count) {
+  LposOptions search;
   search.rank = count < 0 ? -1 : 1;
-  search.count = count < 0 ? -std::max(count, -arguments::kMost) : count;
-  std::vector<std::uint64_t> found = positions(list, value, search);
+  search.count = count < 0 ? -std::max(count, -arguments::kMaxInteger) : count;
+  std::vector<std::uint64_t> found = find_positions(list, value, search);
   std::ranges::sort(found);
   return found;
 }
@@ -241,12 +241,12 @@ inline Lookup lrange(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
-  Search search;
+  LposOptions search;
   if (!parse_search(call, reply, search)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
     std::vector<std::uint64_t> found;
-    if (list != nullptr) found = positions(*list, call.args[2], search);
+    if (list != nullptr) found = find_positions(*list, call.args[2], search);
     if (!search.count && found.empty()) return reply.null();
     if (search.count) reply.array(found.size());
     for (const std::uint64_t at : found) reply.integer(static_cast<std::int64_t>(at));
@@ -262,7 +262,7 @@ inline void lmove(WriteCall& call) {
   move(call, *from, *to);
 }
 
-inline void lmpop(WriteCall& call) { pop_first(call, call.args); }
+inline void lmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
 
 inline void lset(WriteCall& call) {
   if (call.checking()) return;
@@ -288,7 +288,7 @@ inline void linsert(WriteCall& call) {
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   if (!list.existed()) return call.reply.integer(0);
-  const auto pivots = positions(*list, call.args[3], {});
+  const auto pivots = find_positions(*list, call.args[3], {});
   if (pivots.empty()) return call.reply.integer(-1);
   list->insert_at(pivots.front() + (after ? 1 : 0), {}, call.args[4]);
   list.save();
@@ -296,11 +296,11 @@ inline void linsert(WriteCall& call) {
 }
 
 inline void lrem(WriteCall& call) {
-  const auto count = arguments::any_count(call.reply, call.args[2]);
+  const auto count = arguments::signed_count(call.reply, call.args[2]);
   if (!count || call.checking()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
-  const auto found = to_remove(*list, call.args[3], *count);
+  const auto found = positions_to_remove(*list, call.args[3], *count);
   // Erases adjacent elements together, and begins at the end, so that earlier positions stay valid.
   std::size_t end = found.size();
   while (end > 0) {

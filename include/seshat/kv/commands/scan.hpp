@@ -37,7 +37,7 @@ namespace seshat::key_commands {
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
 
-// The exclusive upper bound of key positions. A position (ValuePlace::position) combines a key's
+// The exclusive upper bound of key positions. A position (ValueKeyParts::position) combines a key's
 // slot and hash, and defines the order of a scan.
 inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 
@@ -55,15 +55,15 @@ inline constexpr int kPartBits = 6;
 inline constexpr int kMarkBits = 16;
 inline constexpr std::uint64_t kCursorMark = 0x5ca7;
 inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;
-inline constexpr std::uint64_t kParts = 1ULL << kPartBits;
-inline constexpr std::uint64_t kSections = std::uint64_t{kSlotCount} << kSectionHashBits;
+inline constexpr std::uint64_t kPartsPerSection = 1ULL << kPartBits;
+inline constexpr std::uint64_t kSectionCount = std::uint64_t{kSlotCount} << kSectionHashBits;
 inline constexpr std::uint64_t kSectionSize = 1ULL << (kHashBits - kSectionHashBits);
-static_assert(kSections << (kPartBits + kMarkBits) == kCursorEnd);
+static_assert(kSectionCount << (kPartBits + kMarkBits) == kCursorEnd);
 // SCAN returns a section with more rows than this in parts, over several calls.
 inline constexpr std::uint64_t kMaxSectionRows = 256;
 
 // A decoded SCAN cursor: the point at which the scan continues.
-struct ScanPlace {
+struct DecodedCursor {
   std::uint64_t position = 0;
   std::uint64_t part = 0;  // next part of the section to read; 0: start of the section
 
@@ -73,7 +73,7 @@ struct ScanPlace {
 // Encodes a section and a part as a SCAN cursor.
 // Returns 0, which ends the scan, only if `section` is past the last one.
 inline std::uint64_t cursor_of(std::uint64_t section, std::uint64_t part) {
-  if (section >= kSections) return 0;
+  if (section >= kSectionCount) return 0;
   return ((section << kPartBits | part) << kMarkBits) | kCursorMark;
 }
 
@@ -82,11 +82,11 @@ inline std::uint64_t cursor_at(Slot slot) {
   return cursor_of(std::uint64_t{slot} << kSectionHashBits, 0);
 }
 
-inline ScanPlace place_of(std::uint64_t cursor) {
+inline DecodedCursor place_of(std::uint64_t cursor) {
   const bool marked = (cursor & ((1ULL << kMarkBits) - 1)) == kCursorMark;
   if (cursor < kCursorEnd && marked) {
     const std::uint64_t place = cursor >> kMarkBits;
-    return {(place >> kPartBits) * kSectionSize, place % kParts};
+    return {(place >> kPartBits) * kSectionSize, place % kPartsPerSection};
   }
   return {cursor, 0};
 }
@@ -108,24 +108,24 @@ class DatabaseRows {
 
   // Sets the database's internal number, if the caller already knows it.
   // Returns the row key at which to start the scan.
-  [[nodiscard]] std::string begin_with(std::uint32_t number) {
+  [[nodiscard]] std::string start_with_number(std::uint32_t number) {
     number_ = number;
     return row_at(number, from_);
   }
 
-  enum class Row : std::uint8_t { kMine, kSkip, kEnd, kDamaged };
-  // Classifies the next row of the scan. Sets `place` if it returns kMine, and sets `skip_to` to
+  enum class Row : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
+  // Classifies the next row of the scan. Sets `place` if it returns kInRange, and sets `skip_to` to
   // the row key at which to continue if it returns kSkip.
-  [[nodiscard]] Row look_at(std::string_view row, std::string_view record, ValuePlace& place,
-                            std::string& skip_to) {
+  [[nodiscard]] Row classify(std::string_view row, std::string_view record, ValueKeyParts& place,
+                             std::string& skip_to) {
     if (!number_) return begin(row, record, skip_to);
-    const std::optional<ValuePlace> found = place_of_row(row);
+    const std::optional<ValueKeyParts> found = parse_value_key(row);
     if (!found) return Row::kDamaged;
     place = *found;
     const bool is_numbered = *number_ != 0;
     if (row.starts_with(kNumberedValuePrefix) != is_numbered) return Row::kEnd;
     if (place.copy == 0 && place.number == *number_) {
-      return place.position < to_ ? Row::kMine : Row::kEnd;
+      return place.position < to_ ? Row::kInRange : Row::kEnd;
     }
     // Seek to this database's next rows. Within a slot, rows are sorted by database number.
     const std::uint64_t slot = place.position >> 48;
@@ -139,7 +139,7 @@ class DatabaseRows {
   // Returns the lowest key position that the scan can still find once it has reached `row`, or
   // nullopt if that is unknown.
   [[nodiscard]] std::optional<std::uint64_t> position_at(std::string_view row) const {
-    const std::optional<ValuePlace> place = place_of_row(row);
+    const std::optional<ValueKeyParts> place = parse_value_key(row);
     if (!number_ || !place) return std::nullopt;
     if (place->number == *number_) return place->position;
     if (*number_ == 0) return kPositionsEnd;
@@ -151,7 +151,7 @@ class DatabaseRows {
   // Handles the first row of the scan: reads the database's internal number from the MachineState.
   // If no MachineState is stored yet, the database still has its initial number.
   [[nodiscard]] Row begin(std::string_view row, std::string_view record, std::string& skip_to) {
-    number_ = DatabaseStates::first_number(database_);
+    number_ = DatabaseStates::initial_number(database_);
     if (row == kDataStateKey) {
       const Result<MachineState> state = codec::decode_machine_state(record);
       if (!state) return Row::kDamaged;
@@ -206,17 +206,17 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
   const std::uint64_t now_ms = call.times().latest_ms();
   const ReadTimes times{now_ms, now_ms};
   DatabaseRows rows(call.database, from, to);
-  ValuePlace place;
+  ValueKeyParts place;
   ScanWork work(call, from);
   bool continues = true;
   const std::string first =
-      call.is_nested ? rows.begin_with(call.number) : std::string(kDataStateKey);
+      call.is_nested ? rows.start_with_number(call.number) : std::string(kDataStateKey);
   const Lookup lookup = call.map.scan_bounded(
       first, std::string(1, kNumberedValuePrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
-        const DatabaseRows::Row kind = rows.look_at(row, record, place, skip_to);
+        const DatabaseRows::Row kind = rows.classify(row, record, place, skip_to);
         damaged = kind == DatabaseRows::Row::kDamaged;
-        if (kind != DatabaseRows::Row::kMine) return kind == DatabaseRows::Row::kSkip;
+        if (kind != DatabaseRows::Row::kInRange) return kind == DatabaseRows::Row::kSkip;
         const auto slot = static_cast<KeyUnit>(place.position >> kHashBits);
         if (call.absent != nullptr && call.database == 0 && call.absent->has(slot)) {
           skip_to = row_at(place.number, (call.absent->range_from(slot)->last + 1ULL) << kHashBits);
@@ -225,10 +225,10 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
         const auto value = codec::decode_stored_value(record);
         damaged = !value;
         if (damaged) return false;
-        const bool there = (!type || name_of(value->type) == name_of(*type)) &&
-                           at_times(*value, times) == Lookup::kFound;
+        const bool key_exists = (!type || name_of(value->type) == name_of(*type)) &&
+                                check_expiry(*value, times) == Lookup::kFound;
         continues = work.count(place.position, place.key, record) &&
-                    visit(place.position, place.key, there);
+                    visit(place.position, place.key, key_exists);
         return continues;
       },
       [&](std::string_view row) {
@@ -261,7 +261,7 @@ class KeyFilter {
   static constexpr std::uint64_t kStepsPerByte = 32;
 
   std::string_view pattern_;
-  GlobMatcher glob_{16 * GlobMatcher::kFewSteps};
+  GlobMatcher glob_{16 * GlobMatcher::kEventLoopSteps};
 };
 
 // Limits on one SCAN reply. COUNT is only a hint, so a larger COUNT is silently reduced.
@@ -273,10 +273,10 @@ struct ScanOptions {
   std::uint64_t count = 10;
   KeyFilter filter{"*"};
   std::optional<ValueType> type = {};
-  bool only_other_types = false;  // TYPE names a type that Seshat does not have
+  bool has_unknown_type = false;  // TYPE names a type that Seshat does not have
 
   [[nodiscard]] bool match(std::string_view key) {
-    return !only_other_types && filter.matches(key);
+    return !has_unknown_type && filter.matches(key);
   }
 };
 
@@ -297,10 +297,10 @@ inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& o
     } else if (has_next && equals_ignoring_case(call.args[i], "match")) {
       options.filter = KeyFilter(call.args[i + 1]);
     } else if (has_next && equals_ignoring_case(call.args[i], "type")) {
-      options.type = type_called(call.args[i + 1]);
-      options.only_other_types = !options.type;
+      options.type = parse_value_type(call.args[i + 1]);
+      options.has_unknown_type = !options.type;
     } else {
-      reply.error(arguments::wrong_scan_option(call.args[i]));
+      reply.error(arguments::scan_option_error(call.args[i]));
       return false;
     }
   }
@@ -314,32 +314,32 @@ struct ScanPage {
 };
 
 // Fills `page` with whole sections until it has seen COUNT rows or the page is full.
-// If the first section has more than kMaxSectionRows rows, it sets `crowded` and adds no keys.
+// If the first section has more than kMaxSectionRows rows, it sets `needs_parts` and adds no keys.
 inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
-                            bool& crowded) {
-  std::uint64_t section = kSections;  // the section being read; kSections: none yet
-  std::uint64_t rows = 0;             // rows seen in `section`
+                            bool& needs_parts) {
+  std::uint64_t section = kSectionCount;  // the section being read; kSectionCount: none yet
+  std::uint64_t rows = 0;                 // rows seen in `section`
   std::uint64_t rows_before = 0;
   std::size_t keys_before = 0;
   std::size_t size_bytes = 0;
   const std::uint64_t from = place_of(std::exchange(page.cursor, 0)).position;
   return for_each_key_from(
       call, from, kPositionsEnd,
-      [&](std::uint64_t position, std::string_view key, bool there) {
+      [&](std::uint64_t position, std::string_view key, bool key_exists) {
         if (const std::uint64_t next = position / kSectionSize; next != section) {
           section = next;
           rows_before += std::exchange(rows, 0);
           keys_before = page.keys.size();
         }
-        const bool is_crowded = ++rows > kMaxSectionRows;
-        if (is_crowded || rows_before >= options.count ||
+        const bool is_oversized = ++rows > kMaxSectionRows;
+        if (is_oversized || rows_before >= options.count ||
             (rows == 1 && size_bytes > kMaxPageBytes)) {
           page.keys.resize(keys_before);
           page.cursor = cursor_of(section, 0);
-          crowded = is_crowded && rows_before == 0;
+          needs_parts = is_oversized && rows_before == 0;
           return false;
         }
-        if (there && options.match(key)) size_bytes += page.keys.emplace_back(key).size();
+        if (key_exists && options.match(key)) size_bytes += page.keys.emplace_back(key).size();
         return true;
       },
       options.type);
@@ -348,14 +348,14 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
 // Fills `page` with one part of an oversized section.
 // It has to read all rows of the section, so a complete scan reads each of them once for each part.
 inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
-  const ScanPlace place = place_of(page.cursor);
+  const DecodedCursor place = place_of(page.cursor);
   const std::uint64_t section = place.section();
-  const bool is_last = place.part + 1 == kParts;
+  const bool is_last = place.part + 1 == kPartsPerSection;
   page.cursor = is_last ? cursor_of(section + 1, 0) : cursor_of(section, place.part + 1);
   return for_each_key_from(
       call, section * kSectionSize, (section + 1) * kSectionSize,
-      [&](std::uint64_t, std::string_view key, bool there) {
-        if (there && part_of(key) == place.part && options.match(key)) {
+      [&](std::uint64_t, std::string_view key, bool key_exists) {
+        if (key_exists && part_of(key) == place.part && options.match(key)) {
           page.keys.emplace_back(key);
         }
         return true;
@@ -376,8 +376,8 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> found;
   std::size_t found_bytes = 0;
   KeyFilter filter(call.args[1]);
-  const auto take = [&](std::uint64_t, std::string_view key, bool there) {
-    if (!there || !filter.matches(key)) return !filter.is_too_slow();
+  const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
+    if (!key_exists || !filter.matches(key)) return !filter.is_too_slow();
     found.emplace_back(key);
     found_bytes += key.size() + sizeof(std::string);
     return found_bytes <= call.budget.memory_bytes;
@@ -400,10 +400,10 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan(call, reply, options)) return Lookup::kFound;
   ScanPage page{options.cursor, {}};
-  bool crowded = place_of(options.cursor).part > 0;
+  bool needs_parts = place_of(options.cursor).part > 0;
   Lookup lookup = Lookup::kFound;
-  if (!crowded) lookup = scan_sections(call, options, page, crowded);
-  if (crowded && lookup == Lookup::kFound) lookup = scan_part(call, options, page);
+  if (!needs_parts) lookup = scan_sections(call, options, page, needs_parts);
+  if (needs_parts && lookup == Lookup::kFound) lookup = scan_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
   if (options.filter.is_too_slow()) {
     reply.error(kPatternTooSlow);
@@ -418,16 +418,16 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
 // Implements RANDOMKEY: replies with the first key from a random position on, wrapping around.
 inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   thread_local std::mt19937_64 random{std::random_device{}()};
-  const std::uint64_t middle = (call.random_seed != 0 ? call.random_seed : random()) %
-                               (std::uint64_t{kSlotCount} << kHashBits);
+  const std::uint64_t start_position = (call.random_seed != 0 ? call.random_seed : random()) %
+                                       (std::uint64_t{kSlotCount} << kHashBits);
   std::optional<std::string> found;
-  const auto take = [&](std::uint64_t, std::string_view key, bool there) {
-    if (there) found = std::string(key);
-    return !there;
+  const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
+    if (key_exists) found = std::string(key);
+    return !key_exists;
   };
-  Lookup lookup = for_each_key_from(call, middle, kPositionsEnd, take);
+  Lookup lookup = for_each_key_from(call, start_position, kPositionsEnd, take);
   if (lookup == Lookup::kFound && !found) {
-    lookup = for_each_key_from(call, 0, middle, take);
+    lookup = for_each_key_from(call, 0, start_position, take);
   }
   if (lookup != Lookup::kFound) return lookup;
   if (found) {
@@ -443,8 +443,8 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   if (!slot) return Lookup::kFound;
   std::int64_t count = 0;
   const Lookup lookup = for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
-                                          [&](std::uint64_t, std::string_view, bool there) {
-                                            count += there ? 1 : 0;
+                                          [&](std::uint64_t, std::string_view, bool key_exists) {
+                                            count += key_exists ? 1 : 0;
                                             return true;
                                           });
   if (lookup == Lookup::kFound) reply.integer(count);
@@ -454,19 +454,19 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 [[nodiscard]] inline Lookup get_keys_in_slot(const ReadCall& call, resp::Writer& reply) {
   const auto slot = parse_slot(call.args[2], reply);
   if (!slot) return Lookup::kFound;
-  const auto most = resp::parse_integer(call.args[3]);
-  if (!most || *most < 0) {
-    reply.error(most ? "ERR Invalid number of keys" : kNotAnInteger);
+  const auto max_keys = resp::parse_integer(call.args[3]);
+  if (!max_keys || *max_keys < 0) {
+    reply.error(max_keys ? "ERR Invalid number of keys" : kNotAnInteger);
     return Lookup::kFound;
   }
   std::vector<std::string> found;
-  const Lookup lookup = for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
-                                          [&](std::uint64_t, std::string_view key, bool there) {
-                                            if (found.size() >= static_cast<std::uint64_t>(*most))
-                                              return false;
-                                            if (there) found.emplace_back(key);
-                                            return true;
-                                          });
+  const Lookup lookup =
+      for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
+                        [&](std::uint64_t, std::string_view key, bool key_exists) {
+                          if (found.size() >= static_cast<std::uint64_t>(*max_keys)) return false;
+                          if (key_exists) found.emplace_back(key);
+                          return true;
+                        });
   if (lookup == Lookup::kFound) reply_keys(found, reply);
   return lookup;
 }

@@ -36,10 +36,10 @@ namespace seshat::script_commands {
 // A full cache is cleared, and clients send their scripts again.
 //
 // Threads: any.
-class ScriptsOfReads {
+class ReadOnlyScriptCache {
  public:
   void add(const std::string& sha1, const std::string& body) {
-    const std::size_t size_bytes = body.size() + kSizeOfEmptyBytes;
+    const std::size_t size_bytes = body.size() + kEntryOverheadBytes;
     const std::lock_guard lock(mutex_);
     if (scripts_.contains(sha1) || size_bytes > kMaxSizeBytes) return;
     if (size_bytes_ + size_bytes > kMaxSizeBytes) clear_locked();
@@ -59,7 +59,7 @@ class ScriptsOfReads {
 
  private:
   static constexpr std::size_t kMaxSizeBytes = 4 << 20;
-  static constexpr std::size_t kSizeOfEmptyBytes = 200;  // approximate overhead of a map entry
+  static constexpr std::size_t kEntryOverheadBytes = 200;  // approximate overhead of a map entry
 
   void clear_locked() {
     scripts_.clear();
@@ -71,8 +71,8 @@ class ScriptsOfReads {
   std::size_t size_bytes_ = 0;
 };
 
-inline ScriptsOfReads& scripts_of_reads() {
-  static ScriptsOfReads scripts;
+inline ReadOnlyScriptCache& read_only_script_cache() {
+  static ReadOnlyScriptCache scripts;
   return scripts;
 }
 
@@ -81,7 +81,7 @@ inline constexpr std::uint64_t kWorkPerHashedByte = 8;
 // Sets `sha1` and `body` to the script that EVAL passes or EVALSHA names.
 // Returns false if the call has failed; the failure is already reported.
 inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
-  if (!is_by_sha1(call.name)) {
+  if (!is_evalsha(call.name)) {
     if (call.args[1].size() > kMaxScriptBytes) {
       call.reply.error(kScriptTooLarge);
       return false;
@@ -109,8 +109,8 @@ inline void apply(WriteCall& call) {
   if (!count_error.empty()) return call.reply.error(count_error);
   const bool is_compiled =
       run_script(*call.entry, script_of(call.args, sha1, header.source),
-                 header.flags | (is_read_form(call.name) ? script::kNoWrites : 0));
-  if (!is_compiled || is_by_sha1(call.name)) return;
+                 header.flags | (is_read_only_variant(call.name) ? script::kNoWrites : 0));
+  if (!is_compiled || is_evalsha(call.name)) return;
   ScriptStore scripts(call.keys->rows());
   scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kEval);
   if (scripts.failed()) call.keys->fail();
@@ -140,8 +140,8 @@ inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
 // Tries to run a script as a read, without a log entry. Returns kAbsent if it needs an entry, for
 // example because the script writes, or because its first EVAL must store it.
 inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
-  const bool only_reads = is_read_form(call.args[0]);
-  const bool has_sha1 = is_by_sha1(call.args[0]);
+  const bool only_reads = is_read_only_variant(call.args[0]);
+  const bool has_sha1 = is_evalsha(call.args[0]);
   if (call.args[1].size() > kMaxScriptBytes) return refuse(reply, kScriptTooLarge);
   std::string body;
   std::string sha1 = has_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
@@ -152,7 +152,7 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
     if (!only_reads) return stored;
     if (!has_sha1) {
       body = call.args[1];
-    } else if (!scripts_of_reads().find(sha1, body)) {
+    } else if (!read_only_script_cache().find(sha1, body)) {
       return refuse(reply, kUnknownScript);
     }
   }
@@ -163,7 +163,7 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = answer(call, RecordingMap(call), script_of(call.args, sha1, header.source),
                                (header.flags & script::kNoWrites) != 0 || only_reads, reply);
   const bool is_new = stored == Lookup::kAbsent && !has_sha1;
-  if (is_new && interpreter().has_compiled(sha1)) scripts_of_reads().add(sha1, body);
+  if (is_new && interpreter().has_compiled(sha1)) read_only_script_cache().add(sha1, body);
   return lookup;
 }
 
@@ -188,8 +188,8 @@ inline void eval(WriteCall& call) {
   if (!call.checking()) return apply(call);
   const std::string_view count_error = key_count_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
-  if (!is_by_sha1(call.name)) {
-    call.reply.raw(why_not(call.args[1]));
+  if (!is_evalsha(call.name)) {
+    call.reply.raw(script_error_reply(call.args[1]));
   } else if (!script::kIsAvailable) {
     call.reply.error(script::kNotAvailable);
   }
@@ -199,7 +199,7 @@ inline void eval(WriteCall& call) {
 
 inline void load(WriteCall& call) {
   const std::string_view body = call.args[2];
-  if (call.checking()) return call.reply.raw(why_not(body));
+  if (call.checking()) return call.reply.raw(script_error_reply(body));
   std::string sha1;
   if (!compile(call, body, sha1)) return;
   ScriptStore scripts(call.keys->rows());
@@ -212,14 +212,14 @@ inline void load(WriteCall& call) {
 }
 
 inline void flush(WriteCall& call) {
-  if (!is_flush(call.args)) {
+  if (!are_flush_options_valid(call.args)) {
     return call.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
   }
   if (call.checking()) return;
   ScriptStore scripts(call.keys->rows());
   scripts.erase_all();
 #ifdef SESHAT_WITH_LUA
-  scripts_of_reads().clear();
+  read_only_script_cache().clear();
 #endif
   if (scripts.failed()) return call.keys->fail();
   call.reply.simple_string("OK");

@@ -26,26 +26,27 @@ namespace seshat::set_commands {
 
 using ChangedSet = ChangedValue<ValueType::kSet>;
 using Members = std::vector<std::string>;
-enum class Combine : std::uint8_t { kUnion, kIntersection, kDifference };
+enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 
-// Appends the members of `set` that satisfy `wanted` to `found`, until it has `most` members.
+// Appends the members of `set` that satisfy `wanted` to `found`, until it has `max_members` members.
 template <class Wanted>
-void collect(CollectionReader& in, Collection& set, std::size_t most, Members& found,
+void collect(CollectionReader& in, Collection& set, std::size_t max_members, Members& found,
              Wanted wanted) {
   set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
     if (!wanted(element.key)) return true;
     found.emplace_back(element.key);
-    return found.size() < most && in.keep(element.key.size());
+    return found.size() < max_members && in.keep(element.key.size());
   });
 }
 
-// Returns up to `most` members that are in all `sets`.
+// Returns up to `max_members` members that are in all `sets`.
 // It iterates over the smallest set and looks up each member in the others.
-inline Members intersection(CollectionReader& in, std::vector<Collection*> sets, std::size_t most) {
+inline Members intersection(CollectionReader& in, std::vector<Collection*> sets,
+                            std::size_t max_members) {
   Members found;
   if (std::ranges::find(sets, nullptr) != sets.end()) return found;
   std::ranges::stable_sort(sets, {}, [](const Collection* set) { return set->size(); });
-  collect(in, *sets.front(), most, found, [&](std::string_view member) {
+  collect(in, *sets.front(), max_members, found, [&](std::string_view member) {
     return std::all_of(sets.begin() + 1, sets.end(),
                        [&](Collection* set) { return set->find(member).found; });
   });
@@ -55,20 +56,20 @@ inline Members intersection(CollectionReader& in, std::vector<Collection*> sets,
 inline Members difference(CollectionReader& in, const std::vector<Collection*>& sets) {
   Members found;
   if (sets.front() == nullptr) return found;
-  collect(in, *sets.front(), arguments::kMost, found, [&](std::string_view member) {
+  collect(in, *sets.front(), arguments::kMaxInteger, found, [&](std::string_view member) {
     return std::none_of(sets.begin() + 1, sets.end(),
                         [&](Collection* set) { return set != nullptr && set->find(member).found; });
   });
   return found;
 }
 
-inline Members all_members(CollectionReader& in, std::vector<Collection*> sets) {
+inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
   Members found;
   std::erase(sets, nullptr);
   HashSet<std::string> seen;  // detects duplicates across sets; never iterated
   for (Collection* set : sets) {
     if (!in.has_room()) break;
-    collect(in, *set, arguments::kMost, found, [&](std::string_view member) {
+    collect(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {
       return sets.size() == 1 || (in.compare() && seen.emplace(member).second);
     });
   }
@@ -77,24 +78,24 @@ inline Members all_members(CollectionReader& in, std::vector<Collection*> sets) 
 
 // Returns the union, intersection or difference of the sets at `keys`.
 // It opens all sets first, so that a key of another type is always an error.
-inline Members combine(CollectionReader& in, Args keys, Combine how,
-                       std::size_t most = arguments::kMost) {
+inline Members combine(CollectionReader& in, Args keys, SetOperation operation,
+                       std::size_t max_members = arguments::kMaxInteger) {
   std::vector<Collection*> sets;
-  if (how == Combine::kDifference) {
+  if (operation == SetOperation::kDifference) {
     sets.push_back(in.open<ValueType::kSet>(keys.front()));
     keys = keys.subspan(1);
   }
-  for (const std::string_view key : arguments::different(keys)) {
+  for (const std::string_view key : arguments::distinct(keys)) {
     sets.push_back(in.open<ValueType::kSet>(key));
   }
-  if (how == Combine::kUnion) return all_members(in, std::move(sets));
-  return how == Combine::kDifference ? difference(in, sets)
-                                     : intersection(in, std::move(sets), most);
+  if (operation == SetOperation::kUnion) return union_of(in, std::move(sets));
+  return operation == SetOperation::kDifference ? difference(in, sets)
+                                                : intersection(in, std::move(sets), max_members);
 }
 
-inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, Combine how) {
+inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, SetOperation operation) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    const Members members = combine(in, call.args.subspan(1), how);
+    const Members members = combine(in, call.args.subspan(1), operation);
     reply.set(members.size());
     for (const std::string& member : members) {
       if (!in.has_room()) return;
@@ -112,11 +113,12 @@ std::uint64_t add_all(Collection& set, const Names& members) {
   return set.put_all(elements);
 }
 
-inline void store_combined(WriteCall& call, Combine how) {
+inline void store_combined(WriteCall& call, SetOperation operation) {
   if (call.checking()) return;
   Members members;
-  if (!read_within(
-          call, [&](CollectionReader& in) { members = combine(in, call.args.subspan(2), how); })) {
+  if (!read_during_write(call, [&](CollectionReader& in) {
+        members = combine(in, call.args.subspan(2), operation);
+      })) {
     return;
   }
   ChangedSet set(call, call.args[1], ChangedSet::Replace{});
@@ -126,9 +128,9 @@ inline void store_combined(WriteCall& call, Combine how) {
 }
 
 // Removes random members and returns them.
-inline Members take_any(const WriteCall& call, Collection& set, std::uint64_t count) {
+inline Members pop_random(const WriteCall& call, Collection& set, std::uint64_t count) {
   // One lookup by rank costs about as much as iterating over this many members.
-  constexpr std::uint64_t kSizePerSearch = 32;
+  constexpr std::uint64_t kMembersPerLookup = 32;
   Members taken;
   const auto take = [&](const Element& element) {
     taken.emplace_back(element.key);
@@ -141,8 +143,8 @@ inline Members take_any(const WriteCall& call, Collection& set, std::uint64_t co
   }
   if (!call.keys->rows().count_memory(count * kElementBytes)) return taken;
   RandomNumbers random(call.keys->next_random());
-  const std::vector<std::uint64_t> ranks = random.different(count, set.size());
-  if (count > set.size() / kSizePerSearch) {
+  const std::vector<std::uint64_t> ranks = random.distinct(count, set.size());
+  if (count > set.size() / kMembersPerLookup) {
     auto next = ranks.begin();
     std::uint64_t rank = 0;
     set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
@@ -205,12 +207,12 @@ inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
-  const auto counted = counted_arguments(call.args, 1, reply);
-  if (!counted) return Lookup::kFound;
-  const auto most = cardinality_limit(counted->options, reply);
-  if (!most) return Lookup::kFound;
+  const auto parsed = counted_arguments(call.args, 1, reply);
+  if (!parsed) return Lookup::kFound;
+  const auto max_members = cardinality_limit(parsed->options, reply);
+  if (!max_members) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
-    const auto found = combine(in, counted->keys, Combine::kIntersection, *most);
+    const auto found = combine(in, parsed->keys, SetOperation::kIntersection, *max_members);
     reply.integer(static_cast<std::int64_t>(found.size()));
   });
 }
@@ -236,7 +238,7 @@ inline void spop(WriteCall& call) {
   if (set.is_refused()) return;
   if (!has_count && set->empty()) return call.reply.null();
   const auto taken =
-      take_any(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
+      pop_random(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
   if (has_count) call.reply.set(taken.size());
   for (const std::string& member : taken) call.reply.bulk(member);
   if (!taken.empty()) set.save();
@@ -271,17 +273,17 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
     {.name = "scard", .read = &reply_size<ValueType::kSet>, .arity = 2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the members of a set", .arguments = "key"},
-    {.name = "sdiff", .read = &read_with<reply_combined, Combine::kDifference>, .arity = -2,
+    {.name = "sdiff", .read = &read_with<reply_combined, SetOperation::kDifference>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members of the first set that no other set has",
      .arguments = "key ..."},
-    {.name = "sdiffstore", .write = &write_with<store_combined, Combine::kDifference>, .arity = -3,
+    {.name = "sdiffstore", .write = &write_with<store_combined, SetOperation::kDifference>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members of the first set that no other set has",
      .arguments = "destination key ..."},
-    {.name = "sinter", .read = &read_with<reply_combined, Combine::kIntersection>, .arity = -2,
+    {.name = "sinter", .read = &read_with<reply_combined, SetOperation::kIntersection>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Returns the members that all sets have", .arguments = "key ..."},
@@ -290,7 +292,7 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Counts the members that all sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "sinterstore", .write = &write_with<store_combined, Combine::kIntersection>,
+    {.name = "sinterstore", .write = &write_with<store_combined, SetOperation::kIntersection>,
      .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Stores the members that all sets have", .arguments = "destination key ..."},
@@ -324,11 +326,11 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a set in several steps",
      .arguments = "key cursor [MATCH pattern] [COUNT count]"},
-    {.name = "sunion", .read = &read_with<reply_combined, Combine::kUnion>, .arity = -2,
+    {.name = "sunion", .read = &read_with<reply_combined, SetOperation::kUnion>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members that any set has", .arguments = "key ..."},
-    {.name = "sunionstore", .write = &write_with<store_combined, Combine::kUnion>, .arity = -3,
+    {.name = "sunionstore", .write = &write_with<store_combined, SetOperation::kUnion>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members that any set has", .arguments = "destination key ..."},

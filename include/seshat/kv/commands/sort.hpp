@@ -42,25 +42,25 @@ struct SortQuery {
 inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     const std::string_view name = options[i];
-    const std::size_t left = options.size() - i - 1;
+    const std::size_t remaining = options.size() - i - 1;
     if (equals_ignoring_case(name, "asc")) {
       query.is_descending = false;
     } else if (equals_ignoring_case(name, "desc")) {
       query.is_descending = true;
     } else if (equals_ignoring_case(name, "alpha")) {
       query.is_alphabetic = true;
-    } else if (equals_ignoring_case(name, "limit") && left >= 2) {
+    } else if (equals_ignoring_case(name, "limit") && remaining >= 2) {
       const auto offset = arguments::integer(reply, options[i + 1]);
       const auto limit = offset ? arguments::integer(reply, options[i + 2]) : std::nullopt;
       if (!limit) return false;
       query.offset = *offset;
       query.limit = *limit;
       i += 2;
-    } else if (may_store && equals_ignoring_case(name, "store") && left >= 1) {
+    } else if (may_store && equals_ignoring_case(name, "store") && remaining >= 1) {
       query.store = options[++i];
-    } else if (equals_ignoring_case(name, "by") && left >= 1) {
+    } else if (equals_ignoring_case(name, "by") && remaining >= 1) {
       query.by = options[++i];
-    } else if (equals_ignoring_case(name, "get") && left >= 1) {
+    } else if (equals_ignoring_case(name, "get") && remaining >= 1) {
       query.get.push_back(options[++i]);
     } else {
       reply.error(arguments::kSyntaxError);
@@ -72,8 +72,8 @@ inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& 
 
 // Returns the string or hash field that a BY or GET pattern names for `element`.
 // Returns nullopt if it does not exist or the key has the wrong type.
-inline std::optional<std::string> look_up(CollectionReader& in, std::string_view pattern,
-                                          std::string_view element) {
+inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::string_view pattern,
+                                                  std::string_view element) {
   if (pattern == "#") return std::string(element);
   // `in` remembers the name of every key that it looks up, so charge for that memory.
   if (!in.keep(pattern.size() + element.size())) return std::nullopt;
@@ -120,13 +120,13 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
 }
 
 // An element with its sort key.
-struct Sorted {
+struct SortItem {
   std::string element;
   double number = 0;
   std::optional<std::string> text = {};
 };
 
-inline bool comes_first(const SortQuery& query, const Sorted& a, const Sorted& b) {
+inline bool comes_first(const SortQuery& query, const SortItem& a, const SortItem& b) {
   if (query.is_alphabetic) return a.text < b.text;  // nullopt comes first
   return a.number != b.number ? a.number < b.number : a.element < b.element;
 }
@@ -134,34 +134,35 @@ inline bool comes_first(const SortQuery& query, const Sorted& a, const Sorted& b
 // Sorts `elements` as `query` specifies. Returns false if a numeric sort meets a non-numeric value.
 inline bool sort_elements(CollectionReader& in, const SortQuery& query,
                           std::vector<std::string>& elements) {
-  std::vector<Sorted> sorted;
+  std::vector<SortItem> sorted;
   sorted.reserve(elements.size());
   for (std::string& element : elements) {
     if (!in.has_room()) return true;  // over the memory limit: the result will be discarded
-    Sorted one{std::move(element)};
-    one.text = query.by ? look_up(in, *query.by, one.element) : std::optional(one.element);
-    if (one.text && !in.keep(one.text->size())) return true;
-    if (!query.is_alphabetic && one.text) {
-      const auto number = sorted_set_commands::bound_number(*one.text);
+    SortItem item{std::move(element)};
+    item.text =
+        query.by ? resolve_pattern(in, *query.by, item.element) : std::optional(item.element);
+    if (item.text && !in.keep(item.text->size())) return true;
+    if (!query.is_alphabetic && item.text) {
+      const auto number = sorted_set_commands::parse_lenient_double(*item.text);
       if (!number) return false;
-      one.number = *number;
+      item.number = *number;
     }
-    sorted.push_back(std::move(one));
+    sorted.push_back(std::move(item));
   }
-  std::ranges::stable_sort(sorted, [&](const Sorted& a, const Sorted& b) {
+  std::ranges::stable_sort(sorted, [&](const SortItem& a, const SortItem& b) {
     return query.is_descending ? comes_first(query, b, a) : comes_first(query, a, b);
   });
   std::ranges::transform(sorted, elements.begin(),
-                         [](Sorted& one) { return std::move(one.element); });
+                         [](SortItem& item) { return std::move(item.element); });
   return true;
 }
 
 // Runs a SORT query. Returns the sorted elements within LIMIT, or the values of their GET patterns.
 // Returns nullopt after an error reply, or if the memory limit is exceeded.
-inline std::optional<std::vector<std::optional<std::string>>> results(CollectionReader& in,
-                                                                      std::string_view key,
-                                                                      SortQuery query,
-                                                                      resp::Writer& reply) {
+inline std::optional<std::vector<std::optional<std::string>>> run_query(CollectionReader& in,
+                                                                        std::string_view key,
+                                                                        SortQuery query,
+                                                                        resp::Writer& reply) {
   // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
   // Redis does so in scripts and with STORE, and leaves the order unspecified otherwise.
   if (query.keeps_order() && in.type_of(key) == ValueType::kSet) {
@@ -181,7 +182,7 @@ inline std::optional<std::vector<std::optional<std::string>>> results(Collection
   for (std::int64_t i = first; i < first + count; ++i) {
     std::string& element = elements[static_cast<std::size_t>(i)];
     for (const std::string_view pattern : query.get) {
-      found.push_back(look_up(in, pattern, element));
+      found.push_back(resolve_pattern(in, pattern, element));
       if (!in.keep(found.back() ? found.back()->size() : 0)) return std::nullopt;
     }
     if (query.get.empty()) found.emplace_back(std::move(element));
@@ -192,14 +193,14 @@ inline std::optional<std::vector<std::optional<std::string>>> results(Collection
 inline void reply_results(resp::Writer& reply,
                           const std::vector<std::optional<std::string>>& found) {
   reply.array(found.size());
-  for (const auto& one : found) one ? reply.bulk(*one) : reply.null();
+  for (const auto& item : found) item ? reply.bulk(*item) : reply.null();
 }
 
 inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
   SortQuery query;
   if (!parse(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
-    const auto found = results(in, call.args[1], query, reply);
+    const auto found = run_query(in, call.args[1], query, reply);
     if (found) reply_results(reply, *found);
   });
 }
@@ -208,15 +209,15 @@ inline void sort(WriteCall& call) {
   SortQuery query;
   if (!parse(call.args.subspan(2), true, query, call.reply) || call.checking()) return;
   std::optional<std::vector<std::optional<std::string>>> found;
-  const bool is_read = read_within(
-      call, [&](CollectionReader& in) { found = results(in, call.args[1], query, call.reply); });
-  if (!is_read || !found) return;
+  const bool read_ok = read_during_write(
+      call, [&](CollectionReader& in) { found = run_query(in, call.args[1], query, call.reply); });
+  if (!read_ok || !found) return;
   if (!query.store) return reply_results(call.reply, *found);
   using ChangedList = ChangedValue<ValueType::kList>;
   ChangedList list(call, *query.store, ChangedList::Replace{});
   std::vector<std::string_view> values;
   values.reserve(found->size());
-  for (const auto& one : *found) values.push_back(one ? std::string_view(*one) : "");
+  for (const auto& item : *found) values.push_back(item ? std::string_view(*item) : "");
   list->insert_all_at(0, values);
   list.save();
   call.reply.integer(static_cast<std::int64_t>(found->size()));

@@ -35,7 +35,7 @@ struct Scored {
 
 // ---- Ranges
 
-enum class By : std::uint8_t { kRank, kScore, kMember };
+enum class RangeKind : std::uint8_t { kRank, kScore, kMember };
 
 // One end of a range of scores or members.
 struct Bound {
@@ -46,7 +46,7 @@ struct Bound {
 };
 
 struct RangeQuery {
-  By by = By::kRank;
+  RangeKind by = RangeKind::kRank;
   bool is_reverse = false;
   bool with_scores = false;
   std::int64_t first = 0;  // `first` and `last` are the bounds of a range by rank
@@ -59,7 +59,7 @@ struct RangeQuery {
 
 // Parses a number as leniently as Redis does with strtod(): empty text is 0, an overflow is
 // infinity, and a zero byte ends the text. Returns nullopt if `text` is not entirely a number.
-inline std::optional<double> bound_number(std::string_view text) {
+inline std::optional<double> parse_lenient_double(std::string_view text) {
   text = text.substr(0, text.find('\0'));
   while (!text.empty() && (text.front() == ' ' || (text.front() >= '\t' && text.front() <= '\r'))) {
     text.remove_prefix(1);
@@ -81,7 +81,7 @@ inline std::optional<double> bound_number(std::string_view text) {
 
 inline bool parse_score(std::string_view text, Bound& bound) {
   bound.is_exclusive = text.starts_with('(');
-  const auto score = bound_number(text.substr(bound.is_exclusive ? 1 : 0));
+  const auto score = parse_lenient_double(text.substr(bound.is_exclusive ? 1 : 0));
   bound.score = score.value_or(0);
   return score.has_value();
 }
@@ -99,9 +99,9 @@ inline bool parse_member(std::string_view text, Bound& bound) {
 
 // Parses the range bounds `min` and `max` into `query`.
 // On failure, writes an error reply and returns false.
-inline bool parse_ends(std::string_view min, std::string_view max, RangeQuery& query,
-                       resp::Writer& reply) {
-  if (query.by == By::kRank) {
+inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery& query,
+                         resp::Writer& reply) {
+  if (query.by == RangeKind::kRank) {
     const auto first = arguments::integer(reply, min);
     const auto last = first ? arguments::integer(reply, max) : std::nullopt;
     if (!last) return false;
@@ -109,7 +109,7 @@ inline bool parse_ends(std::string_view min, std::string_view max, RangeQuery& q
     query.last = *last;
     return true;
   }
-  const bool by_score = query.by == By::kScore;
+  const bool by_score = query.by == RangeKind::kScore;
   const auto parse = by_score ? parse_score : parse_member;
   if (parse(min, query.min) && parse(max, query.max)) return true;
   reply.error(by_score ? "ERR min or max is not a float"
@@ -118,13 +118,14 @@ inline bool parse_ends(std::string_view min, std::string_view max, RangeQuery& q
 }
 
 // The range options that a command's name implies, such as BYSCORE and REV for ZREVRANGEBYSCORE.
-struct FixedRange {
-  std::optional<By> by = {};
+struct ImpliedRangeOptions {
+  std::optional<RangeKind> by = {};
   std::optional<bool> is_reverse = {};
   bool is_stored = false;  // true for ZRANGESTORE, which rejects WITHSCORES
 };
 
-inline bool parse_options(Args options, FixedRange fixed, RangeQuery& query, resp::Writer& reply) {
+inline bool parse_options(Args options, ImpliedRangeOptions fixed, RangeQuery& query,
+                          resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     const std::string_view name = options[i];
     if (!fixed.is_stored && equals_ignoring_case(name, "withscores")) {
@@ -139,36 +140,36 @@ inline bool parse_options(Args options, FixedRange fixed, RangeQuery& query, res
     } else if (!fixed.is_reverse && equals_ignoring_case(name, "rev")) {
       fixed.is_reverse = true;
     } else if (!fixed.by && equals_ignoring_case(name, "bylex")) {
-      fixed.by = By::kMember;
+      fixed.by = RangeKind::kMember;
     } else if (!fixed.by && equals_ignoring_case(name, "byscore")) {
-      fixed.by = By::kScore;
+      fixed.by = RangeKind::kScore;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
     }
   }
-  query.by = fixed.by.value_or(By::kRank);
+  query.by = fixed.by.value_or(RangeKind::kRank);
   query.is_reverse = fixed.is_reverse.value_or(false);
   return true;
 }
 
 // Parses the two bounds and the options of a ZRANGE-like command.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<RangeQuery> parse_range(Args args, const FixedRange& fixed,
+inline std::optional<RangeQuery> parse_range(Args args, const ImpliedRangeOptions& fixed,
                                              resp::Writer& reply) {
   RangeQuery query;
   if (!parse_options(args.subspan(2), fixed, query, reply)) return std::nullopt;
-  if (query.limit != -1 && query.by == By::kRank) {
+  if (query.limit != -1 && query.by == RangeKind::kRank) {
     reply.error(
         "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX");
     return std::nullopt;
   }
-  if (query.with_scores && query.by == By::kMember) {
+  if (query.with_scores && query.by == RangeKind::kMember) {
     reply.error("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
     return std::nullopt;
   }
-  const bool is_swapped = query.is_reverse && query.by != By::kRank;
-  if (!parse_ends(args[is_swapped ? 1 : 0], args[is_swapped ? 0 : 1], query, reply)) {
+  const bool is_swapped = query.is_reverse && query.by != RangeKind::kRank;
+  if (!parse_bounds(args[is_swapped ? 1 : 0], args[is_swapped ? 0 : 1], query, reply)) {
     return std::nullopt;
   }
   return query;
@@ -176,17 +177,17 @@ inline std::optional<RangeQuery> parse_range(Args args, const FixedRange& fixed,
 
 // Converts a score bound to a rank: returns the number of members before the start of the range,
 // or, if `is_end`, up to its end.
-inline std::uint64_t before_score(SortedSet& set, const Bound& bound, bool is_end) {
+inline std::uint64_t rank_of_score_bound(SortedSet& set, const Bound& bound, bool is_end) {
   return bound.is_exclusive == is_end ? set.count_below(bound.score) : set.count_up_to(bound.score);
 }
 
 // Converts a BYLEX bound to a rank: returns the number of members before the start of the range,
 // or, if `is_end`, up to its end. It assumes that all members have the same score.
-inline std::uint64_t before_member(SortedSet& set, const Bound& bound, bool is_end) {
+inline std::uint64_t rank_of_lex_bound(SortedSet& set, const Bound& bound, bool is_end) {
   if (bound.infinity != 0) return bound.infinity < 0 ? 0 : set.size();
   double score = 0;
-  set.visit(0, 1, Direction::kForward, [&](std::string_view, double of_first) {
-    score = of_first;
+  set.visit(0, 1, Direction::kForward, [&](std::string_view, double first_score) {
+    score = first_score;
     return false;
   });
   std::string member(bound.member);
@@ -198,21 +199,21 @@ inline std::uint64_t before_member(SortedSet& set, const Bound& bound, bool is_e
 // Ranks count from the lowest score, even with REV.
 inline arguments::Range ranks_of(SortedSet& set, const RangeQuery& query) {
   arguments::Range range;
-  if (query.by == By::kRank) {
+  if (query.by == RangeKind::kRank) {
     range = arguments::range_of(query.first, query.last, set.size());
     if (query.is_reverse) range.first = set.size() - range.first - range.count;
     return range;
   }
-  const auto before = query.by == By::kScore ? before_score : before_member;
+  const auto before = query.by == RangeKind::kScore ? rank_of_score_bound : rank_of_lex_bound;
   range.first = before(set, query.min, false);
   const std::uint64_t end = before(set, query.max, true);
   range.count = end > range.first ? end - range.first : 0;
   // A negative offset wraps around to a huge number, so the result is empty.
   const auto offset = static_cast<std::uint64_t>(query.offset);
-  const std::uint64_t left = range.count - std::min(offset, range.count);
+  const std::uint64_t remaining = range.count - std::min(offset, range.count);
   const std::uint64_t count =
-      query.limit < 0 ? left : std::min(left, static_cast<std::uint64_t>(query.limit));
-  range.first += query.is_reverse ? left - count : range.count - left;
+      query.limit < 0 ? remaining : std::min(remaining, static_cast<std::uint64_t>(query.limit));
+  range.first += query.is_reverse ? remaining - count : range.count - remaining;
   range.count = count;
   return range;
 }
@@ -235,7 +236,8 @@ inline void reply_member(resp::Writer& reply, std::string_view member, double sc
   if (with_score) reply.double_number(score);
 }
 
-inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, const FixedRange& fixed) {
+inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
+                          const ImpliedRangeOptions& fixed) {
   const auto query = parse_range(call.args.subspan(2), fixed, reply);
   if (!query) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
@@ -252,16 +254,16 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, const Fixed
 }
 
 // Implements the older forms of ZRANGE, such as ZRANGEBYSCORE and ZREVRANGE.
-inline Lookup reply_fixed_range(const ReadCall& call, resp::Writer& reply, By by,
+inline Lookup reply_fixed_range(const ReadCall& call, resp::Writer& reply, RangeKind by,
                                 Direction direction) {
   return reply_range(call, reply, {by, direction == Direction::kBackward});
 }
 
 // Implements ZCOUNT and ZLEXCOUNT.
-inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, By by) {
+inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, RangeKind by) {
   RangeQuery query;
   query.by = by;
-  if (!parse_ends(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
+  if (!parse_bounds(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     reply.integer(set != nullptr ? static_cast<std::int64_t>(ranks_of(*set, query).count) : 0);
@@ -269,10 +271,10 @@ inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, By by) {
 }
 
 // Implements ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
-inline void remove_range(WriteCall& call, By by) {
+inline void remove_range(WriteCall& call, RangeKind by) {
   RangeQuery query;
   query.by = by;
-  if (!parse_ends(call.args[2], call.args[3], query, call.reply) || call.checking()) return;
+  if (!parse_bounds(call.args[2], call.args[3], query, call.reply) || call.checking()) return;
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
   const arguments::Range range = ranks_of(*set, query);
@@ -313,7 +315,7 @@ struct AddOptions {
 
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
 // GEOADD accepts only NX, XX and CH.
-inline std::size_t parse_add(Args args, AddOptions& options, bool is_geoadd = false) {
+inline std::size_t parse_add_options(Args args, AddOptions& options, bool is_geoadd = false) {
   std::size_t at = 2;
   for (; at < args.size(); ++at) {
     if (equals_ignoring_case(args[at], "nx")) {
@@ -336,7 +338,7 @@ inline std::size_t parse_add(Args args, AddOptions& options, bool is_geoadd = fa
 }
 
 // Returns the error message for incompatible ZADD options, or "" if they are compatible.
-inline std::string_view add_problem(const AddOptions& options, std::size_t pairs) {
+inline std::string_view add_options_error(const AddOptions& options, std::size_t pairs) {
   if (options.nx && options.xx) {
     return "ERR XX and NX options at the same time are not compatible";
   }
@@ -350,7 +352,7 @@ inline std::string_view add_problem(const AddOptions& options, std::size_t pairs
 }
 
 // The outcome of ZADD for one member.
-struct Added {
+struct AddOutcome {
   bool is_new = false;
   bool is_changed = false;
   std::optional<double> score = {};  // resulting score; nullopt if the update was rejected
@@ -359,8 +361,8 @@ struct Added {
 
 // Adds or updates one member as `options` allow. If `new_members` is not null, a new member is only
 // appended to that vector, and the caller inserts it later with SortedSet::add_all().
-inline Added add(SortedSet& set, std::string_view member, double score, const AddOptions& options,
-                 std::vector<SortedSet::Scored>* new_members) {
+inline AddOutcome add(SortedSet& set, std::string_view member, double score,
+                      const AddOptions& options, std::vector<SortedSet::Scored>* new_members) {
   const std::optional<double> before = set.score(member);
   if (before ? options.nx : options.xx) return {};
   if (before && options.increments) score += *before;
@@ -377,9 +379,9 @@ inline Added add(SortedSet& set, std::string_view member, double score, const Ad
 
 // Returns whether to insert the score-member `pairs` in bulk with SortedSet::add_all().
 // That is faster only for many members, and requires them to be distinct.
-inline bool are_many_and_different(Args pairs) {
-  constexpr std::size_t kMany = 32;
-  if (pairs.size() < 2 * kMany) return false;
+inline bool should_add_in_bulk(Args pairs) {
+  constexpr std::size_t kMinBulkMembers = 32;
+  if (pairs.size() < 2 * kMinBulkMembers) return false;
   std::vector<std::string_view> members;
   for (std::size_t i = 1; i < pairs.size(); i += 2) members.push_back(pairs[i]);
   std::ranges::sort(members);
@@ -392,11 +394,11 @@ inline void add_all(WriteCall& call, Args pairs, const std::vector<double>& scor
   if (set.is_refused()) return;
   std::int64_t added = 0;
   std::int64_t changed = 0;
-  Added last;
+  AddOutcome last;
   std::vector<SortedSet::Scored> new_members;
-  const bool adds_together = are_many_and_different(pairs);
+  const bool adds_in_bulk = should_add_in_bulk(pairs);
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    last = add(*set, pairs[2 * i + 1], scores[i], options, adds_together ? &new_members : nullptr);
+    last = add(*set, pairs[2 * i + 1], scores[i], options, adds_in_bulk ? &new_members : nullptr);
     if (last.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
     added += last.is_new ? 1 : 0;
     changed += last.is_changed ? 1 : 0;
@@ -443,12 +445,12 @@ inline void pop(WriteCall& call, bool is_min) {
   } else {
     call.reply.array(2 * popped.size());
   }
-  for (const Scored& one : popped) {
+  for (const Scored& item : popped) {
     if (has_count) {
-      reply_member(call.reply, one.member, one.score, true);
+      reply_member(call.reply, item.member, item.score, true);
     } else {
-      call.reply.bulk(one.member);
-      call.reply.double_number(one.score);
+      call.reply.bulk(item.member);
+      call.reply.double_number(item.score);
     }
   }
 }
@@ -458,7 +460,7 @@ inline void store(WriteCall& call, std::string_view key, const std::vector<Score
   ChangedSortedSet set(call, key, ChangedSortedSet::Replace{});
   std::vector<SortedSet::Scored> added;
   added.reserve(members.size());
-  for (const Scored& one : members) added.push_back({one.member, one.score});
+  for (const Scored& item : members) added.push_back({item.member, item.score});
   set->add_all(added);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
@@ -466,23 +468,23 @@ inline void store(WriteCall& call, std::string_view key, const std::vector<Score
 
 // Implements ZMPOP and BZMPOP: pops from the first non-empty sorted set. `args[0]` is ignored; it
 // is the command name for ZMPOP and the timeout for BZMPOP.
-inline void pop_first(WriteCall& call, Args args) {
-  const auto counted = pop_arguments(args, "min", "max", call.reply);
-  if (!counted || call.checking()) return;
-  for (const std::string_view key : counted->keys) {
-    if (call.waits_past(key, ValueType::kSortedSet)) continue;
+inline void pop_first_non_empty(WriteCall& call, Args args) {
+  const auto parsed = pop_arguments(args, "min", "max", call.reply);
+  if (!parsed || call.checking()) return;
+  for (const std::string_view key : parsed->keys) {
+    if (call.skips_wrong_type(key, ValueType::kSortedSet)) continue;
     ChangedSortedSet set(call, key);
     if (set.is_refused()) return;
     if (!set.existed()) continue;
-    const auto popped = pop_from(call, *set, counted->is_first, counted->count);
+    const auto popped = pop_from(call, *set, parsed->is_first, parsed->count);
     set.save();
     call.reply.array(2);
     call.reply.bulk(key);
     call.reply.array(popped.size());
-    for (const Scored& one : popped) {
+    for (const Scored& item : popped) {
       call.reply.array(2);
-      call.reply.bulk(one.member);
-      call.reply.double_number(one.score);
+      call.reply.bulk(item.member);
+      call.reply.double_number(item.score);
     }
     return;
   }
@@ -542,9 +544,9 @@ inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
 
 inline void zadd(WriteCall& call) {
   AddOptions options;
-  const Args pairs = call.args.subspan(parse_add(call.args, options));
+  const Args pairs = call.args.subspan(parse_add_options(call.args, options));
   if (pairs.empty() || pairs.size() % 2 != 0) return call.reply.error(arguments::kSyntaxError);
-  const std::string_view problem = add_problem(options, pairs.size() / 2);
+  const std::string_view problem = add_options_error(options, pairs.size() / 2);
   if (!problem.empty()) return call.reply.error(problem);
   std::vector<double> scores;
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
@@ -577,15 +579,15 @@ inline void zrem(WriteCall& call) {
 inline void zpopmin(WriteCall& call) { pop(call, true); }
 inline void zpopmax(WriteCall& call) { pop(call, false); }
 
-inline void zmpop(WriteCall& call) { pop_first(call, call.args); }
+inline void zmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
 
 inline void zrangestore(WriteCall& call) {
-  FixedRange fixed;
+  ImpliedRangeOptions fixed;
   fixed.is_stored = true;
   const auto query = parse_range(call.args.subspan(3), fixed, call.reply);
   if (!query || call.checking()) return;
   std::vector<Scored> found;
-  const bool is_read = read_within(call, [&](CollectionReader& in) {
+  const bool read_ok = read_during_write(call, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[2]);
     if (set == nullptr) return;
     const arguments::Range range = ranks_of(*set, *query);
@@ -595,7 +597,7 @@ inline void zrangestore(WriteCall& call) {
                  return in.keep(member.size());
                });
   });
-  if (is_read) store(call, call.args[1], found);
+  if (read_ok) store(call, call.args[1], found);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
@@ -611,7 +613,7 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
     {.name = "zcard", .read = &reply_size<ValueType::kSortedSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.2.0", .complexity = "O(1)",
      .summary = "Counts the members of a sorted set", .arguments = "key"},
-    {.name = "zcount", .read = &read_with<reply_count, By::kScore>, .arity = 4,
+    {.name = "zcount", .read = &read_with<reply_count, RangeKind::kScore>, .arity = 4,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members with scores in a range",
@@ -620,7 +622,7 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Adds to the score of a member", .arguments = "key increment member"},
-    {.name = "zlexcount", .read = &read_with<reply_count, By::kMember>, .arity = 4,
+    {.name = "zlexcount", .read = &read_with<reply_count, RangeKind::kMember>, .arity = 4,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members in a range of names", .arguments = "key min max"},
@@ -655,13 +657,13 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
          "returned", .summary = "Returns members in a range of ranks, scores or names",
      .arguments = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
          "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrangebylex", .read = &read_with<reply_fixed_range, By::kMember, Direction::kForward>,
+    {.name = "zrangebylex", .read = &read_with<reply_fixed_range, RangeKind::kMember, Direction::kForward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names",
      .arguments = "key min max [LIMIT offset_count: offset count]"},
-    {.name = "zrangebyscore", .read = &read_with<reply_fixed_range, By::kScore,
+    {.name = "zrangebyscore", .read = &read_with<reply_fixed_range, RangeKind::kScore,
      Direction::kForward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.5",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
@@ -683,31 +685,31 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members from a sorted set", .arguments = "key member ..."},
-    {.name = "zremrangebylex", .write = &write_with<remove_range, By::kMember>, .arity = 4,
+    {.name = "zremrangebylex", .write = &write_with<remove_range, RangeKind::kMember>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of names", .arguments = "key min max"},
-    {.name = "zremrangebyrank", .write = &write_with<remove_range, By::kRank>, .arity = 4,
+    {.name = "zremrangebyrank", .write = &write_with<remove_range, RangeKind::kRank>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of ranks", .arguments = "key start stop"},
-    {.name = "zremrangebyscore", .write = &write_with<remove_range, By::kScore>, .arity = 4,
+    {.name = "zremrangebyscore", .write = &write_with<remove_range, RangeKind::kScore>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members with scores in a range", .arguments = "key min=double max=double"},
-    {.name = "zrevrange", .read = &read_with<reply_fixed_range, By::kRank, Direction::kBackward>,
+    {.name = "zrevrange", .read = &read_with<reply_fixed_range, RangeKind::kRank, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, from the highest score",
      .arguments = "key start stop [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrevrangebylex", .read = &read_with<reply_fixed_range, By::kMember,
+    {.name = "zrevrangebylex", .read = &read_with<reply_fixed_range, RangeKind::kMember,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names, in reverse order",
      .arguments = "key max min [LIMIT offset_count: offset count]"},
-    {.name = "zrevrangebyscore", .read = &read_with<reply_fixed_range, By::kScore,
+    {.name = "zrevrangebyscore", .read = &read_with<reply_fixed_range, RangeKind::kScore,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "

@@ -29,16 +29,16 @@
 
 namespace seshat::sorted_set_commands {
 
-enum class Combine : std::uint8_t { kUnion, kIntersection, kDifference };
+enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 enum class Aggregate : std::uint8_t { kSum, kMin, kMax };
 
 struct CombineQuery {
-  Combine how = Combine::kUnion;
+  SetOperation operation = SetOperation::kUnion;
   Args keys;
   std::vector<double> weights;  // one weight for each key
   Aggregate aggregate = Aggregate::kSum;
   bool with_scores = false;
-  std::size_t most = arguments::kMost;
+  std::size_t max_members = arguments::kMaxInteger;
 };
 
 inline std::optional<Aggregate> aggregate_of(std::string_view name) {
@@ -63,7 +63,7 @@ inline bool parse_weights(Args texts, CombineQuery& query, resp::Writer& reply) 
 
 inline bool parse_combine_options(Args options, bool is_stored, CombineQuery& query,
                                   resp::Writer& reply) {
-  const bool is_weighted = query.how != Combine::kDifference;
+  const bool is_weighted = query.operation != SetOperation::kDifference;
   const std::size_t keys = query.keys.size();
   while (!options.empty()) {
     std::size_t used = 0;
@@ -113,21 +113,21 @@ inline bool parse_keys(Args args, std::string_view name, CombineQuery& query, Ar
 // Both pointers are null if the key does not exist.
 struct Source {
   Collection* set = nullptr;
-  SortedSet* scored = nullptr;
+  SortedSet* sorted_set = nullptr;
   double weight = 1;
 
   [[nodiscard]] std::uint64_t size() const {
-    return set != nullptr ? set->size() : scored != nullptr ? scored->size() : 0;
+    return set != nullptr ? set->size() : sorted_set != nullptr ? sorted_set->size() : 0;
   }
   [[nodiscard]] std::optional<double> score(std::string_view member) const {
-    if (scored != nullptr) return scored->score(member);
+    if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
   // Calls visit(member, score) for each member, in an order that makes it fast to look up the same
   // members in other sources.
   template <class Visit>
   void visit(Visit visit) const {
-    if (scored != nullptr) scored->visit_by_name(visit);
+    if (sorted_set != nullptr) sorted_set->visit_by_name(visit);
     if (set == nullptr) return;
     set->visit(0, set->size(), Direction::kForward,
                [&](const Element& element) { return visit(element.key, 1.0); });
@@ -139,9 +139,9 @@ struct Source {
   }
 };
 
-inline double aggregated(Aggregate how, double total, double value) {
-  if (how == Aggregate::kMin) return std::min(total, value);
-  if (how == Aggregate::kMax) return std::max(total, value);
+inline double aggregated(Aggregate operation, double total, double value) {
+  if (operation == Aggregate::kMin) return std::min(total, value);
+  if (operation == Aggregate::kMax) return std::max(total, value);
   const double sum = total + value;
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
@@ -151,19 +151,19 @@ inline double aggregated(Aggregate how, double total, double value) {
 // A key that is repeated with the same weight is skipped, unless scores are summed.
 inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery& query) {
   std::vector<Source> sources;
-  const bool is_difference = query.how == Combine::kDifference;
-  const bool sums = !is_difference && query.aggregate == Aggregate::kSum;
+  const bool is_difference = query.operation == SetOperation::kDifference;
+  const bool sums_scores = !is_difference && query.aggregate == Aggregate::kSum;
   std::set<std::pair<std::string_view, double>> seen;
   for (std::size_t i = 0; i < query.keys.size(); ++i) {
     const bool is_minuend = is_difference && i == 0;
     const bool is_new = is_minuend || seen.emplace(query.keys[i], query.weights[i]).second;
-    if (!is_new && !sums) continue;
+    if (!is_new && !sums_scores) continue;
     Source source;
     source.weight = query.weights[i];
     if (in.type_of(query.keys[i]) == ValueType::kSet) {
       source.set = in.open<ValueType::kSet>(query.keys[i]);
     } else {
-      source.scored = in.open<ValueType::kSortedSet>(query.keys[i]);
+      source.sorted_set = in.open<ValueType::kSortedSet>(query.keys[i]);
     }
     sources.push_back(source);
   }
@@ -174,20 +174,21 @@ inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery
 // ---- Combining
 
 inline std::vector<Scored> union_of(CollectionReader& in, const std::vector<Source>& sources,
-                                    Aggregate how) {
+                                    Aggregate operation) {
   std::vector<Scored> members;
-  HashMap<std::string, std::size_t> places;  // index of each member in `members`; never iterated
+  HashMap<std::string, std::size_t>
+      member_indexes;  // index of each member in `members`; never iterated
   for (const Source& source : sources) {
     if (!in.has_room()) break;
     source.visit([&](std::string_view member, double score) {
       const double value = source.weighted(score);
-      const auto [place, is_new] = places.try_emplace(std::string(member), members.size());
+      const auto [place, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
         members.push_back({place->first, value});
         return in.keep(2 * member.size() + kElementBytes);
       }
       double& total = members[place->second].score;
-      total = aggregated(how, total, value);
+      total = aggregated(operation, total, value);
       return in.compare();
     });
   }
@@ -205,7 +206,7 @@ inline std::vector<Scored> intersection_of(CollectionReader& in, const std::vect
       total = aggregated(query.aggregate, total, sources[i].weighted(*other));
     }
     members.push_back({std::string(member), total});
-    return members.size() < query.most && in.keep(member.size());
+    return members.size() < query.max_members && in.keep(member.size());
   });
   return members;
 }
@@ -227,60 +228,60 @@ inline std::vector<Scored> difference_of(CollectionReader& in, const std::vector
 inline std::vector<Scored> combined(CollectionReader& in, const CombineQuery& query) {
   const std::vector<Source> sources = open_sources(in, query);
   std::vector<Scored> members =
-      query.how == Combine::kUnion        ? union_of(in, sources, query.aggregate)
-      : query.how == Combine::kDifference ? difference_of(in, sources)
-                                          : intersection_of(in, sources, query);
+      query.operation == SetOperation::kUnion        ? union_of(in, sources, query.aggregate)
+      : query.operation == SetOperation::kDifference ? difference_of(in, sources)
+                                                     : intersection_of(in, sources, query);
   std::ranges::sort(members, [](const Scored& a, const Scored& b) {
     return std::tie(a.score, a.member) < std::tie(b.score, b.member);
   });
   return members;
 }
 
-inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, Combine how) {
+inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, SetOperation operation) {
   CombineQuery query;
-  query.how = how;
+  query.operation = operation;
   Args options;
   if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) return Lookup::kFound;
   // As in Redis, WRONGTYPE takes precedence over an invalid option.
   std::string problem;
-  resp::Writer parsing(problem, reply.protocol());
-  (void)parse_combine_options(options, false, query, parsing);
+  resp::Writer error_writer(problem, reply.protocol());
+  (void)parse_combine_options(options, false, query, error_writer);
   return answer_from(call, reply, [&](CollectionReader& in) {
     const std::vector<Scored> members = combined(in, query);
     if (!problem.empty()) return reply.raw(problem);
     begin_pairs(reply, members.size(), query.with_scores);
-    for (const Scored& one : members) {
+    for (const Scored& item : members) {
       if (!in.has_room()) return;
-      reply_member(reply, one.member, one.score, query.with_scores);
+      reply_member(reply, item.member, item.score, query.with_scores);
     }
   });
 }
 
-inline void store_combined(WriteCall& call, Combine how) {
+inline void store_combined(WriteCall& call, SetOperation operation) {
   CombineQuery query;
-  query.how = how;
+  query.operation = operation;
   Args options;
   if (!parse_keys(call.args.subspan(2), call.name, query, options, call.reply) ||
       !parse_combine_options(options, true, query, call.reply) || call.checking()) {
     return;
   }
   std::vector<Scored> members;
-  if (read_within(call, [&](CollectionReader& in) { members = combined(in, query); })) {
+  if (read_during_write(call, [&](CollectionReader& in) { members = combined(in, query); })) {
     store(call, call.args[1], members);
   }
 }
 
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   CombineQuery query;
-  query.how = Combine::kIntersection;
+  query.operation = SetOperation::kIntersection;
   query.aggregate = Aggregate::kMin;  // scores are unused; kMin lets repeated keys be skipped
   Args options;
   if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;
   }
   std::string problem;
-  resp::Writer parsing(problem, reply.protocol());
-  query.most = cardinality_limit(options, parsing).value_or(1);
+  resp::Writer error_writer(problem, reply.protocol());
+  query.max_members = cardinality_limit(options, error_writer).value_or(1);
   return answer_from(call, reply, [&](CollectionReader& in) {
     if (!problem.empty()) {
       (void)open_sources(in, query);
@@ -294,17 +295,17 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
 
 // clang-format off
 inline constexpr auto kAlgebraTable = in_group("sorted-set", std::to_array<Command>({
-    {.name = "zdiff", .read = &read_with<reply_combined, Combine::kDifference>, .arity = -3,
+    {.name = "zdiff", .read = &read_with<reply_combined, SetOperation::kDifference>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
      .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zdiffstore", .write = &write_with<store_combined, Combine::kDifference>, .arity = -4,
+    {.name = "zdiffstore", .write = &write_with<store_combined, SetOperation::kDifference>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
      .arguments = "destination numkeys key ..."},
-    {.name = "zinter", .read = &read_with<reply_combined, Combine::kIntersection>, .arity = -3,
+    {.name = "zinter", .read = &read_with<reply_combined, SetOperation::kIntersection>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
@@ -315,19 +316,19 @@ inline constexpr auto kAlgebraTable = in_group("sorted-set", std::to_array<Comma
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Counts the members that all sorted sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "zinterstore", .write = &write_with<store_combined, Combine::kIntersection>,
+    {.name = "zinterstore", .write = &write_with<store_combined, SetOperation::kIntersection>,
      .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
      .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
-    {.name = "zunion", .read = &read_with<reply_combined, Combine::kUnion>, .arity = -3,
+    {.name = "zunion", .read = &read_with<reply_combined, SetOperation::kUnion>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zunionstore", .write = &write_with<store_combined, Combine::kUnion>, .arity = -4,
+    {.name = "zunionstore", .write = &write_with<store_combined, SetOperation::kUnion>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that any sorted set has",

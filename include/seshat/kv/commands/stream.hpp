@@ -41,7 +41,7 @@ enum class End : std::uint8_t { kFirst, kLast };
 // ---- Trimming
 
 // The options of XADD and XTRIM: MAXLEN | MINID [= | ~] threshold [LIMIT count].
-struct Trim {
+struct TrimOptions {
   enum class By : std::uint8_t { kNothing, kLength, kId };
   // How trimming treats entries that consumer groups still refer to (see stream_deletion.hpp).
   enum class Rule : std::uint8_t { kKeepRef, kDelRef, kAcked };
@@ -59,22 +59,22 @@ struct Trim {
 };
 
 // The arguments of XADD after the key.
-struct Addition {
-  Trim trim = {};
+struct XaddArguments {
+  TrimOptions trim = {};
   bool creates_stream = true;
-  std::optional<StreamId> id = {};  // nullopt for `*`, which generates the id
-  bool has_sequence = true;         // false for an id like `5-*`
-  std::size_t fields_at = 0;        // index of the first field in the arguments
+  std::optional<StreamId> id = {};    // nullopt for `*`, which generates the id
+  bool has_sequence = true;           // false for an id like `5-*`
+  std::size_t first_field_index = 0;  // index of the first field in the arguments
 };
 
 // ---- XREAD and XREADGROUP
 
-struct Reading {
+struct XreadArguments {
   std::uint64_t count = 0;                     // maximum entries per stream; 0: no limit
   std::optional<std::uint64_t> block_ms = {};  // BLOCK timeout; 0: forever; nullopt: don't block
   std::optional<std::string_view> group = {};
   std::string_view consumer = {};
-  bool acknowledges = false;  // NOACK: delivered entries do not become pending
+  bool no_ack = false;  // NOACK: delivered entries do not become pending
   Args keys = {};
   Args ids = {};  // one id for each key
 };
@@ -120,8 +120,8 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 
 // Parses one end of an id range: an id, "-", "+", or an exclusive bound such as "(5-1". On failure,
 // writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<StreamId> bound(resp::Writer& reply, std::string_view text,
-                                                   End end) {
+[[nodiscard]] inline std::optional<StreamId> parse_bound(resp::Writer& reply, std::string_view text,
+                                                         End end) {
   const bool is_first = end == End::kFirst;
   const std::uint64_t sequence = is_first ? 0 : collections::kLastStreamId.sequence;
   if (text == "-") return StreamId{};
@@ -144,20 +144,20 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 
 // Returns how many entries to remove. As in Redis, approximate trimming (~) removes only whole
 // blocks of entries: this touches fewer pages, and most appends then have nothing to remove.
-inline std::uint64_t Trim::excess(collections::Stream& stream) const {
+inline std::uint64_t TrimOptions::excess(collections::Stream& stream) const {
   if (by == By::kNothing) return 0;
   const std::uint64_t length = stream.length();
   std::uint64_t excess = 0;
   if (by == By::kId) excess = stream.position_of(min_id);
   if (by == By::kLength) excess = length - std::min(length, max_length);
   if (is_exact) return excess;
-  const std::uint64_t most = limit.value_or(std::numeric_limits<std::uint64_t>::max());
-  if (excess == length && length <= most) return length;
-  excess = std::min(excess, most);
-  return excess - excess % collections::Stream::kTrimmedTogether;
+  const std::uint64_t max_removed = limit.value_or(std::numeric_limits<std::uint64_t>::max());
+  if (excess == length && length <= max_removed) return length;
+  excess = std::min(excess, max_removed);
+  return excess - excess % collections::Stream::kTrimBlockEntries;
 }
 
-inline std::uint64_t Trim::apply(collections::Stream& stream) const {
+inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
   const std::uint64_t count = excess(stream);
   std::vector<collections::ConsumerGroup> groups;
   if (count != 0 && rule.value_or(Rule::kKeepRef) != Rule::kKeepRef) {
@@ -193,7 +193,7 @@ class TrimParser {
  public:
   TrimParser(Args args, resp::Writer& reply) : args_(args), reply_(reply) {}
 
-  [[nodiscard]] const Trim& trim() const { return trim_; }
+  [[nodiscard]] const TrimOptions& trim() const { return trim_; }
   [[nodiscard]] bool failed() const { return failed_; }
   bool fail(std::string_view error) {
     reply_.error(error);
@@ -203,17 +203,18 @@ class TrimParser {
 
   // Parses the option at index `at` and advances `at` past it. Returns false if it is not a
   // trimming option. An invalid trimming option returns true, so check failed().
-  [[nodiscard]] bool take(std::size_t& at) {
+  [[nodiscard]] bool parse_option(std::size_t& at) {
     constexpr std::array kRules = {"keepref", "delref", "acked"};
     for (std::size_t i = 0; i < kRules.size() && !trim_.rule; ++i) {
       if (!equals_ignoring_case(args_[at], kRules[i])) continue;
-      trim_.rule = static_cast<Trim::Rule>(i);
+      trim_.rule = static_cast<TrimOptions::Rule>(i);
       ++at;
       return true;
     }
     if (at + 1 >= args_.size()) return false;
     const bool by_length = equals_ignoring_case(args_[at], "maxlen");
-    if (by_length || equals_ignoring_case(args_[at], "minid")) return take_threshold(at, by_length);
+    if (by_length || equals_ignoring_case(args_[at], "minid"))
+      return parse_threshold(at, by_length);
     if (!equals_ignoring_case(args_[at], "limit")) return false;
     const auto limit = arguments::integer(reply_, args_[at + 1]);
     if (!limit) return failed_ = true;
@@ -225,10 +226,10 @@ class TrimParser {
 
   // Validates the combination of options and returns them.
   // On failure, writes an error reply and returns nullopt.
-  [[nodiscard]] std::optional<Trim> finish() {
-    constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimmedTogether;
+  [[nodiscard]] std::optional<TrimOptions> finish() {
+    constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimBlockEntries;
     const bool has_limit = trim_.limit.has_value();
-    if (trim_.limit.value_or(0) != 0 && trim_.by == Trim::By::kNothing) {
+    if (trim_.limit.value_or(0) != 0 && trim_.by == TrimOptions::By::kNothing) {
       fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
     } else if (has_limit && trim_.is_exact) {
       fail("ERR syntax error, LIMIT cannot be used without the special ~ option");
@@ -240,11 +241,11 @@ class TrimParser {
   }
 
  private:
-  bool take_threshold(std::size_t& at, bool by_length) {
-    if (trim_.by != Trim::By::kNothing) {
+  bool parse_threshold(std::size_t& at, bool by_length) {
+    if (trim_.by != TrimOptions::By::kNothing) {
       return fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     }
-    trim_.by = by_length ? Trim::By::kLength : Trim::By::kId;
+    trim_.by = by_length ? TrimOptions::By::kLength : TrimOptions::By::kId;
     ++at;
     trim_.is_exact = true;
     if (at + 1 < args_.size() && (args_[at] == "~" || args_[at] == "=")) {
@@ -266,18 +267,18 @@ class TrimParser {
 
   Args args_;
   resp::Writer& reply_;
-  Trim trim_;
+  TrimOptions trim_;
   bool failed_ = false;
 };
 
 // Parses the arguments of XADD. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<Addition> addition(const WriteCall& call) {
+[[nodiscard]] inline std::optional<XaddArguments> addition(const WriteCall& call) {
   const Args args = call.args;
   TrimParser options(args, call.reply);
-  Addition addition;
+  XaddArguments addition;
   std::size_t at = 2;
   while (at < args.size() && args[at] != "*") {
-    if (options.take(at)) {
+    if (options.parse_option(at)) {
       if (options.failed()) return std::nullopt;
     } else if (equals_ignoring_case(args[at], "nomkstream")) {
       addition.creates_stream = false;
@@ -291,10 +292,10 @@ class TrimParser {
       break;
     }
   }
-  const std::optional<Trim> trim = options.finish();
+  const std::optional<TrimOptions> trim = options.finish();
   if (!trim) return std::nullopt;
   addition.trim = *trim;
-  addition.fields_at = at + 1;
+  addition.first_field_index = at + 1;
   if (args.size() < at + 3 || (args.size() - at) % 2 == 0) {
     call.reply.error(wrong_arity_text(call.name));
     return std::nullopt;
@@ -306,13 +307,13 @@ class TrimParser {
   return addition;
 }
 
-[[nodiscard]] inline std::optional<Trim> trim(const WriteCall& call) {
+[[nodiscard]] inline std::optional<TrimOptions> trim(const WriteCall& call) {
   TrimParser options(call.args, call.reply);
   for (std::size_t at = 2; at < call.args.size();) {
-    if (!options.take(at)) options.fail(arguments::kSyntaxError);
+    if (!options.parse_option(at)) options.fail(arguments::kSyntaxError);
     if (options.failed()) return std::nullopt;
   }
-  if (options.trim().by == Trim::By::kNothing && options.trim().limit.value_or(0) == 0) {
+  if (options.trim().by == TrimOptions::By::kNothing && options.trim().limit.value_or(0) == 0) {
     options.fail("ERR syntax error, XTRIM must be called with a trimming strategy");
     return std::nullopt;
   }
@@ -329,35 +330,35 @@ inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_
   return static_cast<std::uint64_t>(*timeout);
 }
 
-// Parses the arguments of XREADGROUP (if `is_in_group`) or XREAD.
+// Parses the arguments of XREADGROUP (if `is_xreadgroup`) or XREAD.
 // On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<Reading> reading(Args args, bool is_in_group,
-                                                    resp::Writer& reply) {
-  Reading reading;
+[[nodiscard]] inline std::optional<XreadArguments> reading(Args args, bool is_xreadgroup,
+                                                           resp::Writer& reply) {
+  XreadArguments reading;
   const auto refuse = [&reply](std::string_view error) {
     reply.error(error);
     return std::nullopt;
   };
   for (std::size_t i = 1; i < args.size(); ++i) {
-    const std::size_t more = args.size() - i - 1;
-    if (equals_ignoring_case(args[i], "block") && more > 0) {
+    const std::size_t remaining = args.size() - i - 1;
+    if (equals_ignoring_case(args[i], "block") && remaining > 0) {
       reading.block_ms = timeout_ms(reply, args[++i]);
       if (!reading.block_ms) return std::nullopt;
-    } else if (equals_ignoring_case(args[i], "count") && more > 0) {
+    } else if (equals_ignoring_case(args[i], "count") && remaining > 0) {
       const auto count = arguments::integer(reply, args[++i]);
       if (!count) return std::nullopt;
       reading.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
-    } else if (equals_ignoring_case(args[i], "streams") && more > 0) {
-      if (more % 2 != 0) {
-        return refuse(std::string("ERR Unbalanced '") + (is_in_group ? "xreadgroup" : "xread") +
+    } else if (equals_ignoring_case(args[i], "streams") && remaining > 0) {
+      if (remaining % 2 != 0) {
+        return refuse(std::string("ERR Unbalanced '") + (is_xreadgroup ? "xreadgroup" : "xread") +
                       "' list of streams: for each stream key an ID or '" +
-                      (is_in_group ? ">" : "$") + "' must be specified.");
+                      (is_xreadgroup ? ">" : "$") + "' must be specified.");
       }
-      reading.keys = args.subspan(i + 1, more / 2);
-      reading.ids = args.subspan(i + 1 + more / 2);
+      reading.keys = args.subspan(i + 1, remaining / 2);
+      reading.ids = args.subspan(i + 1 + remaining / 2);
       break;
-    } else if (equals_ignoring_case(args[i], "group") && more >= 2) {
-      if (!is_in_group) {
+    } else if (equals_ignoring_case(args[i], "group") && remaining >= 2) {
+      if (!is_xreadgroup) {
         return refuse(
             "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
       }
@@ -365,21 +366,21 @@ inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_
       reading.consumer = args[i + 2];
       i += 2;
     } else if (equals_ignoring_case(args[i], "noack")) {
-      if (!is_in_group) {
+      if (!is_xreadgroup) {
         return refuse(
             "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
       }
-      reading.acknowledges = true;
+      reading.no_ack = true;
     } else {
       return refuse(arguments::kSyntaxError);
     }
   }
   if (reading.keys.empty()) return refuse(arguments::kSyntaxError);
-  if (is_in_group && !reading.group) return refuse("ERR Missing GROUP option for XREADGROUP");
+  if (is_xreadgroup && !reading.group) return refuse("ERR Missing GROUP option for XREADGROUP");
   return reading;
 }
 
-inline std::optional<Reading> parsed(Args args) {
+inline std::optional<XreadArguments> try_parse_xread(Args args) {
   std::string unused;
   resp::Writer reply(unused, resp::Protocol::kResp2);
   return stream_arguments::reading(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
@@ -387,14 +388,14 @@ inline std::optional<Reading> parsed(Args args) {
 
 // Returns the BLOCK timeout of XREAD or XREADGROUP (0: forever), or nullopt if it does not block.
 [[nodiscard]] inline std::optional<std::uint64_t> block_ms(Args args) {
-  const std::optional<Reading> reading = parsed(args);
+  const std::optional<XreadArguments> reading = try_parse_xread(args);
   return reading ? reading->block_ms : std::nullopt;
 }
 
 // Returns the consumer group that an XREADGROUP request names.
 // Blocked clients compete for new entries only within the same group.
 [[nodiscard]] inline std::string_view group_of(Args args) {
-  const std::optional<Reading> reading = parsed(args);
+  const std::optional<XreadArguments> reading = try_parse_xread(args);
   return reading ? reading->group.value_or(std::string_view()) : std::string_view();
 }
 
@@ -430,11 +431,11 @@ inline bool reply_entries(resp::Writer& reply, Stream& stream, const Stream::Ran
 }
 
 // Writes the header of an XREAD or XREADGROUP reply: a map in RESP3, an array of pairs in RESP2.
-inline void begin_parts(resp::Writer& reply, std::size_t streams) {
+inline void begin_xread_reply(resp::Writer& reply, std::size_t streams) {
   reply.protocol() == resp::Protocol::kResp3 ? reply.map(streams) : reply.array(streams);
 }
 
-inline void begin_part(resp::Writer& reply, std::string_view key) {
+inline void begin_stream_reply(resp::Writer& reply, std::string_view key) {
   if (reply.protocol() == resp::Protocol::kResp2) reply.array(2);
   reply.bulk(key);
 }
@@ -443,8 +444,8 @@ inline void begin_part(resp::Writer& reply, std::string_view key) {
 
 // Parses the optional COUNT of XRANGE; a negative count becomes 0. On failure, writes an error
 // reply and returns nullopt.
-inline std::optional<std::uint64_t> count_option(Args options, resp::Writer& reply) {
-  std::int64_t count = arguments::kMost;
+inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Writer& reply) {
+  std::int64_t count = arguments::kMaxInteger;
   for (std::size_t i = 0; i < options.size(); i += 2) {
     if (!equals_ignoring_case(options[i], "count") || i + 1 == options.size()) {
       reply.error(arguments::kSyntaxError);
@@ -460,20 +461,20 @@ inline std::optional<std::uint64_t> count_option(Args options, resp::Writer& rep
 inline Lookup range(const ReadCall& call, resp::Writer& reply, Direction direction) {
   using stream_arguments::End;
   const bool forward = direction == Direction::kForward;
-  const auto first = stream_arguments::bound(reply, call.args[forward ? 2 : 3], End::kFirst);
+  const auto first = stream_arguments::parse_bound(reply, call.args[forward ? 2 : 3], End::kFirst);
   if (!first) return Lookup::kFound;
-  const auto last = stream_arguments::bound(reply, call.args[forward ? 3 : 2], End::kLast);
+  const auto last = stream_arguments::parse_bound(reply, call.args[forward ? 3 : 2], End::kLast);
   if (!last) return Lookup::kFound;
-  const auto count = count_option(call.args.subspan(4), reply);
+  const auto count = parse_count_option(call.args.subspan(4), reply);
   if (!count) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[1]);
     if (stream == nullptr) return reply.array(0);
     if (*count == 0) return reply.null_array();
     Stream::Range range = stream->between(*first, *last);
-    const std::uint64_t shown = std::min(range.count, *count);
-    if (!forward) range.first += range.count - shown;
-    range.count = shown;
+    const std::uint64_t reply_length = std::min(range.count, *count);
+    if (!forward) range.first += range.count - reply_length;
+    range.count = reply_length;
     reply_entries(reply, *stream, range, direction, in);
   });
 }
@@ -481,7 +482,7 @@ inline Lookup range(const ReadCall& call, resp::Writer& reply, Direction directi
 // ---- XREAD
 
 // Returns the range of up to `count` entries after `id`. A `count` of 0 means no limit.
-inline Stream::Range behind(Stream& stream, const StreamId& id, std::uint64_t count) {
+inline Stream::Range entries_after(Stream& stream, const StreamId& id, std::uint64_t count) {
   const std::optional<StreamId> first = next(id);
   Stream::Range range =
       first ? stream.between(*first, collections::kLastStreamId) : Stream::Range{};
@@ -491,10 +492,10 @@ inline Stream::Range behind(Stream& stream, const StreamId& id, std::uint64_t co
 
 // Resolves an id argument of XREAD, which may be "$" or "+", to the id after which to read.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<StreamId> read_from(std::string_view text, Stream* stream,
-                                         resp::Writer& reply) {
+inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* stream,
+                                                resp::Writer& reply) {
   if (text == "+" && stream != nullptr && stream->length() > 0)
-    return previous(stream->top_id()).value_or(StreamId{});
+    return previous(stream->last_entry_id()).value_or(StreamId{});
   if (text == "$" || text == "+") return stream != nullptr ? stream->head().last_id : StreamId{};
   if (text != ">") return stream_arguments::id(reply, text);
   reply.error(
@@ -523,12 +524,12 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
   const auto reading = stream_arguments::reading(call.args, false, reply);
   if (!reading) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
-    struct Part {
+    struct StreamResult {
       std::string_view key;
       Stream* stream;
       Stream::Range range;
     };
-    std::vector<Part> parts;
+    std::vector<StreamResult> parts;
     std::vector<StreamId> ids;
     for (std::size_t i = 0; i < reading->keys.size(); ++i) {
       const std::string_view key = reading->keys[i];
@@ -536,20 +537,20 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
       const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
       Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
       if (in.has_wrong_type()) return;
-      const auto from = read_from(reading->ids[i], stream, reply);
+      const auto from = resolve_start_id(reading->ids[i], stream, reply);
       if (!from) return;
       ids.push_back(*from);
       if (stream == nullptr) continue;
-      const Stream::Range range = behind(*stream, *from, reading->count);
+      const Stream::Range range = entries_after(*stream, *from, reading->count);
       if (range.count > 0) parts.push_back({key, stream, range});
     }
     if (parts.empty()) {
       if (call.next_args != nullptr) *call.next_args = next_args(call.args, ids);
       return reply.null_array();
     }
-    begin_parts(reply, parts.size());
-    for (const Part& part : parts) {
-      begin_part(reply, part.key);
+    begin_xread_reply(reply, parts.size());
+    for (const StreamResult& part : parts) {
+      begin_stream_reply(reply, part.key);
       if (!reply_entries(reply, *part.stream, part.range, Direction::kForward, in)) return;
     }
   });
@@ -557,11 +558,11 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kNotAboveTop =
+inline constexpr std::string_view kIdTooSmallError =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
 
 // Returns the id for the entry that XADD appends, or nullopt if it would not be above `last_id`.
-inline std::optional<StreamId> new_id(const stream_arguments::Addition& addition,
+inline std::optional<StreamId> new_id(const stream_arguments::XaddArguments& addition,
                                       const StreamId& last_id, std::uint64_t now_ms) {
   if (!addition.id) {
     return now_ms > last_id.time_ms ? StreamId{now_ms, 0} : next(last_id);
@@ -586,8 +587,8 @@ inline void xadd(WriteCall& call) {
         "ERR The stream has exhausted the last possible ID, unable to add more items");
   }
   const auto id = new_id(*addition, last_id, call.keys->now_ms());
-  if (!id) return call.reply.error(kNotAboveTop);
-  stream->append(*id, call.args.subspan(addition->fields_at));
+  if (!id) return call.reply.error(kIdTooSmallError);
+  stream->append(*id, call.args.subspan(addition->first_field_index));
   const std::uint64_t excess = addition->trim.apply(*stream);
   stream.save();
   if (excess > 0) call.keys->add_event(kStreamEvents, "xtrim", call.args[1]);
@@ -619,21 +620,21 @@ inline void xtrim(WriteCall& call) {
 }
 
 // The arguments of XSETID.
-struct NewHead {
+struct XsetidArguments {
   StreamId last_id;
   std::optional<std::uint64_t> added;
   StreamId deleted_id;  // MAXDELETEDID; 0-0: keep the current value
 };
 
 // Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.
-inline std::optional<NewHead> new_head(const WriteCall& call) {
+inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
   const auto refuse = [&](std::string_view error) {
     call.reply.error(error);
     return std::nullopt;
   };
   const auto last_id = stream_arguments::id(call.reply, call.args[2]);
   if (!last_id) return std::nullopt;
-  NewHead head{*last_id, {}, {}};
+  XsetidArguments head{*last_id, {}, {}};
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
     const bool has_next = i + 1 < call.args.size();
     if (has_next && equals_ignoring_case(call.args[i], "entriesadded")) {
@@ -657,7 +658,7 @@ inline std::optional<NewHead> new_head(const WriteCall& call) {
 }
 
 inline void xsetid(WriteCall& call) {
-  const auto next = new_head(call);
+  const auto next = parse_xsetid(call);
   if (!next || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
@@ -667,7 +668,7 @@ inline void xsetid(WriteCall& call) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
   }
-  if (next->last_id < stream->top_id()) {
+  if (next->last_id < stream->last_entry_id()) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than the target stream top item");
   }

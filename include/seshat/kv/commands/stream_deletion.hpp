@@ -24,19 +24,19 @@
 
 namespace seshat::stream_group_commands {
 
-struct Deletion {
+struct DeletionArguments {
   std::string rule;  // "KEEPREF", "DELREF" or "ACKED"; empty means KEEPREF
   std::vector<StreamId> ids;
 };
 
 // Parses the options and ids of XDELEX or XACKDEL.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<Deletion> parse_deletion(Args args, resp::Writer& reply) {
+inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& reply) {
   const auto refuse = [&](std::string_view error) {
     reply.error(error);
     return std::nullopt;
   };
-  Deletion deletion;
+  DeletionArguments deletion;
   for (std::size_t i = 0; i < args.size(); ++i) {
     const std::string name = to_upper(args[i]);
     if (deletion.rule.empty() && (name == "KEEPREF" || name == "DELREF" || name == "ACKED")) {
@@ -65,11 +65,11 @@ inline void delete_entries(WriteCall& call, bool acknowledges) {
   if (!deletion || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
-  std::optional<ConsumerGroup> own;
-  if (acknowledges) own.emplace(*stream, call.args[2]);
-  const bool releases = deletion->rule == "DELREF";
+  std::optional<ConsumerGroup> acking_group;
+  if (acknowledges) acking_group.emplace(*stream, call.args[2]);
+  const bool deletes_references = deletion->rule == "DELREF";
   std::vector<ConsumerGroup> groups;
-  if (releases || deletion->rule == "ACKED") {
+  if (deletes_references || deletion->rule == "ACKED") {
     visit_groups(*stream, [&](std::string_view name) {
       return groups.emplace_back(*stream, name).exists();
     });
@@ -77,16 +77,18 @@ inline void delete_entries(WriteCall& call, bool acknowledges) {
   const std::uint64_t length = stream->length();
   const std::uint64_t elements = stream->collection().size();
   const auto delete_one = [&](const StreamId& id) {
-    if (stream->failed() || (own && !(own->exists() && own->acknowledge(id)))) return -1;
+    if (stream->failed() ||
+        (acking_group && !(acking_group->exists() && acking_group->acknowledge(id))))
+      return -1;
     for (ConsumerGroup& group : groups) {
-      if (releases) group.acknowledge(id);
-      if (!releases && (id > group.last_id() || group.pending(id))) return 2;
+      if (deletes_references) group.acknowledge(id);
+      if (!deletes_references && (id > group.last_id() || group.pending(id))) return 2;
     }
     return stream->erase(id) || acknowledges ? 1 : -1;
   };
   call.reply.array(deletion->ids.size());
   for (const StreamId& id : deletion->ids) call.reply.integer(delete_one(id));
-  if (stream->length() != length) call.keys->name_events("xdel");
+  if (stream->length() != length) call.keys->set_event_names("xdel");
   if (stream->collection().size() != elements) stream.save();
 }
 

@@ -43,9 +43,9 @@ using stream_commands::reply_entry;
 using stream_commands::reply_id;
 
 // Buffers the elements of a RESP array whose length is not known in advance.
-class OpenArray {
+class BufferedArray {
  public:
-  explicit OpenArray(const resp::Writer& reply) : items_(bytes_, reply.protocol()) {}
+  explicit BufferedArray(const resp::Writer& reply) : items_(bytes_, reply.protocol()) {}
   // Counts one more element and returns the writer for it.
   [[nodiscard]] resp::Writer& next() {
     ++count_;
@@ -54,33 +54,33 @@ class OpenArray {
   [[nodiscard]] std::size_t count() const { return count_; }
   [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
   // Returns whether the array has reached the size at which a command stops delivering entries.
-  [[nodiscard]] bool is_full() const { return bytes_.size() >= kMostBytes; }
+  [[nodiscard]] bool is_full() const { return bytes_.size() >= kMaxBytes; }
   void close(resp::Writer& reply) const {
     reply.array(count_);
     reply.raw(bytes_);
   }
 
  private:
-  static constexpr std::size_t kMostBytes = 8U << 20;
+  static constexpr std::size_t kMaxBytes = 8U << 20;
   std::string bytes_;
   resp::Writer items_;
   std::size_t count_ = 0;
 };
 
-inline std::string no_key_or_group(std::string_view key, std::string_view group) {
+inline std::string no_key_or_group_error(std::string_view key, std::string_view group) {
   return "NOGROUP No such key '" + std::string(key) + "' or consumer group '" + std::string(group) +
          "'";
 }
 
-inline std::string no_group(std::string_view group, std::string_view key) {
+inline std::string no_group_error(std::string_view group, std::string_view key) {
   return "NOGROUP No such consumer group '" + std::string(group) + "' for key name '" +
          std::string(key) + "'";
 }
 
 inline std::string syntax_error(std::string_view command, std::string_view subcommand) {
-  constexpr std::size_t kMostShown = 128;
+  constexpr std::size_t kMaxQuotedBytes = 128;
   return "ERR unknown subcommand or wrong number of arguments for '" +
-         std::string(subcommand.substr(0, kMostShown)) + "'. Try " + std::string(command) +
+         std::string(subcommand.substr(0, kMaxQuotedBytes)) + "'. Try " + std::string(command) +
          " HELP.";
 }
 
@@ -94,7 +94,7 @@ inline void reply_count(resp::Writer& reply, std::uint64_t count) {
 
 // ---- XGROUP -------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kNeedsKey =
+inline constexpr std::string_view kKeyRequiredError =
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
     "the MKSTREAM option to create an empty stream automatically.";
 
@@ -106,7 +106,8 @@ struct GroupOptions {
 
 // Parses the options of XGROUP CREATE or SETID.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<GroupOptions> group_options(const WriteCall& call, bool may_make_stream) {
+inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
+                                                       bool may_make_stream) {
   GroupOptions options;
   for (std::size_t i = 5; i < call.args.size(); ++i) {
     if (may_make_stream && equals_ignoring_case(call.args[i], "mkstream")) {
@@ -129,20 +130,20 @@ inline std::optional<GroupOptions> group_options(const WriteCall& call, bool may
 }
 
 // The stream and the group that a subcommand of XGROUP names.
-struct NamedGroup {
-  explicit NamedGroup(WriteCall& call) : stream(call, call.args[2]) {
+struct XgroupTarget {
+  explicit XgroupTarget(WriteCall& call) : stream(call, call.args[2]) {
     if (stream.is_refused()) return;
     if (stream.existed()) {
       group.emplace(*stream, call.args[3]);
     } else {
-      call.reply.error(kNeedsKey);
+      call.reply.error(kKeyRequiredError);
     }
   }
   // Returns whether the group exists. If it returns false, an error reply has been written.
   [[nodiscard]] bool has_group(const WriteCall& call) const {
     if (!group) return false;
     if (group->exists()) return true;
-    call.reply.error(no_group(call.args[3], call.args[2]));
+    call.reply.error(no_group_error(call.args[3], call.args[2]));
     return false;
   }
 
@@ -152,13 +153,13 @@ struct NamedGroup {
 };
 
 inline void xgroup_create(WriteCall& call) {
-  constexpr std::size_t kMostArguments = 8;
-  const auto options = group_options(call, true);
+  constexpr std::size_t kMaxArguments = 8;
+  const auto options = parse_group_options(call, true);
   if (!options || call.checking()) return;
   ChangedStream stream(call, call.args[2]);
   if (stream.is_refused()) return;
-  if (!stream.existed() && !options->makes_stream) return call.reply.error(kNeedsKey);
-  if (call.args.size() > kMostArguments) {
+  if (!stream.existed() && !options->makes_stream) return call.reply.error(kKeyRequiredError);
+  if (call.args.size() > kMaxArguments) {
     return call.reply.error(syntax_error("XGROUP", call.args[1]));
   }
   std::optional<StreamId> id = stream->head().last_id;
@@ -172,78 +173,78 @@ inline void xgroup_create(WriteCall& call) {
 }
 
 inline void xgroup_setid(WriteCall& call) {
-  const auto options = group_options(call, false);
+  const auto options = parse_group_options(call, false);
   if (!options || call.checking()) return;
-  NamedGroup named(call);
-  if (!named.has_group(call)) return;
+  XgroupTarget target(call);
+  if (!target.has_group(call)) return;
   if (call.args.size() != 5 && call.args.size() != 7) {
     return call.reply.error(syntax_error("XGROUP", call.args[1]));
   }
-  std::optional<StreamId> id = named.stream->head().last_id;
+  std::optional<StreamId> id = target.stream->head().last_id;
   if (call.args[4] == "-" || call.args[4] == "+") {
     id = call.args[4] == "-" ? StreamId{} : kLastStreamId;
   } else if (call.args[4] != "$") {
     id = stream_arguments::id(call.reply, call.args[4]);
   }
   if (!id) return;
-  named.group->set(*id, options->entries_read);
-  named.stream.save();
+  target.group->set(*id, options->entries_read);
+  target.stream.save();
   call.reply.simple_string("OK");
 }
 
 inline void xgroup_destroy(WriteCall& call) {
   if (call.checking()) return;
-  NamedGroup named(call);
-  if (!named.group) return;
-  const bool exists = named.group->exists();
+  XgroupTarget target(call);
+  if (!target.group) return;
+  const bool exists = target.group->exists();
   if (exists) {
-    named.group->erase();
-    named.stream.save();
+    target.group->erase();
+    target.stream.save();
   }
   call.reply.integer(exists ? 1 : 0);
 }
 
 inline void xgroup_createconsumer(WriteCall& call) {
   if (call.checking()) return;
-  NamedGroup named(call);
-  if (!named.has_group(call)) return;
-  const bool is_new = !named.group->consumer(call.args[4]);
+  XgroupTarget target(call);
+  if (!target.has_group(call)) return;
+  const bool is_new = !target.group->consumer(call.args[4]);
   if (is_new) {
-    named.group->add_consumer(call.args[4], call.keys->now_ms());
-    named.stream.save();
+    target.group->add_consumer(call.args[4], call.keys->now_ms());
+    target.stream.save();
   }
   call.reply.integer(is_new ? 1 : 0);
 }
 
 inline void xgroup_delconsumer(WriteCall& call) {
   if (call.checking()) return;
-  NamedGroup named(call);
-  if (!named.has_group(call)) return;
-  const bool existed = named.group->consumer(call.args[4]).has_value();
-  const std::uint64_t pending = named.group->erase_consumer(call.args[4]);
-  if (existed) named.stream.save();
+  XgroupTarget target(call);
+  if (!target.has_group(call)) return;
+  const bool existed = target.group->consumer(call.args[4]).has_value();
+  const std::uint64_t pending = target.group->erase_consumer(call.args[4]);
+  if (existed) target.stream.save();
   reply_count(call.reply, pending);
 }
 
 // ---- XREADGROUP ---------------------------------------------------------------------------------
 
 // Updates a consumer's last-seen time, and creates the consumer if necessary.
-inline void see_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
-                         std::string_view name) {
+inline void touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
+                           std::string_view name) {
   if (!group.consumer(name)) call.keys->add_event(kStreamEvents, "xgroup-createconsumer", key);
   group.add_consumer(name, call.keys->now_ms());
 }
 
 // Opens the consumer group in the i-th stream of an XREADGROUP request, and validates the id given
 // for that stream. On failure, writes an error reply and returns nullopt.
-inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, ChangedStream& stream,
-                                                      const stream_arguments::Reading& reading,
-                                                      std::size_t i) {
+inline std::optional<ConsumerGroup> open_group_for_read(
+    const WriteCall& call, ChangedStream& stream, const stream_arguments::XreadArguments& reading,
+    std::size_t i) {
   if (stream.is_refused()) return std::nullopt;
   std::optional<ConsumerGroup> group;
   if (stream.existed()) group.emplace(*stream, *reading.group);
   if (!group || !group->exists()) {
-    call.reply.error(no_key_or_group(reading.keys[i], *reading.group) +
+    call.reply.error(no_key_or_group_error(reading.keys[i], *reading.group) +
                      " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
@@ -263,14 +264,15 @@ inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, Cha
 
 // Returns the id after which XREADGROUP redelivers pending entries, or nullopt if the client wants
 // new entries (">"). As in Redis, the highest possible id means the same as ">".
-inline std::optional<StreamId> read_again_from(std::string_view text) {
+inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
   return id == kLastStreamId ? std::nullopt : id;
 }
 
 // Updates a group's entries-read counter for the delivery of `id`.
 // As in Redis, the count may become unknown after XDEL.
-inline void count_read(Stream& stream, const StreamId& id, ConsumerGroup::EntriesRead& read) {
+inline void update_entries_read(Stream& stream, const StreamId& id,
+                                ConsumerGroup::EntriesRead& read) {
   if (read && !stream.has_gap_from(id)) {
     ++*read;
   } else if (stream.head().added > 0) {
@@ -280,9 +282,10 @@ inline void count_read(Stream& stream, const StreamId& id, ConsumerGroup::Entrie
 
 // Delivers entries that the group has not received yet, and appends them to `entries`.
 // Changes nothing if there are none.
-inline void deliver_new(WriteCall& call, const stream_arguments::Reading& reading, Stream& stream,
-                        ConsumerGroup& group, OpenArray& entries) {
-  const Stream::Range range = stream_commands::behind(stream, group.last_id(), reading.count);
+inline void deliver_new(WriteCall& call, const stream_arguments::XreadArguments& reading,
+                        Stream& stream, ConsumerGroup& group, BufferedArray& entries) {
+  const Stream::Range range =
+      stream_commands::entries_after(stream, group.last_id(), reading.count);
   std::vector<StreamId> ids;
   stream.visit(range, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
     reply_entry(entries.next(), id, fields);
@@ -291,23 +294,23 @@ inline void deliver_new(WriteCall& call, const stream_arguments::Reading& readin
   });
   if (ids.empty()) return;
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
-  for (const StreamId& id : ids) count_read(stream, id, entries_read);
+  for (const StreamId& id : ids) update_entries_read(stream, id, entries_read);
   group.set(ids.back(), entries_read);
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer =
-      group.add_consumer(reading.consumer, now_ms, reading.acknowledges ? 0 : now_ms);
-  if (!reading.acknowledges) group.deliver(ids, consumer, now_ms);
+      group.add_consumer(reading.consumer, now_ms, reading.no_ack ? 0 : now_ms);
+  if (!reading.no_ack) group.deliver(ids, consumer, now_ms);
 }
 
-// Redelivers the consumer's pending entries with ids above `behind`, and appends them to `entries`.
+// Redelivers the consumer's pending entries with ids above `after_id`, and appends them to `entries`.
 // An entry that is no longer in the stream has null instead of its fields.
-inline void deliver_again(WriteCall& call, const stream_arguments::Reading& reading,
-                          const StreamId& behind, Stream& stream, ConsumerGroup& group,
-                          OpenArray& entries) {
+inline void deliver_again(WriteCall& call, const stream_arguments::XreadArguments& reading,
+                          const StreamId& after_id, Stream& stream, ConsumerGroup& group,
+                          BufferedArray& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
-  // A next id always exists, because read_again_from() never returns the highest id.
-  const std::optional<StreamId> first = next(behind);
+  // A next id always exists, because redelivery_start_id() never returns the highest id.
+  const std::optional<StreamId> first = next(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
   const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
     resp::Writer& next = entries.next();
@@ -334,31 +337,31 @@ inline void xreadgroup(WriteCall& call) {
   // Validate all streams first, so that an error leaves all of them unchanged.
   for (std::size_t i = 0; i < streams && streams > 1; ++i) {
     ChangedStream stream(call, reading->keys[i]);
-    if (!group_to_read_for(call, stream, *reading, i)) return;
+    if (!open_group_for_read(call, stream, *reading, i)) return;
   }
   std::string parts;
   std::size_t count = 0;
   for (std::size_t i = 0; i < streams; ++i) {
     ChangedStream stream(call, reading->keys[i]);
-    auto group = group_to_read_for(call, stream, *reading, i);
+    auto group = open_group_for_read(call, stream, *reading, i);
     if (!group) return;
-    OpenArray entries(call.reply);
-    see_consumer(call, reading->keys[i], *group, reading->consumer);
-    const std::optional<StreamId> behind = read_again_from(reading->ids[i]);
-    if (behind) {
-      deliver_again(call, *reading, *behind, *stream, *group, entries);
+    BufferedArray entries(call.reply);
+    touch_consumer(call, reading->keys[i], *group, reading->consumer);
+    const std::optional<StreamId> after_id = redelivery_start_id(reading->ids[i]);
+    if (after_id) {
+      deliver_again(call, *reading, *after_id, *stream, *group, entries);
     } else {
       deliver_new(call, *reading, *stream, *group, entries);
     }
     stream.save();
-    if (!behind && entries.count() == 0) continue;
+    if (!after_id && entries.count() == 0) continue;
     resp::Writer part(parts, call.reply.protocol());
-    stream_commands::begin_part(part, reading->keys[i]);
+    stream_commands::begin_stream_reply(part, reading->keys[i]);
     entries.close(part);
     ++count;
   }
   if (count == 0) return call.reply.raw(kNullArrayReply);
-  stream_commands::begin_parts(call.reply, count);
+  stream_commands::begin_xread_reply(call.reply, count);
   call.reply.raw(parts);
 }
 
@@ -381,7 +384,7 @@ inline void xack(WriteCall& call) {
 
 // ---- Claiming -----------------------------------------------------------------------------------
 
-struct Claim {
+struct ClaimOptions {
   std::uint64_t min_idle_ms = 0;
   bool only_ids = false;
   bool force = false;  // FORCE: also claim entries that are not pending
@@ -392,24 +395,24 @@ struct Claim {
 // Transfers pending entries of a group to a consumer, for XCLAIM and XAUTOCLAIM.
 class Claimer {
  public:
-  Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const Claim& claim)
+  Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const ClaimOptions& claim)
       : call_(call), stream_(stream), group_(group), claim_(claim), entries_(call.reply) {}
 
-  [[nodiscard]] OpenArray& entries() { return entries_; }
+  [[nodiscard]] BufferedArray& entries() { return entries_; }
 
-  enum class Result : std::uint8_t { kClaimed, kLeft, kGone };
+  enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
   // Tries to claim entry `id`, whose current pending state is `before`.
-  // If the entry was deleted from the stream, removes it from the pending list and returns kGone.
+  // If the entry was deleted from the stream, removes it from the pending list and returns kDeleted.
   Result claim(const StreamId& id, const std::optional<PendingEntry>& before) {
     const auto fields = stream_.fields_of(id);
     if (!fields) {
       group_.acknowledge(id);
-      return Result::kGone;
+      return Result::kDeleted;
     }
     const std::uint64_t now_ms = call_.keys->now_ms();
-    if (!before && !claim_.force) return Result::kLeft;
+    if (!before && !claim_.force) return Result::kSkipped;
     if (before && elapsed_ms(before->delivered_ms, now_ms) < claim_.min_idle_ms) {
-      return Result::kLeft;
+      return Result::kSkipped;
     }
     claim_.only_ids ? reply_id(entries_.next(), id) : reply_entry(entries_.next(), id, *fields);
     if (!consumer_) consumer_ = group_.add_consumer(call_.args[3], now_ms, now_ms);
@@ -425,14 +428,15 @@ class Claimer {
   WriteCall& call_;
   Stream& stream_;
   ConsumerGroup& group_;
-  const Claim& claim_;
-  OpenArray entries_;
+  const ClaimOptions& claim_;
+  BufferedArray entries_;
   std::optional<std::uint32_t> consumer_;
 };
 
 // Parses the min-idle-time of XCLAIM or XAUTOCLAIM.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<std::uint64_t> min_idle(const WriteCall& call, std::string_view command) {
+inline std::optional<std::uint64_t> parse_min_idle(const WriteCall& call,
+                                                   std::string_view command) {
   const auto idle = resp::parse_integer(call.args[4]);
   if (idle) return static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
   call.reply.error("ERR Invalid min-idle-time argument for " + std::string(command));
@@ -441,49 +445,53 @@ inline std::optional<std::uint64_t> min_idle(const WriteCall& call, std::string_
 
 // Opens the consumer group that XCLAIM or XAUTOCLAIM names.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<ConsumerGroup> group_to_claim_from(const WriteCall& call,
-                                                        ChangedStream& stream) {
+inline std::optional<ConsumerGroup> open_group_for_claim(const WriteCall& call,
+                                                         ChangedStream& stream) {
   if (stream.is_refused()) return std::nullopt;
   std::optional<ConsumerGroup> group;
   if (stream.existed()) group.emplace(*stream, call.args[2]);
   if (group && group->exists()) return group;
-  call.reply.error(no_key_or_group(call.args[1], call.args[2]));
+  call.reply.error(no_key_or_group_error(call.args[1], call.args[2]));
   return std::nullopt;
 }
 
 struct ClaimArguments {
-  Claim claim = {};
+  ClaimOptions claim = {};
   std::vector<StreamId> ids = {};
   StreamId last_id = {};
 };
 
 // Parses one option of XCLAIM and advances `at` past it.
 // On failure, writes an error reply and returns false.
-inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments& parsed) {
+inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArguments& parsed) {
   const std::string_view name = call.args[at++];
-  const auto is = [&](std::string_view option) { return equals_ignoring_case(name, option); };
+  const auto is_option = [&](std::string_view option) {
+    return equals_ignoring_case(name, option);
+  };
   const bool has_next = at < call.args.size();
-  if (is("force") || is("justid")) {
-    (is("force") ? parsed.claim.force : parsed.claim.only_ids) = true;
+  if (is_option("force") || is_option("justid")) {
+    (is_option("force") ? parsed.claim.force : parsed.claim.only_ids) = true;
     return true;
   }
-  if (has_next && is("lastid")) {
+  if (has_next && is_option("lastid")) {
     const auto last_id = stream_arguments::id(call.reply, call.args[at++]);
     parsed.last_id = last_id.value_or(StreamId{});
     return last_id.has_value();
   }
-  if (!has_next || !(is("idle") || is("time") || is("retrycount"))) {
+  if (!has_next || !(is_option("idle") || is_option("time") || is_option("retrycount"))) {
     call.reply.error("ERR Unrecognized XCLAIM option '" + std::string(name) + "'");
     return false;
   }
   const auto number = resp::parse_integer(call.args[at++]);
   if (!number) {
-    const std::string_view shown = is("idle") ? "IDLE" : is("time") ? "TIME" : "RETRYCOUNT";
+    const std::string_view shown = is_option("idle")   ? "IDLE"
+                                   : is_option("time") ? "TIME"
+                                                       : "RETRYCOUNT";
     call.reply.error("ERR Invalid " + std::string(shown) + " option argument for XCLAIM");
     return false;
   }
   const auto now_ms = static_cast<std::int64_t>(call.keys->now_ms());
-  if (is("retrycount")) {
+  if (is_option("retrycount")) {
     parsed.claim.deliveries.reset();
     if (*number >= 0) parsed.claim.deliveries = static_cast<std::uint64_t>(*number);
     return true;
@@ -491,7 +499,8 @@ inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments&
   // A delivery time in the future becomes the current time, because the client's clock may be
   // ahead. An import keeps the times of its source server, as restoring a dump does.
   std::int64_t delivered_ms = *number;
-  if (is("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms)) delivered_ms = now_ms;
+  if (is_option("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms))
+    delivered_ms = now_ms;
   if (delivered_ms < 0 || (delivered_ms > now_ms && !call.keys->is_import_batch()))
     delivered_ms = now_ms;
   parsed.claim.delivered_ms = static_cast<std::uint64_t>(delivered_ms);
@@ -502,9 +511,9 @@ inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments&
 inline void xclaim(WriteCall& call) {
   if (call.checking()) return;
   ChangedStream stream(call, call.args[1]);
-  auto group = group_to_claim_from(call, stream);
+  auto group = open_group_for_claim(call, stream);
   if (!group) return;
-  const auto min_idle_ms = min_idle(call, "XCLAIM");
+  const auto min_idle_ms = parse_min_idle(call, "XCLAIM");
   if (!min_idle_ms) return;
   ClaimArguments parsed;
   parsed.claim.min_idle_ms = *min_idle_ms;
@@ -515,11 +524,11 @@ inline void xclaim(WriteCall& call) {
     parsed.ids.push_back(*id);
   }
   while (at < call.args.size()) {
-    if (!claim_option(call, at, parsed)) return;
+    if (!parse_claim_option(call, at, parsed)) return;
   }
-  const bool moves_on = parsed.last_id > group->last_id();
-  if (moves_on) group->set(parsed.last_id, group->entries_read());
-  see_consumer(call, call.args[1], *group, call.args[3]);
+  const bool advances_last_id = parsed.last_id > group->last_id();
+  if (advances_last_id) group->set(parsed.last_id, group->entries_read());
+  touch_consumer(call, call.args[1], *group, call.args[3]);
   Claimer claimer(call, *stream, *group, parsed.claim);
   for (const StreamId& id : parsed.ids) {
     if (claimer.entries().is_full()) break;
@@ -530,27 +539,27 @@ inline void xclaim(WriteCall& call) {
 }
 
 // The arguments of XAUTOCLAIM.
-struct AutomaticClaim {
-  Claim claim = {};
+struct XautoclaimArguments {
+  ClaimOptions claim = {};
   StreamId first = {};
   std::uint64_t count = 100;
 };
 
 // Parses the arguments of XAUTOCLAIM. On failure, writes an error reply and returns nullopt.
-inline std::optional<AutomaticClaim> automatic_claim(const WriteCall& call) {
-  constexpr std::int64_t kMostCount = std::numeric_limits<std::int64_t>::max() / 16;
-  const auto min_idle_ms = min_idle(call, "XAUTOCLAIM");
+inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call) {
+  constexpr std::int64_t kMaxCount = std::numeric_limits<std::int64_t>::max() / 16;
+  const auto min_idle_ms = parse_min_idle(call, "XAUTOCLAIM");
   if (!min_idle_ms) return std::nullopt;
-  AutomaticClaim parsed;
+  XautoclaimArguments parsed;
   parsed.claim.min_idle_ms = *min_idle_ms;
   const auto first =
-      stream_arguments::bound(call.reply, call.args[5], stream_arguments::End::kFirst);
+      stream_arguments::parse_bound(call.reply, call.args[5], stream_arguments::End::kFirst);
   if (!first) return std::nullopt;
   parsed.first = *first;
   for (std::size_t i = 6; i < call.args.size(); ++i) {
     if (equals_ignoring_case(call.args[i], "count") && i + 1 < call.args.size()) {
       const auto count = resp::parse_integer(call.args[++i]);
-      if (!count || *count < 1 || *count > kMostCount) {
+      if (!count || *count < 1 || *count > kMaxCount) {
         call.reply.error("ERR COUNT must be > 0");
         return std::nullopt;
       }
@@ -580,42 +589,42 @@ inline std::vector<std::pair<StreamId, PendingEntry>> next_pending(ConsumerGroup
 
 // Implements XAUTOCLAIM. It examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
-  constexpr std::uint64_t kAttempts = 10;
-  constexpr std::uint64_t kAtOnce = 128;
-  const auto parsed = automatic_claim(call);
+  constexpr std::uint64_t kAttemptsPerClaim = 10;
+  constexpr std::uint64_t kBatchSize = 128;
+  const auto parsed = parse_xautoclaim(call);
   if (!parsed || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
-  auto group = group_to_claim_from(call, stream);
+  auto group = open_group_for_claim(call, stream);
   if (!group) return;
-  see_consumer(call, call.args[1], *group, call.args[3]);
+  touch_consumer(call, call.args[1], *group, call.args[3]);
   Claimer claimer(call, *stream, *group, parsed->claim);
-  std::vector<StreamId> gone;
-  std::uint64_t attempts = kAttempts * parsed->count;
+  std::vector<StreamId> deleted_ids;
+  std::uint64_t attempts = kAttemptsPerClaim * parsed->count;
   std::optional<StreamId> first = parsed->first;
   const auto may_continue = [&] {
-    return attempts > 0 && claimer.entries().count() + gone.size() < parsed->count &&
+    return attempts > 0 && claimer.entries().count() + deleted_ids.size() < parsed->count &&
            !claimer.entries().is_full();
   };
   while (first && may_continue()) {
-    const auto pending = next_pending(*group, *first, std::min(attempts, kAtOnce));
+    const auto pending = next_pending(*group, *first, std::min(attempts, kBatchSize));
     first.reset();
     for (const auto& [id, entry] : pending) {
       // The extra entry after a full batch is not claimed yet: the next batch starts with it.
-      const bool is_behind = &id == &pending.back().first && pending.size() > kAtOnce;
-      if (is_behind || !may_continue()) {
+      const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
+      if (starts_next_batch || !may_continue()) {
         first = id;
         break;
       }
       --attempts;
-      if (claimer.claim(id, entry) == Claimer::Result::kGone) gone.push_back(id);
+      if (claimer.claim(id, entry) == Claimer::Result::kDeleted) deleted_ids.push_back(id);
     }
   }
   stream.save();
   call.reply.array(3);
   reply_id(call.reply, first.value_or(StreamId{}));
   claimer.entries().close(call.reply);
-  call.reply.array(gone.size());
-  for (const StreamId& id : gone) reply_id(call.reply, id);
+  call.reply.array(deleted_ids.size());
+  for (const StreamId& id : deleted_ids) reply_id(call.reply, id);
 }
 
 // ---- The table ----------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ struct PendingQuery {
 };
 
 // Parses the extended form of XPENDING. On failure, writes an error reply and returns nullopt.
-inline std::optional<PendingQuery> pending_query(Args args, resp::Writer& reply) {
+inline std::optional<PendingQuery> parse_pending_query(Args args, resp::Writer& reply) {
   const auto refuse = [&reply] {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
@@ -55,9 +55,10 @@ inline std::optional<PendingQuery> pending_query(Args args, resp::Writer& reply)
   const auto count = arguments::integer(reply, args[at + 2]);
   if (!count) return std::nullopt;
   query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
-  const auto first = stream_arguments::bound(reply, args[at], stream_arguments::End::kFirst);
+  const auto first = stream_arguments::parse_bound(reply, args[at], stream_arguments::End::kFirst);
   if (!first) return std::nullopt;
-  const auto last = stream_arguments::bound(reply, args[at + 1], stream_arguments::End::kLast);
+  const auto last =
+      stream_arguments::parse_bound(reply, args[at + 1], stream_arguments::End::kLast);
   if (!last) return std::nullopt;
   query.first = *first;
   query.last = *last;
@@ -67,9 +68,9 @@ inline std::optional<PendingQuery> pending_query(Args args, resp::Writer& reply)
 
 // Looks up consumer names by number.
 // It caches the last name, because consecutive pending entries often have the same consumer.
-class Names {
+class ConsumerNames {
  public:
-  explicit Names(ConsumerGroup& group) : group_(group) {}
+  explicit ConsumerNames(ConsumerGroup& group) : group_(group) {}
   [[nodiscard]] const std::string& of(std::uint32_t consumer) {
     if (consumer != number_) name_ = group_.name_of(consumer);
     number_ = consumer;
@@ -100,7 +101,7 @@ inline void summarize_pending(ConsumerGroup& group, resp::Writer& reply) {
     reply.null();
     return reply.null_array();
   }
-  OpenArray consumers(reply);
+  BufferedArray consumers(reply);
   group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
     const std::uint64_t count = group.pending_count(consumer.number);
     if (count == 0) return true;
@@ -115,15 +116,15 @@ inline void summarize_pending(ConsumerGroup& group, resp::Writer& reply) {
 
 inline void list_pending(const ReadCall& call, ConsumerGroup& group, const PendingQuery& query,
                          resp::Writer& reply) {
-  ConsumerGroup::OfConsumer consumer;
+  ConsumerGroup::ConsumerFilter consumer;
   if (query.consumer) {
-    const auto known = group.consumer(*query.consumer);
-    if (!known) return reply.array(0);
-    consumer = known->number;
+    const auto consumer_state = group.consumer(*query.consumer);
+    if (!consumer_state) return reply.array(0);
+    consumer = consumer_state->number;
   }
   const std::uint64_t now_ms = call.times().latest_ms();
-  Names names(group);
-  OpenArray entries(reply);
+  ConsumerNames names(group);
+  BufferedArray entries(reply);
   const auto show = [&](const StreamId& id, const PendingEntry& entry) {
     const std::uint64_t idle_ms = elapsed_ms(entry.delivered_ms, now_ms);
     if (idle_ms < query.min_idle_ms) return true;
@@ -142,14 +143,14 @@ inline void list_pending(const ReadCall& call, ConsumerGroup& group, const Pendi
 inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
   const bool is_summary = call.args.size() == 3;
   std::optional<PendingQuery> query;
-  if (!is_summary) query = pending_query(call.args, reply);
+  if (!is_summary) query = parse_pending_query(call.args, reply);
   if (!is_summary && !query) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[1]);
     std::optional<ConsumerGroup> group;
     if (stream != nullptr) group.emplace(*stream, call.args[2]);
     if (!group || !group->exists()) {
-      return reply.error(no_key_or_group(call.args[1], call.args[2]));
+      return reply.error(no_key_or_group_error(call.args[1], call.args[2]));
     }
     query ? list_pending(call, *group, *query, reply) : summarize_pending(*group, reply);
   });
@@ -176,7 +177,7 @@ inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& 
 inline void describe_head(Stream& stream, resp::Writer& reply) {
   const Stream::Head& head = stream.head();
   const std::uint64_t nodes =
-      (head.length + Stream::kTrimmedTogether - 1) / Stream::kTrimmedTogether;
+      (head.length + Stream::kTrimBlockEntries - 1) / Stream::kTrimBlockEntries;
   reply.field("length", head.length);
   reply.field("radix-tree-keys", nodes);
   reply.field("radix-tree-nodes", nodes + 1);
@@ -196,11 +197,13 @@ inline void describe_briefly(Stream& stream, resp::Writer& reply) {
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
     const std::size_t begin = reply.size();
-    const Stream::Range one{is_first ? 0 : stream.length() - 1, stream.length() > 0 ? 1U : 0U};
-    stream.visit(one, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
-      reply_entry(reply, id, fields);
-      return false;
-    });
+    const Stream::Range single_entry{is_first ? 0 : stream.length() - 1,
+                                     stream.length() > 0 ? 1U : 0U};
+    stream.visit(single_entry, Direction::kForward,
+                 [&](const StreamId& id, std::string_view fields) {
+                   reply_entry(reply, id, fields);
+                   return false;
+                 });
     if (reply.size() == begin) reply.null();
   }
 }
@@ -208,12 +211,12 @@ inline void describe_briefly(Stream& stream, resp::Writer& reply) {
 // Writes the "pel-count" and "pending" fields of XINFO STREAM FULL for a group or one consumer.
 // Lists up to `count` entries, or all if `count` is 0.
 inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
-                             ConsumerGroup::OfConsumer consumer, std::uint64_t count,
+                             ConsumerGroup::ConsumerFilter consumer, std::uint64_t count,
                              resp::Writer& reply) {
   reply.field("pel-count", group.pending_count(consumer));
   reply.bulk("pending");
-  Names names(group);
-  OpenArray entries(reply);
+  ConsumerNames names(group);
+  BufferedArray entries(reply);
   group.visit_pending({}, kLastStreamId, consumer,
                       [&](const StreamId& id, const PendingEntry& entry) {
                         resp::Writer& next = entries.next();
@@ -244,17 +247,19 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
   describe_position(stream, group, reply);
   describe_pending(in, group, {}, count, reply);
   reply.bulk("consumers");
-  OpenArray consumers(reply);
-  group.visit_consumers([&](std::string_view consumer, const collections::Consumer& known) {
-    resp::Writer& next = consumers.next();
-    next.map(5);
-    next.field("name", consumer);
-    next.field("seen-time", known.seen_ms);
-    next.field("active-time",
-               known.active_ms == 0 ? -1 : static_cast<std::int64_t>(known.active_ms));
-    describe_pending(in, group, known.number, count, next);
-    return in.has_room();
-  });
+  BufferedArray consumers(reply);
+  group.visit_consumers(
+      [&](std::string_view consumer, const collections::Consumer& consumer_state) {
+        resp::Writer& next = consumers.next();
+        next.map(5);
+        next.field("name", consumer);
+        next.field("seen-time", consumer_state.seen_ms);
+        next.field("active-time", consumer_state.active_ms == 0
+                                      ? -1
+                                      : static_cast<std::int64_t>(consumer_state.active_ms));
+        describe_pending(in, group, consumer_state.number, count, next);
+        return in.has_room();
+      });
   consumers.close(reply);
 }
 
@@ -275,7 +280,7 @@ inline void describe_fully(CollectionReader& in, Stream& stream, std::uint64_t c
 
 // Parses `XINFO STREAM key FULL [COUNT count]` and returns the count.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<std::uint64_t> full_count(Args args, resp::Writer& reply) {
+inline std::optional<std::uint64_t> parse_full_count(Args args, resp::Writer& reply) {
   constexpr std::uint64_t kDefaultCount = 10;
   const bool has_count = args.size() == 6 && equals_ignoring_case(args[4], "count");
   if (!equals_ignoring_case(args[3], "full") || (args.size() != 4 && !has_count)) {
@@ -294,7 +299,7 @@ inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     if (call.args.size() == 3) return describe_briefly(*stream, reply);
-    if (const auto count = full_count(call.args, reply)) {
+    if (const auto count = parse_full_count(call.args, reply)) {
       describe_fully(in, *stream, *count, reply);
     }
   });
@@ -322,7 +327,7 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     ConsumerGroup group(*stream, call.args[3]);
-    if (!group.exists()) return reply.error(no_group(call.args[3], call.args[2]));
+    if (!group.exists()) return reply.error(no_group_error(call.args[3], call.args[2]));
     const std::uint64_t now_ms = call.times().latest_ms();
     reply.array(static_cast<std::size_t>(group.consumer_count()));
     group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {

@@ -47,15 +47,15 @@ class CommonSubsequence {
   };
   // Returns whether the strings are short enough to compute their LCS.
   // The table may have up to 32 MB, which takes a few milliseconds to fill.
-  [[nodiscard]] static bool is_possible(std::string_view first, std::string_view second) {
+  [[nodiscard]] static bool fits_size_limit(std::string_view first, std::string_view second) {
     // This is the limit of Redis, which needs 4 bytes for each pair of bytes and allows 512 MB.
-    constexpr std::size_t kMostPairs = 128U << 20;
-    return (first.size() + 1) <= kMostPairs / (second.size() + 1) &&
-           table_bytes(first, second) <= kMostBytes;
+    constexpr std::size_t kMaxBytePairs = 128U << 20;
+    return (first.size() + 1) <= kMaxBytePairs / (second.size() + 1) &&
+           table_bytes(first, second) <= kMaxTableBytes;
   }
   // Returns whether computing the LCS takes less than a millisecond.
   [[nodiscard]] static bool is_quick(std::string_view first, std::string_view second) {
-    return table_bytes(first, second) <= kQuickBytes;
+    return table_bytes(first, second) <= kMaxQuickTableBytes;
   }
   [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
     return first.size() * words_for(second) * sizeof(Word);
@@ -63,27 +63,30 @@ class CommonSubsequence {
 
   // Computes the LCS table. Both strings must outlive this object.
   CommonSubsequence(std::string_view first, std::string_view second)
-      : first_(first), second_(second), words_(words_for(second)), rows_(first.size() * words_) {
+      : first_(first),
+        second_(second),
+        words_per_row_(words_for(second)),
+        rows_(first.size() * words_per_row_) {
     if (rows_.empty()) return;
     // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
-    std::array<std::vector<Word>, 256> places;
-    for (const char c : first) places[static_cast<unsigned char>(c)].resize(words_);
+    std::array<std::vector<Word>, 256> position_masks;
+    for (const char c : first) position_masks[static_cast<unsigned char>(c)].resize(words_per_row_);
     for (std::size_t j = 0; j < second.size(); ++j) {
-      std::vector<Word>& of_byte = places[static_cast<unsigned char>(second[j])];
-      if (!of_byte.empty()) of_byte[j / kBits] |= Word{1} << j % kBits;
+      std::vector<Word>& mask = position_masks[static_cast<unsigned char>(second[j])];
+      if (!mask.empty()) mask[j / kWordBits] |= Word{1} << j % kWordBits;
     }
-    std::vector<Word> row(words_, ~Word{0});
+    std::vector<Word> row(words_per_row_, ~Word{0});
     for (std::size_t i = 0; i < first.size(); ++i) {
-      const std::vector<Word>& equal = places[static_cast<unsigned char>(first[i])];
+      const std::vector<Word>& equal = position_masks[static_cast<unsigned char>(first[i])];
       Word carry = 0;
-      for (std::size_t k = 0; k < words_; ++k) {
+      for (std::size_t k = 0; k < words_per_row_; ++k) {
         const Word common = row[k] & equal[k];
         const Word sum = row[k] + common;
         const Word total = sum + carry;
         carry = sum < common || total < sum ? 1 : 0;
         row[k] = total | (row[k] & ~equal[k]);
       }
-      std::ranges::copy(row, rows_.begin() + static_cast<std::ptrdiff_t>(i * words_));
+      std::ranges::copy(row, rows_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
     }
     for (std::size_t j = 1; j <= second.size(); ++j) size_ += grows_at(first.size(), j) ? 1U : 0U;
   }
@@ -118,20 +121,20 @@ class CommonSubsequence {
 
  private:
   using Word = std::uint64_t;
-  static constexpr std::size_t kBits = 64;
-  static constexpr std::size_t kMostBytes = 32U << 20;
-  static constexpr std::size_t kQuickBytes = 512U << 10;
+  static constexpr std::size_t kWordBits = 64;
+  static constexpr std::size_t kMaxTableBytes = 32U << 20;
+  static constexpr std::size_t kMaxQuickTableBytes = 512U << 10;
   [[nodiscard]] static std::size_t words_for(std::string_view text) {
-    return (text.size() + kBits - 1) / kBits;
+    return (text.size() + kWordBits - 1) / kWordBits;
   }
   // Returns whether the prefixes with i and j bytes have a longer LCS than those with i and j - 1.
   [[nodiscard]] bool grows_at(std::size_t i, std::size_t j) const {
-    return (rows_[(i - 1) * words_ + (j - 1) / kBits] >> (j - 1) % kBits & 1U) == 0;
+    return (rows_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits & 1U) == 0;
   }
 
   const std::string_view first_;
   const std::string_view second_;
-  const std::size_t words_;  // number of words in each table row
+  const std::size_t words_per_row_;  // number of words in each table row
   std::vector<Word> rows_;
   std::size_t size_ = 0;
 };
@@ -159,12 +162,12 @@ struct SetOptions {
   std::optional<ExpireTime> expire;
 };
 
-enum class OptionsOf : std::uint8_t { kSet, kGetex };
+enum class OptionSyntax : std::uint8_t { kSet, kGetex };
 
 // Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error. As
 // in Redis, an expiry time, KEEPTTL and PERSIST exclude each other, and so do the conditions.
-inline bool parse_options(Args args, std::size_t from, OptionsOf of, SetOptions& options) {
-  const bool is_set = of == OptionsOf::kSet;
+inline bool parse_options(Args args, std::size_t from, OptionSyntax syntax, SetOptions& options) {
+  const bool is_set = syntax == OptionSyntax::kSet;
   for (std::size_t i = from; i < args.size(); ++i) {
     const std::string_view name = args[i];
     const bool has_next = i + 1 < args.size();
@@ -212,19 +215,20 @@ inline void reply_value(resp::Writer& reply, const StoredValue* value) {
 }
 
 // Implements SETEX and PSETEX.
-inline void set_with_time(WriteCall& call, ExpireTime::Kind kind) {
+inline void set_with_expiry(WriteCall& call, ExpireTime::Kind kind) {
   const auto expires_at_ms = expire_time(call, ExpireTime{kind, call.args[2]});
   if (!expires_at_ms || call.checking()) return;
   call.keys->put(call.args[1], call.args[3], expires_at_ms);
   call.reply.simple_string("OK");
 }
 
-inline void add(WriteCall& call, std::int64_t increment) {
+inline void increment_by(WriteCall& call, std::int64_t increment) {
   if (call.checking()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
-  constexpr std::uint64_t kTooLongBytes = 32;  // longer than any integer, so read no further
-  if (const StoredValue* value = call.keys->get_string(call.args[1], kTooLongBytes)) {
+  constexpr std::uint64_t kIntegerReadLimitBytes =
+      32;  // longer than any integer, so read no further
+  if (const StoredValue* value = call.keys->get_string(call.args[1], kIntegerReadLimitBytes)) {
     if (refuses(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
     if (!parsed) return call.reply.error(kNotAnInteger);
@@ -308,7 +312,7 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 
 inline void set(WriteCall& call) {
   SetOptions options;
-  if (!parse_options(call.args, 3, OptionsOf::kSet, options)) {
+  if (!parse_options(call.args, 3, OptionSyntax::kSet, options)) {
     return call.reply.error(kSyntaxError);
   }
   std::optional<std::uint64_t> expires_at_ms;
@@ -358,7 +362,7 @@ inline void getdel(WriteCall& call) {
 // Implements GETEX. As in Redis, an invalid expiry time is an error only if the key exists.
 inline void getex(WriteCall& call) {
   SetOptions options;
-  if (!parse_options(call.args, 2, OptionsOf::kGetex, options)) {
+  if (!parse_options(call.args, 2, OptionSyntax::kGetex, options)) {
     return call.reply.error(kSyntaxError);
   }
   if (call.checking()) return;
@@ -391,9 +395,9 @@ inline void delex(WriteCall& call) {
                                  ? call.keys->get_string(call.args[1], needed_bytes(options))
                                  : call.keys->get(call.args[1]);
   if (reads_value && refuses(value, call.reply)) return;
-  const bool goes = value != nullptr && conditions_hold(options, value);
-  if (goes) (void)call.keys->erase(call.args[1]);
-  call.reply.integer(goes ? 1 : 0);
+  const bool should_delete = value != nullptr && conditions_hold(options, value);
+  if (should_delete) (void)call.keys->erase(call.args[1]);
+  call.reply.integer(should_delete ? 1 : 0);
 }
 
 inline void delifeq(WriteCall& call) {
@@ -411,7 +415,7 @@ inline void msetex(WriteCall& call) {
   if (words > call.args.size() - 2) return call.reply.error("ERR wrong number of key-value pairs");
   const Args pairs = call.args.subspan(2, words);
   SetOptions options;
-  if (!parse_options(call.args, 2 + words, OptionsOf::kSet, options) || options.get ||
+  if (!parse_options(call.args, 2 + words, OptionSyntax::kSet, options) || options.get ||
       options.if_equal || options.if_not_equal) {
     return call.reply.error(kSyntaxError);
   }
@@ -478,7 +482,8 @@ inline void setrange(WriteCall& call) {
 // ---- Counting -----------------------------------------------------------------------------------
 
 inline void incrby(WriteCall& call) {
-  if (const auto increment = arguments::integer(call.reply, call.args[2])) add(call, *increment);
+  if (const auto increment = arguments::integer(call.reply, call.args[2]))
+    increment_by(call, *increment);
 }
 
 inline void decrby(WriteCall& call) {
@@ -487,7 +492,7 @@ inline void decrby(WriteCall& call) {
   if (*decrement == std::numeric_limits<std::int64_t>::min()) {
     return call.reply.error("ERR decrement would overflow");
   }
-  add(call, -*decrement);
+  increment_by(call, -*decrement);
 }
 
 inline void incrbyfloat(WriteCall& call) {
@@ -512,9 +517,9 @@ inline void incrbyfloat(WriteCall& call) {
 
 struct LcsOptions {
   bool only_size = false;
-  bool positions = false;
+  bool with_positions = false;
   bool with_sizes = false;
-  std::int64_t least = 0;  // MINMATCHLEN: shorter matches are left out
+  std::int64_t min_match_length = 0;  // MINMATCHLEN: shorter matches are left out
 };
 
 // Parses the options of LCS. On failure, writes an error reply and returns false.
@@ -523,19 +528,19 @@ inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
     if (equals_ignoring_case(options[i], "len")) {
       parsed.only_size = true;
     } else if (equals_ignoring_case(options[i], "idx")) {
-      parsed.positions = true;
+      parsed.with_positions = true;
     } else if (equals_ignoring_case(options[i], "withmatchlen")) {
       parsed.with_sizes = true;
     } else if (equals_ignoring_case(options[i], "minmatchlen") && i + 1 < options.size()) {
-      const auto least = arguments::integer(reply, options[++i]);
-      if (!least) return false;
-      parsed.least = *least;
+      const auto min_match_length = arguments::integer(reply, options[++i]);
+      if (!min_match_length) return false;
+      parsed.min_match_length = *min_match_length;
     } else {
       reply.error(kSyntaxError);
       return false;
     }
   }
-  if (!parsed.only_size || !parsed.positions) return true;
+  if (!parsed.only_size || !parsed.with_positions) return true;
   reply.error("ERR If you want both the length and indexes, please just use IDX.");
   return false;
 }
@@ -544,7 +549,7 @@ inline void reply_matches(const CommonSubsequence& common, const LcsOptions& opt
                           resp::Writer& reply) {
   std::vector<CommonSubsequence::Match> matches = common.matches();
   std::erase_if(matches, [&](const CommonSubsequence::Match& match) {
-    return static_cast<std::int64_t>(match.size) < options.least;
+    return static_cast<std::int64_t>(match.size) < options.min_match_length;
   });
   const auto reply_range = [&](std::size_t begin, std::size_t size) {
     reply.array(2);
@@ -582,7 +587,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     reply.error("ERR The specified keys must contain string values");
   } else if (!parse_lcs(call.args.subspan(3), options, reply)) {
     return lookup;
-  } else if (!CommonSubsequence::is_possible(texts[0], texts[1])) {
+  } else if (!CommonSubsequence::fits_size_limit(texts[0], texts[1])) {
     reply.error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
   } else if (!call.map.count_work(CommonSubsequence::table_bytes(texts[0], texts[1]))) {
     return Lookup::kNotInMemory;
@@ -591,7 +596,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     // Charge the LCS table to the read limit of a transaction or script: filling it takes about as
     // long as reading the same number of bytes.
     call.scratch.read_bytes += CommonSubsequence::table_bytes(texts[0], texts[1]);
-    if (options.positions) {
+    if (options.with_positions) {
       reply_matches(common, options, reply);
     } else {
       options.only_size ? reply.integer(static_cast<std::int64_t>(common.size()))
@@ -608,7 +613,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
     {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Appends to a value", .arguments = "key value"},
-    {.name = "decr", .write = &write_with<add, -1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
+    {.name = "decr", .write = &write_with<increment_by, -1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Subtracts 1 from a number", .arguments = "key"},
     {.name = "decrby", .write = &decrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
@@ -640,7 +645,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .flags = kWrite | kDenyOom | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access update"},
      .since = "1.0.0", .complexity = "O(1)", .summary = "Gets the value of a key and sets another",
      .arguments = "key value"},
-    {.name = "incr", .write = &write_with<add, 1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
+    {.name = "incr", .write = &write_with<increment_by, 1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Adds 1 to a number", .arguments = "key"},
     {.name = "incrby", .write = &incrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
@@ -675,7 +680,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys if none of them exists",
      .arguments = "(key_value: key value) ..."},
-    {.name = "psetex", .write = &write_with<set_with_time, ExpireTime::Kind::kMilliseconds>,
+    {.name = "psetex", .write = &write_with<set_with_expiry, ExpireTime::Kind::kMilliseconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(1)",
      .summary = "Sets the value of a key and when it expires, in milliseconds",
@@ -687,7 +692,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
          "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
      .plain = OperationType::kSet},
-    {.name = "setex", .write = &write_with<set_with_time, ExpireTime::Kind::kSeconds>, .arity = 4,
+    {.name = "setex", .write = &write_with<set_with_expiry, ExpireTime::Kind::kSeconds>, .arity = 4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
      .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",
      .arguments = "key seconds value"},

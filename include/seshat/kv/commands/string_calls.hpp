@@ -32,8 +32,8 @@ namespace string_calls_detail {
 
 // Reads the row of a key again. Returns kNotInMemory if the key has changed since the log entry
 // `mod_index` wrote it.
-[[nodiscard]] inline Lookup read_again(const ReadCall& call, std::string_view key, Index mod_index,
-                                       StoredValue& value) {
+[[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
+                                              Index mod_index, StoredValue& value) {
   const Lookup lookup = read_value(call.map, call.number, slot_of(key), key, call.scratch, value);
   const bool has_changed =
       lookup == Lookup::kAbsent || (lookup == Lookup::kFound && value.mod_index != mod_index);
@@ -41,22 +41,22 @@ namespace string_calls_detail {
 }
 
 // Returns kFound if all pages that `text` has read belong to the version `mod_index` of the key.
-[[nodiscard]] inline Lookup confirm(const ReadCall& call, std::string_view key, Index mod_index,
-                                    const String& text) {
+[[nodiscard]] inline Lookup verify_pages(const ReadCall& call, std::string_view key,
+                                         Index mod_index, const String& text) {
   call.scratch.read_bytes += text.read_bytes();
   if (text.problem() != Lookup::kFound || text.read_bytes() == 0) return text.problem();
   StoredValue value;
-  return read_again(call, key, mod_index, value);
+  return read_if_unchanged(call, key, mod_index, value);
 }
 
 // Reads a key again, with all its pages. `value.data` then points into `call.scratch`.
 [[nodiscard]] inline Lookup read_with_pages(const ReadCall& call, std::string_view key,
                                             Index mod_index, StoredValue& value) {
-  Lookup lookup = read_again(call, key, mod_index, value);
+  Lookup lookup = read_if_unchanged(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
   String text(call.map, value.data, true);
   std::string bytes = text.read_first(text.size());
-  lookup = confirm(call, key, mod_index, text);
+  lookup = verify_pages(call, key, mod_index, text);
   value.type = ValueType::kString;
   value.data = call.scratch.record = std::move(bytes);
   return lookup;
@@ -75,7 +75,8 @@ template <class Answer>
   const std::size_t begin = reply.size();
   String text(call.map, value.data, value.type == ValueType::kPagedString);
   answer(&text);
-  const Lookup lookup = string_calls_detail::confirm(call, call.args[1], value.mod_index, text);
+  const Lookup lookup =
+      string_calls_detail::verify_pages(call, call.args[1], value.mod_index, text);
   if (lookup != Lookup::kFound) reply.cut_back(begin);
   return lookup;
 }
@@ -148,12 +149,13 @@ class ChangedString {
 
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
-    const std::uint64_t least_bytes = keys_.written_bytes() + text_->size() - size_before_bytes_;
+    const std::uint64_t min_written_bytes =
+        keys_.written_bytes() + text_->size() - size_before_bytes_;
     const std::string data = text_->save(keys_.rows());
     // Count all growth as written. Pages of zeros are not stored, but backups contain them, so one
     // script must not be able to create terabytes of them.
     if (text_->is_paged())
-      keys_.count_written(least_bytes - std::min(least_bytes, keys_.written_bytes()));
+      keys_.count_written(min_written_bytes - std::min(min_written_bytes, keys_.written_bytes()));
     keys_.put(key_, data, expires_at_ms_,
               text_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }

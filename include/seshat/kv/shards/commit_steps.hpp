@@ -38,18 +38,18 @@ namespace seshat {
 // A batch that keeps its changes in memory and never writes them to the underlying map.
 class TrialBatch final : public Batch {
  public:
-  explicit TrialBatch(const OrderedMap& below) : below_(below) {}
+  explicit TrialBatch(const OrderedMap& base) : base_(base) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     const auto found = changes_.find(key);
-    if (found == changes_.end()) return below_.get(key, value);
+    if (found == changes_.end()) return base_.get(key, value);
     if (!found->second) return Lookup::kAbsent;
     value = *found->second;
     return Lookup::kFound;
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return scan_with_changes(below_, changes_in(changes_), from, to, visit);
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
+    return scan_with_changes(base_, changes_in(changes_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     changes_[std::string(key)].emplace(value);
@@ -60,7 +60,7 @@ class TrialBatch final : public Batch {
   [[nodiscard]] auto take_changes() { return std::exchange(changes_, {}); }
 
  private:
-  const OrderedMap& below_;
+  const OrderedMap& base_;
   std::map<std::string, std::optional<std::string>, std::less<>> changes_;
 };
 
@@ -96,9 +96,9 @@ struct CommitSteps {
     if (step->kind == CommitStep::Kind::kCommit) return commit(*step, operation, *part);
     if (!has_scripts(operation.type)) return prepare(*step, operation, *part);
     Scripts scripts;
-    const Operation whole = with_scripts(operation, *part, scripts);
+    const Operation inlined = with_inlined_scripts(operation, *part, scripts);
     if (keys.failed() || keys.is_too_large()) return Outcome{};
-    return prepare(*step, whole, *read_transaction(Args(whole.arguments).subspan(1)));
+    return prepare(*step, inlined, *read_transaction(Args(inlined.arguments).subspan(1)));
   }
 
  private:
@@ -122,9 +122,9 @@ struct CommitSteps {
 
   // Returns the operation with each EVALSHA replaced by EVAL, because stored scripts are not locked
   // and may change before kFinish. An unknown SHA-1 is replaced by a name that no script can have.
-  [[nodiscard]] Operation with_scripts(const Operation& operation, const TransactionRecord& part,
-                                       Scripts& scripts) {
-    Operation whole = operation;
+  [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
+                                               const TransactionRecord& part, Scripts& scripts) {
+    Operation inlined = operation;
     ScriptStore stored(keys.rows());
     std::uint64_t size_bytes = 0;
     for (const auto& [database, args] : part.commands) {
@@ -136,15 +136,15 @@ struct CommitSteps {
           sha1 && stored.find(*sha1, body) == Lookup::kFound)
         scripts.try_emplace(to_lower(args[1]), std::move(body));
       const auto found = scripts.find(to_lower(args[1]));
-      const auto words = whole.arguments.begin() + (args.data() - operation.arguments.data());
+      const auto words = inlined.arguments.begin() + (args.data() - operation.arguments.data());
       if (found != scripts.end()) words[0] = name == "evalsha" ? "eval" : "eval_ro";
       words[1] = found != scripts.end() ? found->second : std::string_view("unknown");
       size_bytes += words[1].size();
-      if (size_bytes > operation.max_transaction_size_bytes) keys.rows().exceed();
+      if (size_bytes > operation.max_transaction_size_bytes) keys.rows().mark_exceeded();
       if (keys.is_too_large()) break;
     }
     if (stored.failed()) keys.fail();
-    return whole;
+    return inlined;
   }
 
   [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
@@ -159,7 +159,7 @@ struct CommitSteps {
     trial.tag_collections(guard->ownership->id_tag);
     Result<Outcome> outcome = run(operation, part, trial);
     (void)keys.rows().count_work(trial.rows().work_bytes());
-    if (trial.is_too_large()) keys.rows().exceed();
+    if (trial.is_too_large()) keys.rows().mark_exceeded();
     if (trial.failed()) keys.fail();
     if (has_run(outcome))
       guard.open(step, operation, keys.index(), state.time_ms, keys.unlimited_rows());
@@ -201,7 +201,7 @@ struct CommitSteps {
   // Executes a prepared transaction. It gets higher limits than in kPrepare, because it must not
   // fail, and may have to store scripts again that were deleted since then.
   [[nodiscard]] Result<Outcome> run_prepared(TransactionId id) {
-    constexpr std::uint64_t kMargin = 64;
+    constexpr std::uint64_t kLimitFactor = 64;
     std::string bytes;
     TransactionRow row;
     Operation operation;
@@ -213,10 +213,10 @@ struct CommitSteps {
     if (!part) return damaged();
     const Budget budget = budget_of(operation, row.operation.size());
     if (!budget.is_urgent)
-      keys.rows().set_budget({kMargin * budget.memory_bytes, kMargin * budget.work_bytes, false,
-                              budget.change_overhead_bytes});
-    operation.max_transaction_size_bytes *= kMargin;
-    keys.use_randoms_of(row.index);
+      keys.rows().set_budget({kLimitFactor * budget.memory_bytes, kLimitFactor * budget.work_bytes,
+                              false, budget.change_overhead_bytes});
+    operation.max_transaction_size_bytes *= kLimitFactor;
+    keys.seed_random_from(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
     const ClusterVersion version = std::exchange(state.cluster_version, operation.cluster_version);
     Result<Outcome> outcome = run(operation, *part, keys);

@@ -19,9 +19,9 @@
 namespace seshat {
 
 // Returns which keys one command may use, given the scope of its log entry.
-[[nodiscard]] inline KeyScope scope_of(KeyScope of_entry, std::uint32_t database, Args args) {
+[[nodiscard]] inline KeyScope scope_of(KeyScope entry_scope, std::uint32_t database, Args args) {
   using Kind = KeyScope::Kind;
-  if (of_entry.kind != Kind::kEachSlot) return of_entry;
+  if (entry_scope.kind != Kind::kEachSlot) return entry_scope;
   if (database != 0) return {Kind::kDatabase};
   const std::vector<std::string_view> keys = kv::keys_of(args);
   return keys.empty() ? KeyScope{Kind::kNone} : KeyScope{Kind::kSlot, slot_of(keys[0])};
@@ -51,9 +51,9 @@ inline void add_command(Footprint& used, const Command& command, Args args, std:
   }
   for_each_key(command, args,
                [&](std::string_view key) { used.keys.push_back(lock_of(database, key)); });
-  if (command.reach == Reach::kCode || !key_scope::why_not_in_shard(command, args, true).empty())
+  if (command.reach == Reach::kCode || !key_scope::shard_scope_error(command, args, true).empty())
     return void(used.has_all = true);
-  if (command.reach == Reach::kSlot || !key_scope::why_not_in_shard(command, args, false).empty())
+  if (command.reach == Reach::kSlot || !key_scope::shard_scope_error(command, args, false).empty())
     add_database(used, database);
 }
 
@@ -122,8 +122,7 @@ inline void add_outbox(Footprint& used, const Operation& operation) {
     case OperationType::kCommitScripts:
       footprint_detail::add_transaction(used, args.subspan(1), operation.scope);
       // An empty transaction locks the whole shard, for a backup; see CommitStep::home.
-      used.has_all =
-          used.has_all || args.size() == 2;
+      used.has_all = used.has_all || args.size() == 2;
       break;
     default:
       break;

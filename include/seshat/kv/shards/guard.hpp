@@ -11,7 +11,7 @@
 //   7b  stamp origin   TransactionRow: a prepared transaction, or a decision
 //   7c                 Guard::aborted_until and refused_at, 8 bytes each
 //
-// Cost:    while is_clear(), nobody computes a footprint.
+// Cost:    while admits_all_keys(), nobody computes a footprint.
 // Threads: a Guard does not change once it is shared. See SharedGuard for the rest.
 #ifndef SESHAT_KV_SHARDS_GUARD_HPP
 #define SESHAT_KV_SHARDS_GUARD_HPP
@@ -101,7 +101,7 @@ struct Guard {
   std::uint64_t version = 0;  // counts the changes of the guard since the process started
 
   // Returns whether every request routed by the map epoch `layout` may run, whatever its keys.
-  [[nodiscard]] bool is_clear(std::uint64_t layout) const {
+  [[nodiscard]] bool admits_all_keys(std::uint64_t layout) const {
     return version == 0 || (prepared.empty() && !ownership->is_closed &&
                             ownership->role != Ownership::Role::kReceiving &&
                             layout >= std::max(ownership->changed_in, ownership->rules_since));
@@ -152,20 +152,23 @@ class SharedGuard {
     return current_;
   }
   [[nodiscard]] bool has_changed_since(const Guard& guard) const {
-    return changed_in_ > guard.version;
+    return last_change_version_ > guard.version;
   }
-  [[nodiscard]] bool has_moved_since(const Guard& guard) const { return moved_in_ > guard.version; }
+  [[nodiscard]] bool has_moved_since(const Guard& guard) const {
+    return last_move_version_ > guard.version;
+  }
   [[nodiscard]] bool was_locked_since(const Guard& guard, const Footprint& used) const {
     return std::ranges::any_of(used.keys, [&](Footprint::Key key) {
-      return locked_in_[key.unit % locked_in_.size()] > guard.version;
+      return last_lock_versions_[key.unit % last_lock_versions_.size()] > guard.version;
     });
   }
 
   // ---- Applying
-  void announce_move(std::uint64_t version) { moved_in_ = changed_in_ = version; }
+  void announce_move(std::uint64_t version) { last_move_version_ = last_change_version_ = version; }
   void announce_locks(const Footprint& locks, std::uint64_t version) {
-    for (const Footprint::Key key : locks.keys) locked_in_[key.unit % locked_in_.size()] = version;
-    changed_in_ = version;
+    for (const Footprint::Key key : locks.keys)
+      last_lock_versions_[key.unit % last_lock_versions_.size()] = version;
+    last_change_version_ = version;
   }
   void publish(const std::shared_ptr<const Guard>& guard) {
     if (published_version_ == guard->version) return;
@@ -182,9 +185,9 @@ class SharedGuard {
 
   mutable std::shared_ptr<const Guard> current_ = std::make_shared<const Guard>();
   std::atomic<std::uint64_t> published_version_{0};
-  std::atomic<std::uint64_t> changed_in_{0};
-  std::atomic<std::uint64_t> moved_in_{0};
-  std::array<std::atomic<std::uint64_t>, 1024> locked_in_{};
+  std::atomic<std::uint64_t> last_change_version_{0};
+  std::atomic<std::uint64_t> last_move_version_{0};
+  std::array<std::atomic<std::uint64_t>, 1024> last_lock_versions_{};
   mutable std::mutex mutex_;  // protects `published_`
   std::shared_ptr<const Guard> published_;
 };

@@ -52,11 +52,11 @@ class GuardWriter {
     const bool would_overtake = operation.ordered_since != Index{} &&
                                 guard_->refused_at[pipeline] >= operation.ordered_since;
     if (would_overtake) return false;
-    if (guard_->is_clear(operation.layout) ||
+    if (guard_->admits_all_keys(operation.layout) ||
         guard_->check(footprint_of(operation), operation.layout) == Guard::Verdict::kFree)
       return true;
     if (operation.pipeline == 0) return false;
-    change().refused_at[pipeline] = index;
+    mutable_guard().refused_at[pipeline] = index;
     write_refusals(rows);
     return false;
   }
@@ -64,7 +64,7 @@ class GuardWriter {
     const Ownership& before = *guard_->ownership;
     const bool affects_readers = next.role != before.role || next.is_closed != before.is_closed;
     rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(next));
-    change().ownership = std::make_shared<const Ownership>(std::move(next));
+    mutable_guard().ownership = std::make_shared<const Ownership>(std::move(next));
     if (affects_readers) shared_.announce_move(version_);
   }
   // Stores a prepared transaction with its locks, or a commit decision. `operation` is a kPrepare,
@@ -73,35 +73,35 @@ class GuardWriter {
             Batch& rows) {
     rows.put(transaction_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
                                            index, time_ms, codec::encode(operation)}));
-    const Footprint& locks = add(change(), step, operation, index).locks;
+    const Footprint& locks = add(mutable_guard(), step, operation, index).locks;
     if (locks.writes) shared_.announce_locks(locks, version_);
   }
   void close(std::span<const TransactionId> ids, Batch& rows) {
     const auto is_closed = [&](const auto& each) {
       return std::ranges::find(ids, each->step.id) != ids.end();
     };
-    Guard& guard = change();
+    Guard& guard = mutable_guard();
     std::erase_if(guard.prepared, is_closed);
     std::erase_if(guard.committed, is_closed);
     for (const TransactionId id : ids) rows.erase(transaction_key(id));
   }
   void abort_until(std::uint64_t stamp, Batch& rows) {
     if (stamp <= guard_->aborted_until) return;
-    change().aborted_until = stamp;
+    mutable_guard().aborted_until = stamp;
     write_refusals(rows);
   }
 
  private:
   // Returns the guard for modification. The first call in a batch copies it, because readers may
   // hold the old one.
-  [[nodiscard]] Guard& change() {
+  [[nodiscard]] Guard& mutable_guard() {
     if (!before_batch_) {
       const auto copy = std::make_shared<Guard>(*guard_);
-      changing_ = copy.get();
+      unpublished_guard_ = copy.get();
       before_batch_ = std::exchange(guard_, copy);
     }
-    changing_->version = ++version_;
-    return *changing_;
+    unpublished_guard_->version = ++version_;
+    return *unpublished_guard_;
   }
   static const OpenTransaction& add(Guard& guard, const CommitStep& step,
                                     const Operation& operation, Index index) {
@@ -144,7 +144,7 @@ class GuardWriter {
 
   std::shared_ptr<const Guard> guard_ = std::make_shared<const Guard>();
   std::shared_ptr<const Guard> before_batch_;  // the guard for undo(); null if it is unchanged
-  Guard* changing_ = nullptr;
+  Guard* unpublished_guard_ = nullptr;
   std::uint64_t version_ = 0;
   SharedGuard shared_;
 };

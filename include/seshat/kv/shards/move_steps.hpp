@@ -35,21 +35,22 @@ class MoveSteps {
         rows_(keys.unlimited_rows()),
         state_(state),
         guard_(guard),
-        own_(*guard->ownership) {}
+        ownership_(*guard->ownership) {}
 
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<MoveStep> step = move_step_of(operation);
     if (!step) return Error{"a step of a move is damaged"};
     keys_.count_written(step->rows.size());
-    Outcome outcome = step->kind == Kind::kFinish ? finish(*step) : Outcome{take(*step)};
+    Outcome outcome = step->kind == Kind::kFinish ? finish(*step) : Outcome{apply_step(*step)};
     const Ownership& before = *guard_->ownership;
-    raft::require(
-        own_.move == before.move || (own_.move > before.move && before.role == Role::kIdle),
-        "a shard has left a move that has not ended");
-    raft::require(!own_.is_closed || own_.awaits_decision(), "keys stay closed after their move");
-    raft::require(own_.changed_in == before.changed_in || step->kind == Kind::kFinish,
+    raft::require(ownership_.move == before.move ||
+                      (ownership_.move > before.move && before.role == Role::kIdle),
+                  "a shard has left a move that has not ended");
+    raft::require(!ownership_.is_closed || ownership_.awaits_decision(),
+                  "keys stay closed after their move");
+    raft::require(ownership_.changed_in == before.changed_in || step->kind == Kind::kFinish,
                   "keys have moved without a decision");
-    if (!keys_.failed()) guard_.set_ownership(std::move(own_), rows_);
+    if (!keys_.failed()) guard_.set_ownership(std::move(ownership_), rows_);
     return outcome;
   }
 
@@ -60,25 +61,26 @@ class MoveSteps {
   static constexpr Outcome::Kind kDone = Outcome::Kind::kOk;
   static constexpr Outcome::Kind kFailed = Outcome::Kind::kNone;
 
-  [[nodiscard]] Outcome::Kind take(const MoveStep& step) {
+  [[nodiscard]] Outcome::Kind apply_step(const MoveStep& step) {
     const bool begins = step.kind == Kind::kSend || step.kind == Kind::kReceive;
-    if (begins && step.move > own_.move) return begin(step);
-    if (step.move != own_.move) return kFailed;
+    if (begins && step.move > ownership_.move) return begin(step);
+    if (step.move != ownership_.move) return kFailed;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge(step);
     if (step.kind == Kind::kRelease) return release();
-    const bool is_open = own_.awaits_decision();
-    if (!is_open || step.token != own_.token || numbers() != own_.numbers) return kFailed;
-    if (step.sequence <= own_.sequence) return kDone;
-    if (step.sequence != own_.sequence + 1) return kFailed;  // a recovery has lost entries
-    if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(own_.keys)))
+    const bool is_open = ownership_.awaits_decision();
+    if (!is_open || step.token != ownership_.token || numbers() != ownership_.numbers)
+      return kFailed;
+    if (step.sequence <= ownership_.sequence) return kDone;
+    if (step.sequence != ownership_.sequence + 1) return kFailed;  // a recovery has lost entries
+    if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
     // Wait until a prepared FLUSHALL has finished here. Otherwise it would delete moved keys that
     // were written after the source shard ran it.
     if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
-        guard_->is_locked({footprint_of(own_.keys).keys}))
+        guard_->is_locked({footprint_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
-    own_.sequence = step.sequence;
-    own_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
+    ownership_.sequence = step.sequence;
+    ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Catch up with the source's time, or keys that have expired there would reappear.
     state_.time_ms = std::max(state_.time_ms, step.time_ms);
     for_each_row(step, [this](MovedRow& row) { receive(row); });
@@ -86,29 +88,29 @@ class MoveSteps {
   }
 
   [[nodiscard]] Outcome::Kind begin(const MoveStep& step) {
-    if (own_.role != Role::kIdle || state_.is_importing) return Outcome::Kind::kRetry;
-    own_.move = step.move;
-    own_.keys = step.keys;
-    own_.token = step.token;
-    own_.sequence = step.sequence;
-    own_.numbers = numbers();
-    own_.counts.clear();
-    own_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
-    own_.rules_since = std::max(own_.rules_since, step.layout);
+    if (ownership_.role != Role::kIdle || state_.is_importing) return Outcome::Kind::kRetry;
+    ownership_.move = step.move;
+    ownership_.keys = step.keys;
+    ownership_.token = step.token;
+    ownership_.sequence = step.sequence;
+    ownership_.numbers = numbers();
+    ownership_.counts.clear();
+    ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
+    ownership_.rules_since = std::max(ownership_.rules_since, step.layout);
     if (step.kind == Kind::kSend) return kDone;
-    own_.absent = own_.absent + step.keys;
-    own_.id_tag = step.target.value;
-    if (step.is_new_shard) erase_code();
+    ownership_.absent = ownership_.absent + step.keys;
+    ownership_.id_tag = step.target.value;
+    if (step.is_new_shard) erase_scripts_and_functions();
     return kDone;
   }
   [[nodiscard]] std::uint64_t numbers() const {
     std::uint64_t hash = 0;
-    for (const auto& [number, database] : databases_of(own_.keys, state_))
+    for (const auto& [number, database] : databases_of(ownership_.keys, state_))
       hash = hash * kSplitmix64Step + number;
     return hash;
   }
   // Deletes all scripts and functions. Those of a spare shard that is used again are outdated.
-  void erase_code() {
+  void erase_scripts_and_functions() {
     ScriptStore scripts(rows_);
     FunctionStore functions(rows_);
     scripts.erase_all();
@@ -124,12 +126,13 @@ class MoveSteps {
       row.read(in) ? visit(row) : keys_.fail();
   }
   [[nodiscard]] KeyCount& count_of(std::uint32_t database) {
-    const auto found = std::ranges::find(own_.counts, database, &KeyCount::database);
-    return found != own_.counts.end() ? *found : own_.counts.emplace_back(KeyCount{database});
+    const auto found = std::ranges::find(ownership_.counts, database, &KeyCount::database);
+    return found != ownership_.counts.end() ? *found
+                                            : ownership_.counts.emplace_back(KeyCount{database});
   }
   void receive(MovedRow& row) {
     const std::uint32_t number = state_.databases.number(row.database);
-    if (const std::optional<ValuePlace> place = place_of_row(row.key)) {
+    if (const std::optional<ValueKeyParts> place = parse_value_key(row.key)) {
       return receive_value(row_at(number, place->position).append(place->key), row, number);
     }
     if (row.key[0] == kScriptPrefix && row.value) {
@@ -138,8 +141,8 @@ class MoveSteps {
       if (scripts.failed()) keys_.fail();
       return;
     }
-    if (is_of_collection(row.key))
-      row.key.replace(kPageNumberAt, 4, big_endian(number).data() + 4, 4);
+    if (is_collection_row(row.key))
+      row.key.replace(kPageDatabaseOffset, 4, big_endian(number).data() + 4, 4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   void receive_value(const std::string& key, const MovedRow& row, std::uint32_t number) {
@@ -147,10 +150,10 @@ class MoveSteps {
     StoredValue value;
     const Lookup before = keyspace_detail::read_at(rows_, key, record_, value);
     if (before != Lookup::kFound && before != Lookup::kAbsent) return keys_.fail();
-    if (before == Lookup::kFound) index(key, value, -1, count);
+    if (before == Lookup::kFound) update_counts_and_expiry(key, value, -1, count);
     if (!row.value) return rows_.erase(key);
-    if (decoded_value(*row.value, value) != Lookup::kFound) return keys_.fail();
-    index(key, value, 1, count);
+    if (decode_value_row(*row.value, value) != Lookup::kFound) return keys_.fail();
+    update_counts_and_expiry(key, value, 1, count);
     const std::optional<std::string> header = renumbered(value, number);
     if (header) value.data = *header;
     value.mod_index = keys_.index();
@@ -158,7 +161,8 @@ class MoveSteps {
     rows_.put(key, record_);
   }
   // Adds the value to the counts and the expiry index if `change` is 1, or removes it if it is -1.
-  void index(std::string_view key, const StoredValue& value, std::int64_t change, KeyCount& count) {
+  void update_counts_and_expiry(std::string_view key, const StoredValue& value, std::int64_t change,
+                                KeyCount& count) {
     count.keys += static_cast<std::uint64_t>(change);
     if (value.expires_at_ms) count.expiring += static_cast<std::uint64_t>(change);
     if (due_ms(value) == 0) return;
@@ -175,76 +179,78 @@ class MoveSteps {
     std::string head(collections::collection_detail::take_head(rest));
     if (has_field_times(value)) {
       collections::FieldTimes times = field_times(value);
-      const std::string sorted_set = collections::in_database(times.sorted_set, number);
+      const std::string sorted_set = collections::with_database_number(times.sorted_set, number);
       times.sorted_set = sorted_set;
       head = times.head();
     }
     std::string data;
     collections::collection_detail::append_head(data, head);
-    return data + collections::in_database(rest, number);
+    return data + collections::with_database_number(rest, number);
   }
 
   // ---- After the decision
   [[nodiscard]] Outcome finish(const MoveStep& step) {
     // If the move has not begun here, record its number, so that it can't begin later.
-    if (step.move > own_.move && own_.role == Role::kIdle) {
-      own_.move = step.move;
-      own_.counts.clear();
+    if (step.move > ownership_.move && ownership_.role == Role::kIdle) {
+      ownership_.move = step.move;
+      ownership_.counts.clear();
     }
-    if (step.move > own_.move && !own_.awaits_decision() &&
+    if (step.move > ownership_.move && !ownership_.awaits_decision() &&
         state_.cluster_version >= ClusterVersion::k1_1)
       return {.kind = Outcome::Kind::kReply, .detail = OldRows::kPurging};
-    if (step.move != own_.move) return {kFailed};
-    if (own_.awaits_decision()) {
-      const bool is_source = std::exchange(own_.role, Role::kIdle) == Role::kSending;
-      own_.is_closed = false;
+    if (step.move != ownership_.move) return {kFailed};
+    if (ownership_.awaits_decision()) {
+      const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
+      ownership_.is_closed = false;
       if (step.has_moved) change_owner(step, is_source);
-      if (step.has_moved == is_source && own_.role != Role::kKeeping) discard();
+      if (step.has_moved == is_source && ownership_.role != Role::kKeeping) discard_rows();
     }
-    const OldRows left = own_.role == Role::kKeeping ? OldRows::kKept : OldRows::kPurging;
+    const OldRows old_rows = ownership_.role == Role::kKeeping ? OldRows::kKept : OldRows::kPurging;
     return {.kind = Outcome::Kind::kReply,
-            .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = own_.counts}),
-            .detail = own_.role == Role::kIdle ? OldRows::kGone : left};
+            .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = ownership_.counts}),
+            .detail = ownership_.role == Role::kIdle ? OldRows::kGone : old_rows};
   }
 
   void change_owner(const MoveStep& step, bool is_source) {
-    own_.absent = is_source ? own_.absent + own_.keys : own_.absent - own_.keys;
-    own_.changed_in = step.layout;
-    if (is_source) own_.counts = step.counts;
+    ownership_.absent =
+        is_source ? ownership_.absent + ownership_.keys : ownership_.absent - ownership_.keys;
+    ownership_.changed_in = step.layout;
+    if (is_source) ownership_.counts = step.counts;
     if (step.target != GroupId{} && is_source) {
-      own_.role = Role::kKeeping;
-      own_.kept_for = step.target;
+      ownership_.role = Role::kKeeping;
+      ownership_.kept_for = step.target;
     } else if (step.target != GroupId{}) {
-      own_.received = own_.received.value_or(KeySet{}) + own_.keys;
+      ownership_.received = ownership_.received.value_or(KeySet{}) + ownership_.keys;
     }
-    for (const KeyCount& count : own_.counts) {
-      const DatabaseState had = counts_of(state_, count.database);
+    for (const KeyCount& count : ownership_.counts) {
+      const DatabaseState counts_before = counts_of(state_, count.database);
       keys_.select(count.database);
-      keys_.count_key(is_source ? -static_cast<std::int64_t>(std::min(count.keys, had.key_count))
-                                : static_cast<std::int64_t>(count.keys));
-      keys_.count_expiring(
-          is_source ? -static_cast<std::int64_t>(std::min(count.expiring, had.expiring_count))
-                    : static_cast<std::int64_t>(count.expiring));
+      keys_.count_key(
+          is_source ? -static_cast<std::int64_t>(std::min(count.keys, counts_before.key_count))
+                    : static_cast<std::int64_t>(count.keys));
+      keys_.count_expiring(is_source ? -static_cast<std::int64_t>(
+                                           std::min(count.expiring, counts_before.expiring_count))
+                                     : static_cast<std::int64_t>(count.expiring));
     }
     keys_.report_all_changed();
     if (is_source) return;
-    keys_.expect_expiry(0);
+    keys_.schedule_expiry_scan(0);
     // A key that was watched while it was absent may have existed in the other shard.
     if (state_.removals_since != Index{}) state_.removals_since = keys_.index();
   }
   [[nodiscard]] Outcome::Kind release() {
-    if (own_.role != Role::kKeeping) return kDone;
-    own_.role = Role::kIdle;
-    discard();
+    if (ownership_.role != Role::kKeeping) return kDone;
+    ownership_.role = Role::kIdle;
+    discard_rows();
     return kDone;
   }
 
   // Starts deleting the rows of the keys that this shard does not keep. A database without
   // remaining keys just gets a new number, and compactions drop its rows.
-  void discard() {
-    for (const KeyCount& count : own_.counts) {
+  void discard_rows() {
+    for (const KeyCount& count : ownership_.counts) {
       if (counts_of(state_, count.database).key_count != 0) {
-        own_.role = Role::kPurging;
+        ownership_.role = Role::kPurging;
         continue;
       }
       state_.purged_rows += count.keys;
@@ -253,12 +259,12 @@ class MoveSteps {
     }
   }
   [[nodiscard]] Outcome::Kind purge(const MoveStep& step) {
-    if (own_.role != Role::kPurging) return kFailed;
+    if (ownership_.role != Role::kPurging) return kFailed;
     for_each_row(step, [this](const MovedRow& row) {
       rows_.erase(row.key);
       ++state_.purged_rows;
     });
-    if (step.kind == Kind::kPurged) own_.role = Role::kIdle;
+    if (step.kind == Kind::kPurged) ownership_.role = Role::kIdle;
     return kDone;
   }
 
@@ -266,7 +272,7 @@ class MoveSteps {
   Batch& rows_;
   MachineState& state_;
   GuardWriter& guard_;
-  Ownership own_;
+  Ownership ownership_;
   std::string record_;
 };
 

@@ -67,19 +67,19 @@ using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 }
 
 // The offset of the database number in the row key of a page.
-inline constexpr std::size_t kPageNumberAt = 3;
+inline constexpr std::size_t kPageDatabaseOffset = 3;
 
-[[nodiscard]] inline bool is_of_collection(std::string_view row) {
+[[nodiscard]] inline bool is_collection_row(std::string_view row) {
   return row.size() >= collections::kCollectionKeyBytes &&
          (row[0] == collections::kPagePrefix || row[0] == collections::kGarbagePrefix);
 }
 
-[[nodiscard]] inline std::uint32_t number_of_page(std::string_view row) {
-  return static_cast<std::uint32_t>(read_big_endian(row.substr(kPageNumberAt, 4)));
+[[nodiscard]] inline std::uint32_t database_number_of_page(std::string_view row) {
+  return static_cast<std::uint32_t>(read_big_endian(row.substr(kPageDatabaseOffset, 4)));
 }
 
 // Appends the row key prefixes of the value's pages to `prefixes`.
-inline void add_collections(const StoredValue& value, std::deque<std::string>& prefixes) {
+inline void add_page_prefixes(const StoredValue& value, std::deque<std::string>& prefixes) {
   if (value.type == ValueType::kString) return;
   for (const std::string_view data : {value.data, field_times(value).sorted_set}) {
     if (const auto header = collections::read_header(data))
@@ -101,7 +101,7 @@ class RowScanner {
   [[nodiscard]] Index read_at() const { return read_at_; }
   // Returns the percentage of the slots that have been scanned.
   [[nodiscard]] std::uint32_t percent() const {
-    const std::optional<ValuePlace> place = place_of_row(next_row_);
+    const std::optional<ValueKeyParts> place = parse_value_key(next_row_);
     if (!place) return next_row_.empty() ? 0 : 100;
     const KeyUnits all = slots_.units();
     return static_cast<std::uint32_t>(100 -
@@ -123,9 +123,9 @@ class RowScanner {
     was_flushed_ = databases_ != databases_of(keys_, state);
     if (was_flushed_) return true;
     if (next_row_.empty()) next_row_ = first_row_from(0, 0);
-    left_bytes_ = static_cast<std::int64_t>(size_bytes);
+    remaining_bytes_ = static_cast<std::int64_t>(size_bytes);
     if (has_all_pages()) return read_values(map, rows);
-    while (!has_all_pages() && left_bytes_ > 0) {
+    while (!has_all_pages() && remaining_bytes_ > 0) {
       if (!read_pages(map, rows)) return false;
     }
     return true;
@@ -135,12 +135,12 @@ class RowScanner {
   [[nodiscard]] bool read_garbage(const OrderedMap& map, const MovedRows& pages, MovedRows& rows) {
     std::string last;
     for (const MovedRow& page : pages) {
-      if (!is_of_collection(page.key)) continue;
+      if (!is_collection_row(page.key)) continue;
       const std::string prefix =
           collections::kGarbagePrefix + page.key.substr(1, collections::kCollectionKeyBytes - 1);
       if (std::exchange(last, prefix) == prefix) continue;
       const auto visit = [&](std::string_view row, std::string_view value) {
-        take(row, value, page.database, rows);
+        append_row(row, value, page.database, rows);
         return true;
       };
       if (map.scan(prefix, prefix + std::string(9, '\xff'), visit) != Lookup::kFound) return false;
@@ -151,9 +151,10 @@ class RowScanner {
  private:
   static constexpr std::int64_t kRowCostBytes = 128;
 
-  void take(std::string_view row, std::string_view value, std::uint32_t database, MovedRows& rows) {
+  void append_row(std::string_view row, std::string_view value, std::uint32_t database,
+                  MovedRows& rows) {
     rows.push_back({std::string(row), std::string(value), database});
-    left_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
+    remaining_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
   // Returns the first row key to scan at or after `slot` and the database `number`. The rows of
   // number 0 come first, sorted by slot. All other rows follow, sorted by slot and then by number.
@@ -170,39 +171,39 @@ class RowScanner {
   [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
     bool ok = true;
     const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
-      if (left_bytes_ <= 0) {
+      if (remaining_bytes_ <= 0) {
         next_row_ = row;
         return false;
       }
-      left_bytes_ -= kRowCostBytes;
-      if (const std::optional<ValuePlace> place = place_of_row(row)) {
+      remaining_bytes_ -= kRowCostBytes;
+      if (const std::optional<ValueKeyParts> place = parse_value_key(row)) {
         const auto slot = static_cast<KeyUnit>(place->position >> 48);
         if (!slots_.has(slot) || !databases_.contains(place->number)) {
           skip_to = first_row_from(slot, place->number);
           return true;
         }
         StoredValue value;
-        ok = decoded_value(record, value) == Lookup::kFound;
-        add_collections(value, collections_);
-        take(row, record, databases_.at(place->number), rows);
+        ok = decode_value_row(record, value) == Lookup::kFound;
+        add_page_prefixes(value, collections_);
+        append_row(row, record, databases_.at(place->number), rows);
       } else if (row[0] != outbox::kPrefix) {
         skip_to = outbox::kPrefix;
       } else if (keys_.has(outbox::unit_of_mark(row))) {
-        take(row, record, 0, rows);
+        append_row(row, record, 0, rows);
       }
       return ok;
     };
-    return map.scan_parts(std::exchange(next_row_, kImportKey), kImportKey, visit) ==
+    return map.scan_with_skips(std::exchange(next_row_, kImportKey), kImportKey, visit) ==
                Lookup::kFound &&
            ok;
   }
   [[nodiscard]] bool read_pages(const OrderedMap& map, MovedRows& rows) {
     const std::string prefix = collections_.front();
-    const auto database = databases_.find(number_of_page(prefix));
+    const auto database = databases_.find(database_number_of_page(prefix));
     if (database == databases_.end()) return false;
     const auto visit = [&](std::string_view row, std::string_view page) {
-      left_bytes_ > 0 ? take(row, page, database->second, rows)
-                      : void(next_page_ = row.substr(prefix.size()));
+      remaining_bytes_ > 0 ? append_row(row, page, database->second, rows)
+                           : void(next_page_ = row.substr(prefix.size()));
       return next_page_.empty();
     };
     const Lookup lookup =
@@ -218,7 +219,7 @@ class RowScanner {
   std::deque<std::string> collections_;  // prefixes of the collections that are still to be read
   std::string next_page_;                // where to continue in the first of `collections_`
   std::set<std::string> renamed_;
-  std::int64_t left_bytes_ = 0;
+  std::int64_t remaining_bytes_ = 0;
   Index read_at_;
   bool was_flushed_ = false;
 };
@@ -242,7 +243,7 @@ class PurgeScanner {
     for (MovedRow& row : found) {
       StoredValue value;
       const bool is_key =
-          place_of_row(row.key) && decoded_value(*row.value, value) == Lookup::kFound;
+          parse_value_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
       if (is_key && due_ms(value) != 0) expiry_key(due_ms(value), row.key, rows.emplace_back().key);
       (is_key ? keys_ : rows).push_back({std::move(row.key)});
     }
@@ -263,13 +264,13 @@ class CodeScanner {
   explicit CodeScanner(bool with_functions) : with_functions_(with_functions) {}
 
   void begin_pass() { has_list_ = false; }
-  [[nodiscard]] bool has_all() const { return has_list_ && left_.empty(); }
+  [[nodiscard]] bool has_all() const { return has_list_ && remaining_rows_.empty(); }
 
   // Appends about `size_bytes` of rows. Returns false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
-    if (!std::exchange(has_list_, true)) list(map);
-    for (; !left_.empty() && size_bytes != 0; left_.pop_front()) {
-      MovedRow& row = left_.front();
+    if (!std::exchange(has_list_, true)) list_rows(map);
+    for (; !remaining_rows_.empty() && size_bytes != 0; remaining_rows_.pop_front()) {
+      MovedRow& row = remaining_rows_.front();
       if (sent_.contains({row.key, row.database})) continue;
       row.value = get(map, row.key);
       const bool is_list = row.key.size() == 1;
@@ -289,24 +290,24 @@ class CodeScanner {
     return lookup == Lookup::kFound ? std::optional(std::move(value)) : std::nullopt;
   }
 
-  void list(const OrderedMap& map) {
+  void list_rows(const OrderedMap& map) {
     constexpr std::size_t kSha1Bytes = 20;
-    left_.clear();
+    remaining_rows_.clear();
     for (const std::uint32_t source : {0U, 1U}) {
       const std::string all = get(map, {kScriptPrefix, static_cast<char>(source)}).value_or("");
       for (std::size_t at = 0; at < all.size(); at += kSha1Bytes)
-        left_.push_back({kScriptPrefix + all.substr(at, kSha1Bytes), {}, source});
+        remaining_rows_.push_back({kScriptPrefix + all.substr(at, kSha1Bytes), {}, source});
     }
     if (!with_functions_) return;
     std::vector<FunctionLibrary> libraries;
     ok_ = ok_ && read_libraries(map, libraries) != Lookup::kFailed;
     for (const FunctionLibrary& library : libraries)
-      left_.push_back({kFunctionPrefix + library.sha1});
-    left_.push_back({{kFunctionPrefix}});
+      remaining_rows_.push_back({kFunctionPrefix + library.sha1});
+    remaining_rows_.push_back({{kFunctionPrefix}});
   }
 
   const bool with_functions_;
-  MovedRows left_;  // rows that this pass has yet to read; their values are not set
+  MovedRows remaining_rows_;  // rows that this pass has yet to read; their values are not set
   std::set<std::pair<std::string, std::uint32_t>> sent_;
   bool has_list_ = false;
   bool ok_ = true;
@@ -321,7 +322,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   struct Changes {
     // The changed rows by row key. In this order, pages precede the rows that mark them as garbage.
     std::map<std::string, MovedRow> rows;
-    std::deque<std::string> renamed;       // row key prefixes of the pages of renamed collections
+    std::deque<std::string> renamed;  // row key prefixes of the pages of renamed collections
   };
 
   // ---- The event loop
@@ -365,9 +366,9 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return batch_->get(key, value);
   }
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return batch_->scan_parts(from, to, visit);
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const VisitOrSkip& visit) const override {
+    return batch_->scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     if (const auto database = database_of(key))
@@ -389,7 +390,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     is_key_moving_ = keys_.has(unit_of(database, slot_of(key)));
   }
   void on_rename(const StoredValue& value) override {
-    if (is_key_moving_) add_collections(value, renamed_);
+    if (is_key_moving_) add_page_prefixes(value, renamed_);
   }
 
  private:
@@ -412,9 +413,9 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   [[nodiscard]] std::optional<std::uint32_t> database_of(std::string_view row) const {
     if (row[0] == outbox::kPrefix)
       return keys_.has(outbox::unit_of_mark(row)) ? std::optional(0U) : std::nullopt;
-    const std::optional<ValuePlace> place = place_of_row(row);
-    if (!is_key_moving_ || (!place && !is_of_collection(row))) return std::nullopt;
-    const auto found = databases_.find(place ? place->number : number_of_page(row));
+    const std::optional<ValueKeyParts> place = parse_value_key(row);
+    if (!is_key_moving_ || (!place && !is_collection_row(row))) return std::nullopt;
+    const auto found = databases_.find(place ? place->number : database_number_of_page(row));
     return found == databases_.end() ? std::nullopt : std::optional(found->second);
   }
 

@@ -6,8 +6,8 @@
 // another.
 //
 //   1. add()                   applies the whole log of a shard, in memory
-//   2. settle_transactions()   commits what any shard knows as committed, and aborts the rest
-//   3. settle_keys()           gives each slot and database to the shard with its newest complete copy
+//   2. resolve_transactions()   commits what any shard knows as committed, and aborts the rest
+//   3. assign_keys()           gives each slot and database to the shard with its newest complete copy
 //
 // Threads: one owner; it blocks on the disk.
 #ifndef SESHAT_KV_SHARDS_RECOVERED_SHARDS_HPP
@@ -49,10 +49,10 @@ class RecoveredShards {
   RecoveredShards(ShardMap& map, RecoveryPlan& plan) : map_(map), plan_(plan) {}
 
   [[nodiscard]] Result<void> add(GroupId id, const Survivor::Group& group);
-  [[nodiscard]] Result<void> settle_transactions();
+  [[nodiscard]] Result<void> resolve_transactions();
   // Gives each slot and database to the shard with its newest complete copy. Then the map's epoch
   // is above every epoch that a shard knows, and RecoveryPlan::restarts is set.
-  [[nodiscard]] Result<void> settle_keys();
+  [[nodiscard]] Result<void> assign_keys();
 
  private:
   using Role = Ownership::Role;
@@ -77,7 +77,7 @@ class RecoveredShards {
     std::uint64_t log_begins_ms = 0;  // entries before this time are gone; 0: the log is complete
     KeyUnits stored;                  // slots and databases of which the shard has rows
     KeyUnits served;                  // slots and databases that it serves at the end of its log
-    KeyUnits won;                     // slots and databases that it gets in the new cluster
+    KeyUnits assigned;                // slots and databases that it gets in the new cluster
   };
 
   struct Transaction {
@@ -85,19 +85,18 @@ class RecoveredShards {
     std::uint64_t time_ms = 0;
     std::set<GroupId> shards;  // the shards that take part in the transaction
     // The shards whose part of the transaction has survived, each with its first key if it writes.
-    std::map<GroupId, std::vector<std::string>>
-        parts;
+    std::map<GroupId, std::vector<std::string>> parts;
     std::set<GroupId> finished;
   };
 
   [[nodiscard]] static Error unreadable() { return Error{"the keys of a shard can't be read"}; }
 
-  void note_step(GroupId id, const Operation& operation);
-  void note_torn(const Transaction& transaction);
+  void record_commit_step(GroupId id, const Operation& operation);
+  void record_if_partly_lost(const Transaction& transaction);
   [[nodiscard]] Result<void> find_keys(GroupId id, Shard& shard);
   [[nodiscard]] Shard* newest_copy(KeyUnit unit);
-  [[nodiscard]] bool is_empty_in(GroupId owner, KeyUnit unit) const;
-  [[nodiscard]] Result<void> rewrite(GroupId id, Shard& shard, const KeyUnits& lost);
+  [[nodiscard]] bool was_received_empty(GroupId owner, KeyUnit unit) const;
+  [[nodiscard]] Result<void> rewrite_ownership(GroupId id, Shard& shard, const KeyUnits& lost);
   [[nodiscard]] static Result<void> count_keys(Shard& shard);
 
   ShardMap& map_;
@@ -122,7 +121,7 @@ inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& grou
     const Result<Operation> operation = codec::decode_operation(detail::payload(entry));
     if (!operation) return operation.error();
     shard.log_begins_ms = std::min(shard.log_begins_ms, operation->time_ms);
-    note_step(id, *operation);
+    record_commit_step(id, *operation);
   }
   return shard.apply(group.log.entries);
 }
@@ -131,7 +130,7 @@ inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& grou
 
 // Records what a log entry of the shard `id` reveals about a transaction. The home shard deletes a
 // decision when all shards have finished, so only the logs may still show it.
-inline void RecoveredShards::note_step(GroupId id, const Operation& operation) {
+inline void RecoveredShards::record_commit_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = commit_step_of(operation);
   if (!step) return;
   for (const TransactionId forgotten : step->forgotten)
@@ -154,7 +153,7 @@ inline void RecoveredShards::note_step(GroupId id, const Operation& operation) {
   }
 }
 
-inline Result<void> RecoveredShards::settle_transactions() {
+inline Result<void> RecoveredShards::resolve_transactions() {
   for (auto& [id, shard] : shards_) {
     for (const auto& decided : shard.machine.guard().current()->committed)
       transactions_[decided->step.id].is_committed = true;
@@ -180,21 +179,21 @@ inline Result<void> RecoveredShards::settle_transactions() {
       add({.kind = CommitStep::Kind::kForget, .forgotten = {decided->step.id}});
     if (Result<void> done = shard.apply(entries); !done) return done;
   }
-  for (const auto& [id, transaction] : transactions_) note_torn(transaction);
+  for (const auto& [id, transaction] : transactions_) record_if_partly_lost(transaction);
   return {};
 }
 
-inline void RecoveredShards::note_torn(const Transaction& transaction) {
+inline void RecoveredShards::record_if_partly_lost(const Transaction& transaction) {
   if (!transaction.is_committed) return;
   RecoveryLosses::TornCommand torn;
   for (const GroupId id : transaction.shards) {
     if (const auto part = transaction.parts.find(id); part != transaction.parts.end()) {
       torn.keys.insert(torn.keys.end(), part->second.begin(), part->second.end());
     } else if (!shards_.contains(id) || transaction.time_ms >= shards_.at(id).log_begins_ms) {
-      torn.lacking.push_back(id);
+      torn.lost_shards.push_back(id);
     }
   }
-  if (!torn.lacking.empty() && !torn.keys.empty()) plan_.losses.torn.push_back(std::move(torn));
+  if (!torn.lost_shards.empty() && !torn.keys.empty()) plan_.losses.torn.push_back(std::move(torn));
 }
 
 // ---- Keys ---------------------------------------------------------------------------------------
@@ -203,7 +202,7 @@ inline void RecoveredShards::note_torn(const Transaction& transaction) {
 // version 1.1 a shard did not record which keys it had received.
 inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
-    const std::optional<ValuePlace> place = place_of_row(row);
+    const std::optional<ValueKeyParts> place = parse_value_key(row);
     if (!place) return true;
     const std::uint64_t slot = place->position >> 48;
     if (const auto database = shard.state.databases.database_of(place->number))
@@ -212,22 +211,22 @@ inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
         place->number == 0 ? row_at(0, (slot + 1) << 48) : row_at(place->number + 1, slot << 48);
     return true;
   };
-  if (shard.rows.scan_parts(std::string(1, kValuePrefix), std::string(1, kNumberedValuePrefix + 1),
-                            visit) != Lookup::kFound)
+  if (shard.rows.scan_with_skips(std::string(1, kValuePrefix),
+                                 std::string(1, kNumberedValuePrefix + 1), visit) != Lookup::kFound)
     return unreadable();
   const Ownership& own = shard.own;
-  KeyUnits had = shard.stored | own.keys.units() | own.received.value_or(KeySet{}).units();
-  const RoutingTable founded(founding_map(founding_shards(routing_.map())));
+  KeyUnits ever_owned = shard.stored | own.keys.units() | own.received.value_or(KeySet{}).units();
+  const RoutingTable initial_routing(founding_map(founding_shards(routing_.map())));
   for (KeyUnit unit = 0; unit < kUnitCount; ++unit) {
-    if (founded.shard_of(unit) == id && unit != kSlotCount) had.set(unit);
+    if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned.set(unit);
   }
-  shard.served = had & ~own.absent.units();
-  const bool is_being_told = map_.move && map_.move->number == own.move && own.is_closed;
+  shard.served = ever_owned & ~own.absent.units();
+  const bool awaits_move_decision = map_.move && map_.move->number == own.move && own.is_closed;
   const GroupInfo& info = *routing_.find(id);
   const bool differs = own.changed_in < info.changed_in ||
                        (own.absent.units() & info.keys().units()).any() ||
                        (shard.served & shard.stored & ~info.keys().units()).any();
-  if (differs && !is_being_told) plan_.behind_map.push_back(id);
+  if (differs && !awaits_move_decision) plan_.lagging_shards.push_back(id);
   return {};
 }
 
@@ -253,7 +252,7 @@ inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
 
 // Returns whether `owner` has received the slot or database `unit` while it had no keys. Before
 // version 1.1, such a move left no trace in the shard.
-inline bool RecoveredShards::is_empty_in(GroupId owner, KeyUnit unit) const {
+inline bool RecoveredShards::was_received_empty(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& own = shards_.at(owner).own;
   if (own.absent.has(unit) || own.move == 0 || own.changed_in < routing_.find(owner)->changed_in)
@@ -263,7 +262,7 @@ inline bool RecoveredShards::is_empty_in(GroupId owner, KeyUnit unit) const {
   });
 }
 
-inline Result<void> RecoveredShards::settle_keys() {
+inline Result<void> RecoveredShards::assign_keys() {
   for (auto& [id, shard] : shards_) {
     if (Result<void> found = find_keys(id, shard); !found) return found;
     map_.epoch = std::max(
@@ -273,19 +272,19 @@ inline Result<void> RecoveredShards::settle_keys() {
   for (const GroupInfo& owner : routing_.map().shards) {
     owner.keys().for_each([&](KeyUnit unit) {
       Shard* shard = newest_copy(unit);
-      if (shard == nullptr && is_empty_in(owner.id, unit)) shard = &shards_.at(owner.id);
-      (shard != nullptr ? shard->won : lost).set(unit);
+      if (shard == nullptr && was_received_empty(owner.id, unit)) shard = &shards_.at(owner.id);
+      (shard != nullptr ? shard->assigned : lost).set(unit);
     });
     if (!shards_.contains(owner.id) && (lost & owner.keys().units()).any())
       plan_.losses.missing_shards.push_back(owner.id);
   }
   plan_.losses.keys = KeySet::of(lost);
   std::ranges::max_element(shards_, {}, [](const auto& each) {
-    return each.second.won.count();
-  })->second.won |= lost;
+    return each.second.assigned.count();
+  })->second.assigned |= lost;
   for (const auto& [id, shard] : shards_) {
     if (routing_.find(id)->is_abandoned)
-      plan_.losses.outdated = plan_.losses.outdated + KeySet::of(shard.won & ~lost);
+      plan_.losses.outdated = plan_.losses.outdated + KeySet::of(shard.assigned & ~lost);
   }
   const bool has_moves =
       map_.plan || lost.any() ||
@@ -295,7 +294,7 @@ inline Result<void> RecoveredShards::settle_keys() {
     map_.layout = map_.rules_since = map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
-    if (Result<void> done = has_moves ? rewrite(id, shard, lost) : Result<void>(); !done)
+    if (Result<void> done = has_moves ? rewrite_ownership(id, shard, lost) : Result<void>(); !done)
       return done;
     plan_.restarts[id] = {shard.state, shard.rows.take_changes()};
   }
@@ -305,28 +304,29 @@ inline Result<void> RecoveredShards::settle_keys() {
 // Rewrites the shard's ownership, key counts and map entry for the keys that it gets. Only the
 // leftover rows of lost slots are deleted now; the running node later purges slots that another
 // shard gets.
-inline Result<void> RecoveredShards::rewrite(GroupId id, Shard& shard, const KeyUnits& lost) {
-  const KeySet remains{KeySet::of(shard.stored & shard.won & lost).slots};
+inline Result<void> RecoveredShards::rewrite_ownership(GroupId id, Shard& shard,
+                                                       const KeyUnits& lost) {
+  const KeySet remains{KeySet::of(shard.stored & shard.assigned & lost).slots};
   for (PurgeScanner scanner(remains); !remains.empty() && !scanner.has_all();) {
     MovedRows rows;
     if (!scanner.read(shard.rows, 1 << 20, rows)) return unreadable();
     for (const MovedRow& row : rows) shard.rows.erase(row.key);
   }
   MachineState& state = shard.state;
-  for (const std::uint32_t database : KeySet::of(shard.stored & (~shard.won | lost)).databases)
+  for (const std::uint32_t database : KeySet::of(shard.stored & (~shard.assigned | lost)).databases)
     state.databases[database].number = state.next_database_number++;
-  if ((shard.stored & (shard.served ^ shard.won)).any()) {
+  if ((shard.stored & (shard.served ^ shard.assigned)).any()) {
     if (Result<void> counted = count_keys(shard); !counted) return counted;
   }
   Ownership own;
-  own.absent = KeySet::of((shard.own.absent.units() | shard.served) & ~shard.won);
+  own.absent = KeySet::of((shard.own.absent.units() | shard.served) & ~shard.assigned);
   own.move = own.changed_in = own.rules_since = map_.epoch;
   own.id_tag = id.value;
-  own.keys.slots = KeySet::of(shard.stored & ~shard.won).slots;
+  own.keys.slots = KeySet::of(shard.stored & ~shard.assigned).slots;
   if (!own.keys.empty()) own.role = Role::kPurging;
-  if (state.cluster_version >= ClusterVersion::k1_1) own.received = KeySet::of(shard.won);
+  if (state.cluster_version >= ClusterVersion::k1_1) own.received = KeySet::of(shard.assigned);
   shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(own));
-  move_plans::set_keys(map_, id, KeySet::of(shard.won), map_.epoch);
+  move_plans::set_keys(map_, id, KeySet::of(shard.assigned), map_.epoch);
   return {};
 }
 
@@ -336,11 +336,11 @@ inline Result<void> RecoveredShards::count_keys(Shard& shard) {
   state.databases.for_each([&](std::uint32_t database, const DatabaseState&) { counts[database]; });
   bool ok = true;
   const auto visit = [&](std::string_view row, std::string_view record) {
-    const std::optional<ValuePlace> place = place_of_row(row);
+    const std::optional<ValueKeyParts> place = parse_value_key(row);
     StoredValue value;
-    ok = place && decoded_value(record, value) == Lookup::kFound;
+    ok = place && decode_value_row(record, value) == Lookup::kFound;
     const auto database = ok ? state.databases.database_of(place->number) : std::nullopt;
-    if (!database || !shard.won[unit_of(*database, slot_of(place->key))]) return ok;
+    if (!database || !shard.assigned[unit_of(*database, slot_of(place->key))]) return ok;
     ++counts[*database].keys;
     if (value.expires_at_ms) ++counts[*database].expiring;
     return true;

@@ -32,8 +32,8 @@ class SplitCommand {
       : merge_(command.merge) {
     const auto add = [&](std::string_view key, Args words) {
       const GroupId shard = shard_of_key_.emplace_back(routing.shard_of(0, slot_of(key)));
-      Words& own = parts_.try_emplace(shard, 1, std::string(args[0])).first->second;
-      own.insert(own.end(), words.begin(), words.end());
+      Words& part = parts_.try_emplace(shard, 1, std::string(args[0])).first->second;
+      part.insert(part.end(), words.begin(), words.end());
     };
     const auto step = static_cast<std::size_t>(command.keys.step);
     if (!key_scope::is_divisible(command)) {
@@ -53,12 +53,12 @@ class SplitCommand {
   }
 
   // Returns whether the command is about all keys or all scripts, so that shards get copies of it.
-  [[nodiscard]] static bool is_copied(const Command& command) {
+  [[nodiscard]] static bool is_broadcast_command(const Command& command) {
     return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
   }
   // Returns whether the reply says that a shard lacks a function library. That is no failure:
   // FUNCTION DELETE succeeds if any shard has the library.
-  [[nodiscard]] static bool says_not_found(std::string_view reply) {
+  [[nodiscard]] static bool is_library_not_found(std::string_view reply) {
     return reply == "-ERR Library not found\r\n";
   }
 
@@ -67,7 +67,7 @@ class SplitCommand {
 
   // Returns whether this reply of one part makes the whole command fail.
   [[nodiscard]] static bool is_failure(std::string_view reply) {
-    return reply.starts_with('-') && !says_not_found(reply);
+    return reply.starts_with('-') && !is_library_not_found(reply);
   }
 
   // Merges the shards' replies into the reply of the whole command. `replies` may be empty only for

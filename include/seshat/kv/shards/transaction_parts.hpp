@@ -55,8 +55,8 @@ class TransactionParts {
 
   // Returns the outcome for the client when a shard has refused its part: a watched key has
   // changed, a key of MSETNX exists, or an import is running.
-  [[nodiscard]] Outcome not_executed(const Outcome& of_part) const {
-    if (std::holds_alternative<Outcome::Importing>(of_part.detail)) {
+  [[nodiscard]] Outcome aborted_outcome(const Outcome& part_outcome) const {
+    if (std::holds_alternative<Outcome::Importing>(part_outcome.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
       for (std::size_t i = 0; i < commands_.size(); ++i) refusal.reply += kImportingReply;
       return refusal;
@@ -65,14 +65,14 @@ class TransactionParts {
   }
   // Returns the merged replies of all commands. Every part must have its replies.
   [[nodiscard]] Outcome merged() const {
-    std::map<GroupId, std::string_view> left;
-    for (const auto& [shard, part] : parts_) left[shard] = part.replies;
+    std::map<GroupId, std::string_view> unread;
+    for (const auto& [shard, part] : parts_) unread[shard] = part.replies;
     Outcome outcome{Outcome::Kind::kReply};
     resp::Writer out(outcome.reply, resp::Protocol::kResp3);
     for (const SplitCommand& command : commands_) {
       SplitCommand::Replies replies;
       for (const auto& [shard, words] : command.parts())
-        replies[shard] = take_first_reply(left[shard]);
+        replies[shard] = take_first_reply(unread[shard]);
       command.merge(std::move(replies), out);
     }
     if (needs_absent_keys_ && outcome.reply.starts_with('+')) return {Outcome::Kind::kInteger, 1};
@@ -82,7 +82,7 @@ class TransactionParts {
  private:
   void add(Args args, const RoutingTable& routing) {
     const Command& command = *kv::find(args);
-    is_broadcast_ = SplitCommand::is_copied(command);
+    is_broadcast_ = SplitCommand::is_broadcast_command(command);
     commands_.push_back(is_broadcast_ ? SplitCommand(command, args, routing.data_groups())
                                       : SplitCommand(command, args, routing));
     for (auto& [shard, words] : commands_.back().parts()) {

@@ -33,7 +33,7 @@ namespace seshat::versioned_read {
     StoredValue value;
     Lookup lookup = read_value(call.map, call.number, slot_of(key), key, scratch, value);
     add(value.mod_index.value);
-    if (lookup == Lookup::kFound && may_expire(value)) lookup = at_times(value, call.times());
+    if (lookup == Lookup::kFound && may_expire(value)) lookup = check_expiry(value, call.times());
     if (lookup == Lookup::kFound) continue;
     if (lookup == Lookup::kAbsent && !state)
       lookup = read_data_state(call.map, scratch.record, state.emplace());

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/acl.hpp - ACL: users, and what they may do.
 //
-//   ACL SETUSER, DELUSER ──> change_of_users(): no passwords ──> Executor ──> log entry
+//   ACL SETUSER, DELUSER ──> prepare_user_change(): no passwords ──> Executor ──> log entry
 //   all others           ──> answered from the Users of this node
 //
 // Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
@@ -44,8 +44,8 @@ inline void change_users(const LocalCall& call) {
 //
 // The rules are tried on the user as this node knows it, so that a wrong one gets the error of
 // Redis. They are checked again when the entry is applied, because other changes may come first.
-inline std::string change_of_users(Args args, const Users& users, CommandTable commands,
-                                   std::vector<std::string>& arguments) {
+inline std::string prepare_user_change(Args args, const Users& users, CommandTable commands,
+                                       std::vector<std::string>& arguments) {
   const Args names = args.subspan(2);
   const bool is_set = equals_ignoring_case(args[1], "setuser");
   if (is_set && acl::has_spaces(names[0])) {
@@ -55,7 +55,7 @@ inline std::string change_of_users(Args args, const Users& users, CommandTable c
     return "ERR The 'default' user cannot be removed";
   }
   for (const std::string_view name : is_set ? names.first(1) : names) {
-    if (!users.is_own(name)) continue;
+    if (!users.is_from_acl_file(name)) continue;
     return "ERR the user '" + std::string(name) +
            "' is defined in client.acl_file of this node: change the file, and send ACL LOAD";
   }
@@ -74,11 +74,11 @@ inline std::string change_of_users(Args args, const Users& users, CommandTable c
   const Account* account = users.find(names[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
   const std::vector<std::string_view> given(rules->begin(), rules->end());
-  if (const auto error = acl::change_user(user, given, known_names(commands))) {
+  if (const auto error = acl::change_user(user, given, acl_name_check(commands))) {
     return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->why);
   }
   arguments.emplace_back(names[0]);
-  for (const std::string& rule : *rules) arguments.push_back(acl::without_password(rule));
+  for (const std::string& rule : *rules) arguments.push_back(acl::with_hashed_password(rule));
   return {};
 }
 
@@ -245,28 +245,28 @@ inline void cat(const LocalCall& call) {
 inline void dry_run(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
-  const Args asked = args.subspan(3);
+  const Args request = args.subspan(3);
   const Account* account = call.server.access.users.find(args[2]);
   if (account == nullptr) {
     return reply.error("ERR User " + shown(args[2]) + " not found");
   }
-  const Command* command = named_by(find_command(all_commands(), asked[0]), asked);
+  const Command* command = resolve_subcommand(find_command(all_commands(), request[0]), request);
   if (command == nullptr) {
-    return reply.error("ERR Command " + shown(asked[0]) + " not found");
+    return reply.error("ERR Command " + shown(request[0]) + " not found");
   }
-  if (!arity_fits(*command, asked.size())) return reply.error(wrong_arity_text(command->name));
+  if (!arity_fits(*command, request.size())) return reply.error(wrong_arity_text(command->name));
   const Verdict verdict =
-      account->permissions ? account->permissions->check(*command, asked) : Verdict{};
-  const std::string begin = "User " + std::string(args[2]) + " has no permissions to ";
+      account->permissions ? account->permissions->check(*command, request) : Verdict{};
+  const std::string prefix = "User " + std::string(args[2]) + " has no permissions to ";
   switch (verdict.denial) {
     case Denial::kNothing:
       return reply.simple_string("OK");
     case Denial::kCommand:
-      return reply.bulk(begin + "run the '" + std::string(command->name) + "' command");
+      return reply.bulk(prefix + "run the '" + std::string(command->name) + "' command");
     case Denial::kKey:
-      return reply.bulk(begin + "access the '" + std::string(asked[verdict.argument]) + "' key");
+      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument]) + "' key");
     case Denial::kChannel:
-      return reply.bulk(begin + "access the '" + std::string(asked[verdict.argument]) +
+      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument]) +
                         "' channel");
   }
 }
@@ -292,7 +292,7 @@ inline void log_denial(ServerControl& server, const Session& session, const Verd
 // that started the script, because only the replicas that ran it know which call was denied.
 inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
                               std::string_view error) {
-  const Denial denial = script_commands::denial_in(error);
+  const Denial denial = script_commands::denial_from_error(error);
   if (denial == Denial::kNothing) return;
   connection_commands::log_denial(server, session, reason_of(denial), command.name, session.user,
                                   "lua");
@@ -312,49 +312,49 @@ inline std::string no_permission_text(const Session& session, const Verdict& ver
 
 // clang-format off
 inline constexpr auto kAclCommands = std::to_array<Command>({
-    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kAnytime, .group = "server",
+    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kAnyStateFlags, .group = "server",
      .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
      .arguments = "[categoryname]"},
     {.name = "acl|deluser", .local = &change_users, .arity = -3,
-     .flags = kNoScript | kOperator | kNoMulti, .group = "server", .since = "6.0.0",
+     .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
      .summary = "Removes users from the cluster, and closes their connections",
      .arguments = "username ...", .kind = CommandKind::kChangeUsers},
-    {.name = "acl|dryrun", .local = &dry_run, .arity = -4, .flags = kNoScript | kOperator,
+    {.name = "acl|dryrun", .local = &dry_run, .arity = -4, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Tells whether a user may run a command, without running it",
      .arguments = "username command [arg ...]"},
-    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kAnytime, .group = "server",
+    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kAnyStateFlags, .group = "server",
      .since = "6.0.0", .complexity = "O(1)", .summary = "Makes a random password",
      .arguments = "[bits=integer]"},
-    {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kOperator,
+    {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules of the user", .summary = "Describes a user",
      .arguments = "username"},
-    {.name = "acl|list", .local = &list_rules, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "acl|list", .local = &list_rules, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
      .summary = "Lists the users with their rules, as in client.acl_file"},
-    {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users in the file",
      .summary = "Reads client.acl_file of this node again"},
-    {.name = "acl|log", .local = &log, .arity = -2, .flags = kNoScript | kOperator,
+    {.name = "acl|log", .local = &log, .arity = -2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of entries",
      .summary = "Lists what clients of this node were refused",
      .arguments = "[operation: count | RESET]"},
-    {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Has no effect, because every change of a user is stored at once"},
     {.name = "acl|setuser", .local = &change_users, .arity = -3,
-     .flags = kNoScript | kOperator | kNoMulti, .group = "server", .since = "6.0.0",
+     .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules",
      .summary = "Creates or changes a user of the cluster", .arguments = "username [rule ...]",
      .kind = CommandKind::kChangeUsers},
-    {.name = "acl|users", .local = &list_names, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "acl|users", .local = &list_names, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
      .summary = "Lists the names of the users"},
-    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kAnytime, .group = "server",
+    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kAnyStateFlags, .group = "server",
      .since = "6.0.0", .complexity = "O(1)", .summary = "Returns the user of this connection"},
 });
 inline constexpr auto kTable = std::to_array<Command>({

@@ -51,14 +51,14 @@ inline std::string_view state_name(MemberState state) {
 
 namespace detail {
 
-inline void number_if(resp::Writer& reply, std::string_view name,
-                      std::optional<std::uint64_t> value) {
+inline void write_optional_number(resp::Writer& reply, std::string_view name,
+                                  std::optional<std::uint64_t> value) {
   if (value) return reply.field(name, *value);
   reply.bulk(name);
   reply.null();
 }
 
-inline void truth(resp::Writer& reply, std::string_view name, bool value) {
+inline void write_boolean(resp::Writer& reply, std::string_view name, bool value) {
   reply.bulk(name);
   reply.boolean(value);
 }
@@ -83,12 +83,12 @@ inline void members(const LocalCall& call) {
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
     reply.field("max-operation-version", member.info.capabilities);  // the name used in 1.0
-    detail::truth(reply, "connected", member.connected);
-    detail::truth(reply, "self", member.is_self);
+    detail::write_boolean(reply, "connected", member.connected);
+    detail::write_boolean(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
     reply.field("max-cluster-version",
                 version_text(cluster_version_of_record(member.info.max_record_version)));
-    detail::truth(reply, "lua", (member.info.capabilities & kCanRunScripts) != 0);
+    detail::write_boolean(reply, "lua", (member.info.capabilities & kCanRunScripts) != 0);
   }
 }
 
@@ -101,7 +101,7 @@ struct StatusRow {
   std::optional<GroupStatus> status = {};  // nullopt if the member has not reported this group
   // How far the applied index is behind the leader's commit index.
   std::optional<std::uint64_t> lag = {};
-  std::string_view role = "unknown";       // stays "unknown" while the node is disconnected
+  std::string_view role = "unknown";  // stays "unknown" while the node is disconnected
   std::string_view state = "unknown";
 };
 
@@ -109,9 +109,9 @@ namespace detail {
 
 // Returns the commit index of the group's leader. Without a leader, returns the highest commit
 // index that any member has reported.
-inline Index commit_of(const ClusterStatus& cluster, GroupId group) {
+inline Index commit_index_of(const ClusterStatus& cluster, GroupId group) {
   Index commit;
-  Index of_leader;
+  Index leader_commit;
   Term term_of_leader;
   for (const MemberStatus& member : cluster.members) {
     if (!member.status) continue;
@@ -121,18 +121,18 @@ inline Index commit_of(const ClusterStatus& cluster, GroupId group) {
       if (!member.connected || status.role != raft::Role::kLeader) continue;
       if (status.term < term_of_leader) continue;
       term_of_leader = status.term;
-      of_leader = status.commit_index;
+      leader_commit = status.commit_index;
     }
   }
-  return term_of_leader == Term{} ? commit : of_leader;
+  return term_of_leader == Term{} ? commit : leader_commit;
 }
 
 // Returns the role that STATUS shows. The role of a disconnected node is "unknown", because its
 // last report may be out of date.
 inline std::string_view role_of(const MemberStatus& member, const GroupStatus& status) {
   if (!member.connected) return "unknown";
-  const bool learns = member.info.state == MemberState::kJoining;
-  if (learns && status.role == raft::Role::kFollower) return "learner";
+  const bool is_joining = member.info.state == MemberState::kJoining;
+  if (is_joining && status.role == raft::Role::kFollower) return "learner";
   return raft::role_name(status.role);
 }
 
@@ -161,7 +161,7 @@ inline std::string_view kind_text(const RoutingTable& routing, GroupId id) {
 inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
-  const auto known = [&](auto value_of) {
+  const auto status_field = [&](auto value_of) {
     return status ? std::optional<std::uint64_t>(value_of(*status)) : std::nullopt;
   };
   reply.map(16);
@@ -170,21 +170,27 @@ inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::W
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
   reply.field("group", row.group.value);
   reply.field("role", row.role);
-  number_if(reply, "term", known([](const GroupStatus& s) { return s.term.value; }));
-  number_if(reply, "leader", known([](const GroupStatus& s) { return s.leader.value; }));
-  number_if(reply, "commit", known([](const GroupStatus& s) { return s.commit_index.value; }));
-  number_if(reply, "applied", known([](const GroupStatus& s) { return s.applied_index.value; }));
-  number_if(reply, "lag", row.lag);
-  number_if(reply, "log-entries", known([](const GroupStatus& s) {
-              return s.last_index < s.first_index ? 0
-                                                  : s.last_index.value - s.first_index.value + 1;
-            }));
-  number_if(reply, "log-bytes", known([](const GroupStatus& s) { return s.log_size_bytes; }));
-  number_if(reply, "snapshot", known([](const GroupStatus& s) { return s.snapshot_index.value; }));
+  write_optional_number(reply, "term",
+                        status_field([](const GroupStatus& s) { return s.term.value; }));
+  write_optional_number(reply, "leader",
+                        status_field([](const GroupStatus& s) { return s.leader.value; }));
+  write_optional_number(reply, "commit",
+                        status_field([](const GroupStatus& s) { return s.commit_index.value; }));
+  write_optional_number(reply, "applied",
+                        status_field([](const GroupStatus& s) { return s.applied_index.value; }));
+  write_optional_number(reply, "lag", row.lag);
+  write_optional_number(
+      reply, "log-entries", status_field([](const GroupStatus& s) {
+        return s.last_index < s.first_index ? 0 : s.last_index.value - s.first_index.value + 1;
+      }));
+  write_optional_number(reply, "log-bytes",
+                        status_field([](const GroupStatus& s) { return s.log_size_bytes; }));
+  write_optional_number(reply, "snapshot",
+                        status_field([](const GroupStatus& s) { return s.snapshot_index.value; }));
   reply.field("state", row.state);
   reply.field("version", member.status ? member.status->version : "");
-  number_if(reply, "heard-ms-ago",
-            member.status ? std::optional(member.heard_ms_ago) : std::nullopt);
+  write_optional_number(reply, "heard-ms-ago",
+                        member.status ? std::optional(member.status_age_ms) : std::nullopt);
   reply.field("kind", kind_text(routing, row.group));
 }
 
@@ -199,7 +205,7 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   }
   // If no node has reported yet, every member is still shown.
   if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
-  for (auto& [group, commit] : commits) commit = detail::commit_of(cluster, group);
+  for (auto& [group, commit] : commits) commit = detail::commit_index_of(cluster, group);
   std::vector<StatusRow> rows;
   for (const MemberStatus& member : cluster.members) {
     if (member.info.state == MemberState::kRemoved) continue;
@@ -227,7 +233,7 @@ inline void status(const LocalCall& call) {
 // this node's replica, or else from the leader. They are null if there is neither.
 inline void shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const auto known = [](NodeId node) {
+  const auto id_if_known = [](NodeId node) {
     return node == NodeId{} ? std::nullopt : std::optional(node.value);
   };
   resp::Writer reply = call.reply();
@@ -237,10 +243,10 @@ inline void shards(const LocalCall& call) {
     reply.map(12);
     reply.field("shard", shard.id.value);
     const bool has_slots = !shard.slots.empty();
-    detail::number_if(reply, "first-slot",
-                      has_slots ? std::optional(shard.slots.front().first) : std::nullopt);
-    detail::number_if(reply, "last-slot",
-                      has_slots ? std::optional(shard.slots.back().last) : std::nullopt);
+    detail::write_optional_number(
+        reply, "first-slot", has_slots ? std::optional(shard.slots.front().first) : std::nullopt);
+    detail::write_optional_number(
+        reply, "last-slot", has_slots ? std::optional(shard.slots.back().last) : std::nullopt);
     std::vector<std::uint32_t> databases;
     for (std::uint32_t i = 1; i < call.session.databases; ++i) {
       if (call.server.routing().shard_of(i, 0) == shard.id) databases.push_back(i);
@@ -248,8 +254,9 @@ inline void shards(const LocalCall& call) {
     reply.bulk("databases");
     reply.array(databases.size());
     for (const std::uint32_t database : databases) reply.integer(database);
-    detail::number_if(reply, "leader", known(shard.is_led ? shard.leader : NodeId{}));
-    detail::number_if(reply, "preferred-leader", known(shard.preferred_leader));
+    detail::write_optional_number(reply, "leader",
+                                  id_if_known(shard.is_led ? shard.leader : NodeId{}));
+    detail::write_optional_number(reply, "preferred-leader", id_if_known(shard.preferred_leader));
     reply.bulk("replicas");
     reply.array(shard.replicas.size());
     for (const NodeId node : shard.replicas) reply.integer(node.value);
@@ -257,12 +264,12 @@ inline void shards(const LocalCall& call) {
     reply.array(shard.wanted_replicas.size());
     for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
     const bool is_known = shard.is_led || std::ranges::count(shard.replicas, topology.self) != 0;
-    const auto figure = [&](std::uint64_t value) {
+    const auto value_if_known = [&](std::uint64_t value) {
       return is_known ? std::optional(value) : std::nullopt;
     };
-    detail::number_if(reply, "keys", figure(usage.keys));
-    detail::number_if(reply, "bytes", figure(usage.size_bytes));
-    detail::number_if(reply, "writes-per-sec", figure(usage.writes_per_sec));
+    detail::write_optional_number(reply, "keys", value_if_known(usage.keys));
+    detail::write_optional_number(reply, "bytes", value_if_known(usage.size_bytes));
+    detail::write_optional_number(reply, "writes-per-sec", value_if_known(usage.writes_per_sec));
     reply.bulk("slots");  // the first and the last slot of each range
     reply.array(2 * shard.slots.size());
     for (const auto [first, last] : shard.slots) {
@@ -296,8 +303,8 @@ inline void forward(const LocalCall& call) {
 namespace detail {
 
 // Parses "COMMAND id" or, if `may_force`, "COMMAND id FORCE".
-inline std::optional<std::string> node_request(Args args, AdminAction action, bool may_force,
-                                               AdminRequest& request) {
+inline std::optional<std::string> parse_node_request(Args args, AdminAction action, bool may_force,
+                                                     AdminRequest& request) {
   request.action = action;
   const auto id = resp::parse_integer(args[1]);
   if (!id || *id < 1) {
@@ -317,21 +324,21 @@ inline std::optional<std::string> node_request(Args args, AdminAction action, bo
 }  // namespace detail
 
 inline std::optional<std::string> leave(Args args, AdminRequest& request) {
-  return detail::node_request(args, AdminAction::kLeave, true, request);
+  return detail::parse_node_request(args, AdminAction::kLeave, true, request);
 }
 
 inline std::optional<std::string> promote(Args args, AdminRequest& request) {
-  return detail::node_request(args, AdminAction::kPromote, true, request);
+  return detail::parse_node_request(args, AdminAction::kPromote, true, request);
 }
 
 inline std::optional<std::string> transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
-    return detail::node_request(args, AdminAction::kTransferLeader, false, request);
+    return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
   const bool names_shard = args.size() == 4 && equals_ignoring_case(args[2], "shard");
   const auto shard = names_shard ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
   if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
   request.shard = GroupId{*shard};
-  return detail::node_request(args.first(2), AdminAction::kPreferLeader, false, request);
+  return detail::parse_node_request(args.first(2), AdminAction::kPreferLeader, false, request);
 }
 
 inline std::optional<std::string> reshard(Args args, AdminRequest& request) {
@@ -353,21 +360,21 @@ inline std::optional<std::string> move(Args args, AdminRequest& request) {
   request.action = AdminAction::kMove;
   request.force = args.size() == 5 && equals_ignoring_case(args[4], "force");
   request.shard.value = parse_number<std::uint64_t>(args[3]).value_or(0);
-  const bool of_slots = equals_ignoring_case(args[1], "slots");
-  if ((!of_slots && !equals_ignoring_case(args[1], "database")) ||
+  const bool moves_slots = equals_ignoring_case(args[1], "slots");
+  if ((!moves_slots && !equals_ignoring_case(args[1], "database")) ||
       (args.size() > 4 && !request.force))
     return "ERR syntax error: SESHAT.MOVE SLOTS first[-last] | DATABASE number  shard | NEW  "
            "[FORCE]";
   if (request.shard == GroupId{} && !equals_ignoring_case(args[3], "new"))
     return "ERR invalid shard " + shown(args[3]) + ": must be its number, or new";
-  const std::size_t dash = of_slots ? args[2].find('-') : std::string_view::npos;
+  const std::size_t dash = moves_slots ? args[2].find('-') : std::string_view::npos;
   const Slot first = parse_number<Slot>(args[2].substr(0, dash)).value_or(kSlotCount);
   const Slot last = parse_number<Slot>(args[2].substr(dash + 1)).value_or(kSlotCount);
-  request.keys = of_slots     ? KeySet{{{first, last}}}
+  request.keys = moves_slots  ? KeySet{{{first, last}}}
                  : first == 0 ? KeySet{{{0, kSlotCount - 1}}}
                               : KeySet{{}, {first}};
   if (request.keys->is_valid()) return std::nullopt;
-  return of_slots
+  return moves_slots
              ? "ERR invalid slots " + shown(args[2]) + ": must be one, or a range within 0-16383"
              : "ERR invalid database " + shown(args[2]) + ": must be a number from 0 to 1023";
 }
@@ -408,8 +415,8 @@ inline void backup(const LocalCall& call) {
 inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
   reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
             (info.has_high_databases ? 1 : 0));
-  if (info.has_high_databases) detail::truth(reply, "high-databases", true);
-  if (has_sql) detail::truth(reply, "sql", true);
+  if (info.has_high_databases) detail::write_boolean(reply, "high-databases", true);
+  if (has_sql) detail::write_boolean(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
   reply.field("term", info.term);
@@ -417,7 +424,7 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has
   reply.field("keys", info.key_count);
   reply.field("version", info.version);
   if (info.shards.empty()) return;
-  detail::truth(reply, "keep-database-0", info.keeps_database_0);
+  detail::write_boolean(reply, "keep-database-0", info.keeps_database_0);
   reply.bulk("shards");
   reply.array(info.shards.size());
   for (const backup::ShardPosition& position : info.shards) {
@@ -432,9 +439,10 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has
 
 // Returns an error text if this client may not use the command, or nullopt if it may.
 inline std::optional<std::string> denial(const Command& command, const Session& session) {
-  const bool changes = command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
-  if (!changes || session.gave_password) return std::nullopt;
-  if (comes_from_here(session.address, session.local_address)) return std::nullopt;
+  const bool is_admin_command =
+      command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
+  if (!is_admin_command || session.gave_password) return std::nullopt;
+  if (is_local_client(session.address, session.local_address)) return std::nullopt;
   return "DENIED " + to_upper(command.name) +
          " is allowed from this machine only while no password is set: log in to the machine of "
          "any node and send it from there, to an address of that machine";
@@ -442,7 +450,7 @@ inline std::optional<std::string> denial(const Command& command, const Session& 
 
 // Writes the cluster's response to an admin request as a RESP reply. INPROGRESS means that the
 // change may still happen; after any other error, nothing was changed.
-inline void reply_call(const CallReply& reply, resp::Writer& writer) {
+inline void write_call_reply(const CallReply& reply, resp::Writer& writer) {
   switch (reply.status) {
     case CallStatus::kAccepted:
       return writer.simple_string(reply.reason.empty() ? "OK" : reply.reason);
@@ -450,7 +458,7 @@ inline void reply_call(const CallReply& reply, resp::Writer& writer) {
       return writer.error("CLUSTERDOWN no leader, election in progress");
     case CallStatus::kNotReady:
       return writer.error("TRYAGAIN " + reply.reason);
-    case CallStatus::kUnderWay:
+    case CallStatus::kInProgress:
       return writer.error("INPROGRESS " + reply.reason);
     case CallStatus::kDuplicateId:
     case CallStatus::kWrongCluster:
@@ -516,66 +524,66 @@ inline void get_traces(const LocalCall& call) {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kAdminOfCluster = kDangerous | kNoScript | kOperator;
+inline constexpr std::uint32_t kClusterAdminFlags = kDangerous | kNoScript | kOperatorFlags;
 
 // clang-format off
 inline constexpr auto kTraceCommands = std::to_array<Command>({
-    {.name = "seshat.trace|get", .local = &get_traces, .arity = -2, .flags = kOperator,
+    {.name = "seshat.trace|get", .local = &get_traces, .arity = -2, .flags = kOperatorFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of traces",
      .summary = "Lists the latest traces of requests, or one of them", .arguments = "[trace-id]"},
-    {.name = "seshat.trace|next", .local = &trace_next, .arity = 2, .flags = kOperator,
+    {.name = "seshat.trace|next", .local = &trace_next, .arity = 2, .flags = kOperatorFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "seshat.backup", .local = &backup, .arity = 2, .flags = kAdminOfCluster | kNoMulti,
+    {.name = "seshat.backup", .local = &backup, .arity = 2, .flags = kClusterAdminFlags | kNoMulti,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
      .arguments = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
-    {.name = "seshat.compact", .admin = &compact, .arity = 1, .flags = kAdminOfCluster,
+    {.name = "seshat.compact", .admin = &compact, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
      .summary = "Frees the disk space of deleted data on this node"},
-    {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kAbout | kNoScript | kFast,
+    {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kConnectionFlags | kNoScript | kFast,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
-    {.name = "seshat.leave", .admin = &leave, .arity = -2, .flags = kAdminOfCluster,
+    {.name = "seshat.leave", .admin = &leave, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Removes a member from the cluster", .arguments = "node-id [FORCE]"},
-    {.name = "seshat.members", .local = &members, .arity = 1, .flags = kAdminOfCluster,
+    {.name = "seshat.members", .local = &members, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0", .complexity = "O(N) where N is the number of members",
      .summary = "Lists the members of the cluster"},
-    {.name = "seshat.move", .admin = &move, .arity = -4, .flags = kAdminOfCluster,
+    {.name = "seshat.move", .admin = &move, .arity = -4, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to move slots or a database to another shard",
      .arguments = "(keys: SLOTS range | DATABASE db) (to: shard=integer | NEW) [FORCE]"},
-    {.name = "seshat.moves", .local = &moves, .arity = 1, .flags = kAdminOfCluster,
+    {.name = "seshat.moves", .local = &moves, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the progress of the last SESHAT.RESHARD or SESHAT.MOVE"},
-    {.name = "seshat.promote", .admin = &promote, .arity = -2, .flags = kAdminOfCluster,
+    {.name = "seshat.promote", .admin = &promote, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
-    {.name = "seshat.reshard", .admin = &reshard, .arity = -2, .flags = kAdminOfCluster,
+    {.name = "seshat.reshard", .admin = &reshard, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to change the number of shards, or cancels all moves",
      .arguments = "(goal: shards=integer | CANCEL) [KEEPDB0] [FORCE]"},
-    {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kAdminOfCluster,
+    {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of shards",
      .summary = "Lists the shards with their leaders, sizes and load"},
-    {.name = "seshat.snapshot", .admin = &snapshot, .arity = 1, .flags = kAdminOfCluster,
+    {.name = "seshat.snapshot", .admin = &snapshot, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of keys, in the background",
      .summary = "Builds a snapshot of every group on this node"},
-    {.name = "seshat.sql", .arity = -2, .flags = kAdminOfCluster | kNoMulti | kSkipSlowlog,
+    {.name = "seshat.sql", .arity = -2, .flags = kClusterAdminFlags | kNoMulti | kSkipSlowlog,
      .group = "server", .since = "1.0.0", .complexity = "Depends on the action",
      .summary = "Shows and administers the PostgreSQL servers of the cluster",
      .arguments = "action [argument...]", .kind = CommandKind::kSql},
-    {.name = "seshat.status", .local = &status, .arity = 1, .flags = kAdminOfCluster,
+    {.name = "seshat.status", .local = &status, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of members and groups",
      .summary = "Shows the state of every group on every member"},
@@ -584,7 +592,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .summary = "A container for commands about where requests spend their time",
      .subcommands = kTraceCommands},
     {.name = "seshat.transfer-leader", .admin = &transfer_leader, .arity = -2,
-     .flags = kAdminOfCluster, .group = "server", .since = "0.2.0",
+     .flags = kClusterAdminFlags, .group = "server", .since = "0.2.0",
      .complexity = "Waits for an election in each group",
      .summary = "Makes a member the leader, or that of one of many shards",
      .arguments = "node-id [SHARD shard=integer]"},

@@ -354,12 +354,12 @@ inline std::string parse_tracking(const LocalCall& call, TrackingOptions& option
 
 // Returns an error text if the options contradict each other or the client's current mode, and ""
 // otherwise.
-inline std::string_view conflict(const TrackingOptions& options, const ClientTracking& now) {
+inline std::string_view conflict(const TrackingOptions& options, const ClientTracking& current) {
   using Mode = ClientTracking::Mode;
   if (!options.prefixes.empty() && !options.has_broadcast) {
     return "ERR PREFIX option requires BCAST mode to be enabled";
   }
-  if (now.is_on() && (now.mode == Mode::kBroadcast) != options.has_broadcast) {
+  if (current.is_on() && (current.mode == Mode::kBroadcast) != options.has_broadcast) {
     return "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and "
            "then re-enabling it with a different mode.";
   }
@@ -369,11 +369,12 @@ inline std::string_view conflict(const TrackingOptions& options, const ClientTra
   if (options.has_opt_in && options.has_opt_out) {
     return "ERR You can't specify both OPTIN mode and OPTOUT mode";
   }
-  const bool switches = (options.has_opt_in && now.mode == Mode::kOptOut) ||
-                        (options.has_opt_out && now.mode == Mode::kOptIn);
-  return switches ? "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this "
-                    "client, and then re-enabling it with a different mode."
-                  : "";
+  const bool switches_opt_mode = (options.has_opt_in && current.mode == Mode::kOptOut) ||
+                                 (options.has_opt_out && current.mode == Mode::kOptIn);
+  return switches_opt_mode
+             ? "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this "
+               "client, and then re-enabling it with a different mode."
+             : "";
 }
 
 }  // namespace detail
@@ -397,7 +398,7 @@ inline void tracking(const LocalCall& call) {
   if (!conflict.empty()) return call.reply().error(conflict);
   ClientTracking next;
   next.mode = options.mode();
-  next.skips_own = options.has_no_loop;
+  next.skips_own_writes = options.has_no_loop;
   next.redirect = options.redirect;
   next.prefixes = session.tracking.prefixes;
   next.memory_bytes = session.tracking.memory_bytes;
@@ -431,7 +432,7 @@ inline void caching(const LocalCall& call) {
     return call.reply().error(
         "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.");
   }
-  call.session.tracking.follows_caching = true;
+  call.session.tracking.follows_client_caching = true;
   call.reply().simple_string("OK");
 }
 
@@ -446,10 +447,10 @@ inline void tracking_info(const LocalCall& call) {
   if (tracking.mode == Mode::kBroadcast) flags.emplace_back("bcast");
   if (tracking.mode == Mode::kOptIn) flags.emplace_back("optin");
   if (tracking.mode == Mode::kOptOut) flags.emplace_back("optout");
-  if (tracking.follows_caching) {
+  if (tracking.follows_client_caching) {
     flags.emplace_back(tracking.mode == Mode::kOptIn ? "caching-yes" : "caching-no");
   }
-  if (tracking.skips_own) flags.emplace_back("noloop");
+  if (tracking.skips_own_writes) flags.emplace_back("noloop");
   if (tracking.is_redirect_broken) flags.emplace_back("broken_redirect");
   resp::Writer reply = call.reply();
   reply.map(3);
@@ -464,28 +465,28 @@ inline void tracking_info(const LocalCall& call) {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kClient = kNoScript | kAbout;
+inline constexpr std::uint32_t kClientFlags = kNoScript | kConnectionFlags;
 
 // clang-format off
 inline constexpr auto kClientCommands = std::to_array<Command>({
-    {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClient,
+    {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClientFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Says whether the client caches what its next command reads",
      .arguments = "(mode: YES | NO)"},
-    {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClient, .group = "connection",
+    {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClientFlags, .group = "connection",
      .since = "8.0.0", .complexity = "O(1)",
      .summary = "Has no effect; clients of Valkey send it", .arguments = "capability ..."},
-    {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClient,
+    {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClientFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Gets the name of the connection"},
-    {.name = "client|getredir", .local = &get_redir, .arity = 2, .flags = kClient,
+    {.name = "client|getredir", .local = &get_redir, .arity = 2, .flags = kClientFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Returns which client gets the messages of CLIENT TRACKING"},
-    {.name = "client|id", .local = &id, .arity = 2, .flags = kClient, .group = "connection",
+    {.name = "client|id", .local = &id, .arity = 2, .flags = kClientFlags, .group = "connection",
      .since = "5.0.0", .complexity = "O(1)", .summary = "Gets the id of the connection"},
-    {.name = "client|info", .local = &info, .arity = 2, .flags = kClient, .group = "connection",
+    {.name = "client|info", .local = &info, .arity = 2, .flags = kClientFlags, .group = "connection",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Describes the connection"},
-    {.name = "client|kill", .local = &kill, .arity = -3, .flags = kClient | kAdmin,
+    {.name = "client|kill", .local = &kill, .arity = -3, .flags = kClientFlags | kAdmin,
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Closes connections of this node",
@@ -493,47 +494,47 @@ inline constexpr auto kClientCommands = std::to_array<Command>({
          "normal_master_slave_pubsub: NORMAL | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB] | "
          "[USER username] | [ADDR ip:port] | [LADDR@6.2.0 ip:port] | [SKIPME skipme: YES | NO] | "
          "[MAXAGE@7.4.0 maxage]) ...)"},
-    {.name = "client|list", .local = &list, .arity = -2, .flags = kClient | kAdmin,
+    {.name = "client|list", .local = &list, .arity = -2, .flags = kClientFlags | kAdmin,
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Lists the connections of this node",
      .arguments = "[TYPE@5.0.0 normal_master_replica_pubsub: NORMAL | MASTER | REPLICA | PUBSUB] "
          "[ID@6.2.0 client-id ...]"},
     {.name = "client|no-evict", .local = &set_flag<&Session::no_evict>, .arity = 3,
-     .flags = kClient | kAdmin,
+     .flags = kClientFlags | kAdmin,
      .group = "connection", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Has no effect, except on CLIENT LIST", .arguments = "(enabled: ON | OFF)"},
     {.name = "client|no-touch", .local = &set_flag<&Session::no_touch>, .arity = 3,
-     .flags = kClient, .group = "connection", .since = "7.2.0", .complexity = "O(1)",
+     .flags = kClientFlags, .group = "connection", .since = "7.2.0", .complexity = "O(1)",
      .summary = "Keeps the reads of this connection from changing OBJECT IDLETIME",
      .arguments = "(enabled: ON | OFF)"},
-    {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClient | kAdmin,
+    {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClientFlags | kAdmin,
      .group = "connection", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Delays the commands of all clients, or only their writes",
      .arguments = "timeout [mode@6.2.0: WRITE | ALL]"},
-    {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClient, .group = "connection",
+    {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClientFlags, .group = "connection",
      .since = "3.2.0", .complexity = "O(1)", .summary = "Turns replies on or off, or skips one",
      .arguments = "(on_off_skip: ON | OFF | SKIP)"},
-    {.name = "client|setinfo", .local = &set_info, .arity = 4, .flags = kClient,
+    {.name = "client|setinfo", .local = &set_info, .arity = 4, .flags = kClientFlags,
      .group = "connection", .since = "7.2.0", .complexity = "O(1)",
      .summary = "Sets the name or version of the client library",
      .arguments = "(attr: LIB-NAME libname | LIB-VER libver)"},
-    {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClient,
+    {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClientFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Sets the name of the connection", .arguments = "connection-name"},
     {.name = "client|tracking", .local = &tracking, .arity = -3,
-     .flags = kClient | kNoMulti | kHearsChanges, .group = "connection", .since = "6.0.0",
+     .flags = kClientFlags | kNoMulti | kNeedsChangeReports, .group = "connection", .since = "6.0.0",
      .complexity = "O(1)", .summary = "Tells the client when keys have changed that it caches",
      .arguments = "(status: ON | OFF) [REDIRECT client-id] [(PREFIX prefix) ...] [BCAST] [OPTIN] "
          "[OPTOUT] [NOLOOP]"},
-    {.name = "client|trackinginfo", .local = &tracking_info, .arity = 2, .flags = kClient,
+    {.name = "client|trackinginfo", .local = &tracking_info, .arity = 2, .flags = kClientFlags,
      .group = "connection", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Shows what CLIENT TRACKING has turned on"},
-    {.name = "client|unblock", .local = &unblock, .arity = -3, .flags = kClient | kAdmin,
+    {.name = "client|unblock", .local = &unblock, .arity = -3, .flags = kClientFlags | kAdmin,
      .group = "connection", .since = "5.0.0", .complexity = "O(1)",
      .summary = "Ends the wait of another connection for keys",
      .arguments = "client-id [timeout_error: TIMEOUT | ERROR]"},
-    {.name = "client|unpause", .local = &unpause, .arity = 2, .flags = kClient | kAdmin,
+    {.name = "client|unpause", .local = &unpause, .arity = 2, .flags = kClientFlags | kAdmin,
      .group = "connection", .since = "6.2.0",
      .complexity = "O(N) where N is the number of connections", .summary = "Ends a pause"},
 });

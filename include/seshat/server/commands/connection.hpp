@@ -88,7 +88,7 @@ inline void log_denial(ServerControl& server, const Session& session, std::strin
 // ---- Users --------------------------------------------------------------------------------------
 
 // Makes the client the default user, as every client is before it logs in.
-inline void begin_as_default(Session& session, const AccessControl& access) {
+inline void reset_to_default_user(Session& session, const AccessControl& access) {
   session.authenticated = !access.needs_password();
   session.user = kDefaultUser;
   session.user_id = 0;
@@ -106,11 +106,11 @@ inline bool renew_permissions(Session& session, const AccessControl& access) {
 // Rechecks a client's login once the node has loaded the cluster's ACL users. The client becomes
 // the default user. It has to log in again unless that user needs no password, or the client has
 // already given client.requirepass. Users from client.acl_file stay logged in.
-inline void users_known(Session& session, const AccessControl& access) {
-  if (access.users.is_own(session.user)) return;
+inline void on_users_loaded(Session& session, const AccessControl& access) {
+  if (access.users.is_from_acl_file(session.user)) return;
   const bool knows_password = session.gave_password && !access.password.empty() &&
                               access.users.default_account().user.is_on;
-  begin_as_default(session, access);
+  reset_to_default_user(session, access);
   session.authenticated = session.authenticated || knows_password;
   session.gave_password = knows_password;
 }
@@ -165,8 +165,8 @@ inline constexpr std::size_t kMaxNameSizeBytes = 1024;
 // Validates a client or library name. Returns an error text that calls the name `what`, or "" if
 // the name is valid. As in Redis, names must be printable and have no spaces.
 inline std::string name_error(std::string_view what, std::string_view name) {
-  const auto fits = [](char c) { return c >= '!' && c <= '~'; };
-  if (!std::all_of(name.begin(), name.end(), fits)) {
+  const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
+  if (!std::all_of(name.begin(), name.end(), is_printable)) {
     return "ERR " + std::string(what) + " cannot contain spaces, newlines or special characters.";
   }
   if (name.size() <= kMaxNameSizeBytes) return {};
@@ -228,7 +228,7 @@ inline void hello(const LocalCall& call) {
   call.session.protocol = options.protocol;
   if (options.name) call.session.name = *options.name;
   const Topology topology = call.server.topology();
-  const bool leads = topology.led_by(topology.self) != nullptr;
+  const bool is_master = topology.led_by(topology.self) != nullptr;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("server", "redis");
@@ -236,7 +236,7 @@ inline void hello(const LocalCall& call) {
   reply.field("proto", options.protocol == resp::Protocol::kResp3 ? 3 : 2);
   reply.field("id", call.session.id);
   reply.field("mode", call.server.seems_standalone(call.session) ? "standalone" : "cluster");
-  reply.field("role", leads ? "master" : "replica");
+  reply.field("role", is_master ? "master" : "replica");
   reply.bulk("modules");
   reply.array(0);
 }
@@ -244,7 +244,8 @@ inline void hello(const LocalCall& call) {
 // ---- SELECT, PING, RESET and others -------------------------------------------------------------
 
 // Returns the database that `SELECT text` would choose, or nullopt if the command would fail.
-inline std::optional<std::uint32_t> selectable(const Session& session, std::string_view text) {
+inline std::optional<std::uint32_t> selectable_database(const Session& session,
+                                                        std::string_view text) {
   const auto database = arguments::parse_database(text);
   if (!database || *database < 0 || *database >= session.databases) return std::nullopt;
   return static_cast<std::uint32_t>(*database);
@@ -254,7 +255,7 @@ inline void select(const LocalCall& call) {
   if (!arguments::parse_database(call.args[1])) {
     return call.reply().error(arguments::database_error(call.args[1]));
   }
-  const auto database = selectable(call.session, call.args[1]);
+  const auto database = selectable_database(call.session, call.args[1]);
   if (!database) return call.reply().error("ERR DB index is out of range");
   call.session.database = *database;
   call.reply().simple_string("OK");
@@ -262,7 +263,7 @@ inline void select(const LocalCall& call) {
 
 inline void ping(const LocalCall& call) {
   if (call.args.size() > 2) return call.reply().error(wrong_arity_text(call.command.name));
-  if (call.session.only_listens()) {  // the reply must look like a Pub/Sub message
+  if (call.session.is_resp2_subscriber()) {  // the reply must look like a Pub/Sub message
     resp::Writer reply = call.reply();
     reply.array(2);
     reply.bulk("pong");
@@ -284,7 +285,7 @@ inline void quit(const LocalCall& call) {
 inline void reset(const LocalCall& call) {
   call.session.protocol = resp::Protocol::kResp2;
   call.session.name.clear();
-  begin_as_default(call.session, call.server.access);
+  reset_to_default_user(call.session, call.server.access);
   call.session.gave_password = call.session.no_evict = call.session.replies_off = false;
   call.session.is_monitor = call.session.no_touch = false;
   call.session.read_only = call.session.follows_moved = call.session.is_forwarded = false;
@@ -344,54 +345,55 @@ inline void unwatch(const LocalCall& call) {
 
 // ---- Table --------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kAlways = kNoScript | kAbout | kFast | kNoAuth | kAllowBusy;
+inline constexpr std::uint32_t kNoAuthFlags =
+    kNoScript | kConnectionFlags | kFast | kNoAuth | kAllowBusy;
 
 // clang-format off
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "asking", .local = &asking, .arity = 1, .flags = kFast | kAboutConnection,
+    {.name = "asking", .local = &asking, .arity = 1, .flags = kFast | kConnectionCategory,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Announces that the next command follows an ASK"},
-    {.name = "auth", .local = &auth, .arity = -2, .flags = kAlways, .group = "connection",
+    {.name = "auth", .local = &auth, .arity = -2, .flags = kNoAuthFlags, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Authenticates the connection",
      .arguments = "[username@6.0.0] password"},
     {.name = "discard", .local = &discard, .arity = 1,
-     .flags = kAnytime | kFast | kAllowBusy | kRunsInMulti | kForgetsWatches,
+     .flags = kAnyStateFlags | kFast | kAllowBusy | kRunsInMulti | kForgetsWatches,
      .group = "transactions", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Discards the queued commands"},
-    {.name = "echo", .local = &echo, .arity = 2, .flags = kAbout | kFast, .group = "connection",
+    {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionFlags | kFast, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns its argument",
      .arguments = "message"},
-    {.name = "exec", .local = &exec, .arity = 1, .flags = kAnytime | kSkipSlowlog | kRunsInMulti,
+    {.name = "exec", .local = &exec, .arity = 1, .flags = kAnyStateFlags | kSkipSlowlog | kRunsInMulti,
      .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
      .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},
-    {.name = "hello", .local = &hello, .arity = -1, .flags = kAlways, .group = "connection",
+    {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthFlags, .group = "connection",
      .since = "6.0.0", .complexity = "O(1)",
      .summary = "Chooses the protocol version, and authenticates",
      .arguments = "[arguments: protover [AUTH username_password: username password] [SETNAME "
          "clientname]]"},
     {.name = "multi", .local = &multi, .arity = 1,
-     .flags = kAnytime | kFast | kAllowBusy | kRunsInMulti, .group = "transactions",
+     .flags = kAnyStateFlags | kFast | kAllowBusy | kRunsInMulti, .group = "transactions",
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Begins a transaction: EXEC runs the commands that follow"},
-    {.name = "ping", .local = &ping, .arity = -1, .flags = kFast | kAboutConnection | kForListeners,
+    {.name = "ping", .local = &ping, .arity = -1, .flags = kFast | kConnectionCategory | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns PONG, or its argument", .arguments = "[message]"},
-    {.name = "quit", .local = &quit, .arity = -1, .flags = kAlways | kRunsInMulti | kForListeners,
+    {.name = "quit", .local = &quit, .arity = -1, .flags = kNoAuthFlags | kRunsInMulti | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Closes the connection"},
-    {.name = "readonly", .local = &read_only, .arity = 1, .flags = kAbout | kFast,
+    {.name = "readonly", .local = &read_only, .arity = 1, .flags = kConnectionFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Allows reads on a follower (client.follower_reads)"},
-    {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kAbout | kFast,
+    {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kConnectionFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)", .summary = "Ends READONLY"},
     {.name = "reset", .local = &reset, .arity = 1,
-     .flags = kAlways | kRunsInMulti | kForgetsWatches | kForListeners, .group = "connection",
+     .flags = kNoAuthFlags | kRunsInMulti | kForgetsWatches | kAllowedWhileSubscribed, .group = "connection",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Resets the state of the connection"},
-    {.name = "select", .local = &select, .arity = 2, .flags = kAbout | kFast | kSelects,
+    {.name = "select", .local = &select, .arity = 2, .flags = kConnectionFlags | kFast | kSelects,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Chooses the database for the commands that follow", .arguments = "index"},
     {.name = "unwatch", .local = &unwatch, .arity = 1,
-     .flags = kAnytime | kFast | kAllowBusy | kForgetsWatches, .group = "transactions",
+     .flags = kAnyStateFlags | kFast | kAllowBusy | kForgetsWatches, .group = "transactions",
      .since = "2.2.0", .complexity = "O(1)", .summary = "Stops watching all keys"},
 });
 // clang-format on

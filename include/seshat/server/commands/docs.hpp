@@ -93,9 +93,9 @@ inline void help(const Command& container, resp::Writer& reply) {
 
 namespace detail {
 
-// Truncates `text` as Redis does in errors: after `most` bytes, or at the first NUL.
-inline std::string shown(std::string_view text, std::size_t most) {
-  text = text.substr(0, most);
+// Truncates `text` as Redis does in errors: after `max_bytes` bytes, or at the first NUL.
+inline std::string truncated(std::string_view text, std::size_t max_bytes) {
+  text = text.substr(0, max_bytes);
   return std::string(text.substr(0, text.find('\0')));
 }
 
@@ -106,9 +106,9 @@ inline std::string shown(std::string_view text, std::size_t most) {
 inline std::string unknown_command_text(Args args) {
   std::string beginning;
   for (std::size_t i = 1; i < args.size() && beginning.size() < 128; ++i) {
-    beginning += "'" + detail::shown(args[i], 128 - beginning.size()) + "' ";
+    beginning += "'" + detail::truncated(args[i], 128 - beginning.size()) + "' ";
   }
-  return "ERR unknown command '" + detail::shown(args[0], 128) +
+  return "ERR unknown command '" + detail::truncated(args[0], 128) +
          "', with args beginning with: " + beginning;
 }
 
@@ -146,33 +146,33 @@ inline void docs(const LocalCall& call) {
 // clang-format off
 inline constexpr auto kCommandCommands = std::to_array<Command>({
     {.name = "command|count", .local = &answer_with<command_info::count>,
-     .arity = 2, .flags = kAbout, .group = "server",
+     .arity = 2, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(1)", .summary = "Counts the commands"},
-    {.name = "command|docs", .local = &docs, .arity = -2, .flags = kAbout, .group = "server",
+    {.name = "command|docs", .local = &docs, .arity = -2, .flags = kConnectionFlags, .group = "server",
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Documents commands", .arguments = "[command-name ...]"},
     {.name = "command|getkeys", .local = &answer_with<command_info::get_keys>,
-     .arity = -3, .flags = kAbout, .group = "server",
+     .arity = -3, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command", .arguments = "command [arg ...]"},
     {.name = "command|getkeysandflags", .local = &answer_with<command_info::get_keys_and_flags>,
-     .arity = -3, .flags = kAbout,
+     .arity = -3, .flags = kConnectionFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command and what it does with them",
      .arguments = "command [arg ...]"},
     {.name = "command|info", .local = &answer_with<command_info::info>,
-     .arity = -2, .flags = kAbout, .group = "server",
+     .arity = -2, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
      .summary = "Describes commands", .arguments = "[command-name ...]"},
     {.name = "command|list", .local = &answer_with<command_info::list>,
-     .arity = -2, .flags = kAbout, .group = "server",
+     .arity = -2, .flags = kConnectionFlags, .group = "server",
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the names of the commands",
      .arguments = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "command", .local = &answer_with<command_info::all>,
-     .arity = -1, .flags = kAbout, .group = "server",
+     .arity = -1, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
      .summary = "Describes all commands", .subcommands = kCommandCommands},
 });

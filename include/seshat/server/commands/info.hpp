@@ -146,19 +146,19 @@ inline void cluster_info(const LocalCall& call) {
     return call.reply().error("ERR This instance has cluster support disabled");
   const Topology topology = call.server.topology();
   const std::string epoch = std::to_string(topology.epoch.value);
-  std::size_t led = 0;
+  std::size_t slots_with_leader = 0;
   std::size_t leaderless = 0;
   for (const ClusterShard& shard : topology.shards) {
     for (const SlotRange& range : shard.slots) {
-      (shard.is_led ? led : leaderless) += range.last - range.first + 1U;
+      (shard.is_led ? slots_with_leader : leaderless) += range.last - range.first + 1U;
     }
   }
-  const std::string assigned = std::to_string(led + leaderless);
+  const std::string assigned = std::to_string(slots_with_leader + leaderless);
   const std::string size = std::to_string(for_cluster_clients(topology).shards.size());
   call.reply().verbatim(
       "txt", "cluster_state:" + std::string(topology.ok ? "ok" : "fail") +
-                 "\r\ncluster_slots_assigned:" + assigned +
-                 "\r\ncluster_slots_ok:" + std::to_string(led) + "\r\ncluster_slots_pfail:0\r\n" +
+                 "\r\ncluster_slots_assigned:" + assigned + "\r\ncluster_slots_ok:" +
+                 std::to_string(slots_with_leader) + "\r\ncluster_slots_pfail:0\r\n" +
                  "cluster_slots_fail:" + std::to_string(leaderless) + "\r\ncluster_known_nodes:" +
                  std::to_string(topology.nodes.size()) + "\r\ncluster_size:" + size +
                  "\r\ncluster_current_epoch:" + epoch + "\r\ncluster_my_epoch:" + epoch +
@@ -228,7 +228,7 @@ inline std::string node_line(const Topology& topology, const ClusterNode& node,
                              const Session& session) {
   const ClusterShard* shard = shard_of(topology, node.id);
   const std::string slots = slots_text(topology, node.id);
-  const bool leads =
+  const bool is_master =
       !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_placed);
   const bool self = node.id == topology.self;
   const bool up = self || node.connected;
@@ -236,16 +236,18 @@ inline std::string node_line(const Topology& topology, const ClusterNode& node,
                      std::to_string(node.port_for(session.by_tls)) + "@" +
                      std::to_string(node.peer_port) + " ";
   line += self ? "myself," : "";
-  line += leads ? "master" : "slave";
+  line += is_master ? "master" : "slave";
   line += up ? " " : ",fail? ";
-  line += leads || shard == nullptr || shard->leader == NodeId{} ? "-"
-                                                                 : cluster_node_name(shard->leader);
+  line += is_master || shard == nullptr || shard->leader == NodeId{}
+              ? "-"
+              : cluster_node_name(shard->leader);
   line += " 0 0 " + std::to_string(topology.epoch.value);
   line += up ? " connected" : " disconnected";
   return line + slots + "\n";
 }
 
-inline void slots_node(const ClusterNode& node, const Session& session, resp::Writer& reply) {
+inline void write_cluster_slots_node(const ClusterNode& node, const Session& session,
+                                     resp::Writer& reply) {
   reply.array(4);
   reply.bulk(node.host);
   reply.integer(node.port_for(session.by_tls));
@@ -255,8 +257,8 @@ inline void slots_node(const ClusterNode& node, const Session& session, resp::Wr
 
 // Returns the shard's leader, followed by its connected followers. Nodes without a known client
 // address are left out, because clients can't use them.
-inline std::vector<const ClusterNode*> reachable(const Topology& topology,
-                                                 const ClusterShard& shard) {
+inline std::vector<const ClusterNode*> reachable_nodes(const Topology& topology,
+                                                       const ClusterShard& shard) {
   std::vector<const ClusterNode*> nodes;
   const auto add = [&](NodeId id) {
     const ClusterNode* node = topology.find(id);
@@ -271,8 +273,8 @@ inline std::vector<const ClusterNode*> reachable(const Topology& topology,
   return nodes;
 }
 
-inline void shards_node(const ClusterNode& node, bool leads, bool up, std::uint64_t offset,
-                        resp::Writer& reply) {
+inline void write_cluster_shards_node(const ClusterNode& node, bool is_master, bool up,
+                                      std::uint64_t offset, resp::Writer& reply) {
   reply.map(node.tls_port != 0 ? 8 : 7);
   reply.field("id", cluster_node_name(node.id));
   reply.field("port", node.port);
@@ -281,7 +283,7 @@ inline void shards_node(const ClusterNode& node, bool leads, bool up, std::uint6
   }
   reply.field("ip", node.host);
   reply.field("endpoint", node.host);
-  reply.field("role", leads ? "master" : "replica");
+  reply.field("role", is_master ? "master" : "replica");
   reply.field("replication-offset", offset);
   reply.field("health", up ? "online" : "fail");
 }
@@ -293,7 +295,7 @@ inline bool has_address(const Topology& topology, NodeId id) {
 
 inline Topology topology_for(const LocalCall& call) {
   call.session.follows_moved = true;
-  call.session.told_masters_ms = call.server.now_ms();
+  call.session.topology_sent_at_ms = call.server.now_ms();
   return for_cluster_clients(call.server.topology());
 }
 
@@ -319,7 +321,7 @@ inline void cluster_slots(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
-    auto nodes = detail::reachable(topology, *shard);
+    auto nodes = detail::reachable_nodes(topology, *shard);
     // List the master as its own replica, because phpredis would wait forever for a replica to read
     // from. Skip this for newer libraries, which send CLIENT SETINFO: they need no replica, and
     // node-redis would lose track of the master.
@@ -327,7 +329,8 @@ inline void cluster_slots(const LocalCall& call) {
     reply.array(2 + nodes.size());
     reply.integer(range.first);
     reply.integer(range.last);
-    for (const ClusterNode* node : nodes) detail::slots_node(*node, call.session, reply);
+    for (const ClusterNode* node : nodes)
+      detail::write_cluster_slots_node(*node, call.session, reply);
   }
 }
 
@@ -344,13 +347,13 @@ inline void cluster_shards(const LocalCall& call) {
       reply.integer(range.first);
       reply.integer(range.last);
     }
-    const auto nodes = detail::reachable(topology, shard);
+    const auto nodes = detail::reachable_nodes(topology, shard);
     reply.bulk("nodes");
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
       const bool up = node->connected || node->id == topology.self;
-      detail::shards_node(*node, node->id == shard.leader, up,
-                          replication_offset(status, node->id, shard.id), reply);
+      detail::write_cluster_shards_node(*node, node->id == shard.leader, up,
+                                        replication_offset(status, node->id, shard.id), reply);
     }
   }
 }

@@ -30,7 +30,7 @@ namespace seshat::operator_commands {
 
 inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> found;
-  GlobMatcher glob(GlobMatcher::kFewSteps);
+  GlobMatcher glob(GlobMatcher::kEventLoopSteps);
   for (auto& setting : call.server.settings()) {
     const bool is_standalone = call.server.seems_standalone(call.session);
     if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
@@ -140,16 +140,17 @@ inline void latency_history(const LocalCall& call) {
 // LATENCY HISTOGRAM [command ...]: replies, for each command that was called, how many calls took
 // less than 1, 2, 4, ... µs. As in Redis, buckets that add no calls are left out.
 inline void latency_histogram(const LocalCall& call) {
-  const Args asked = call.args.subspan(2);
-  const auto is_asked = [&](std::string_view name) {
+  const Args requested_names = call.args.subspan(2);
+  const auto is_requested = [&](std::string_view name) {
     const std::string_view container = name.substr(0, std::min(name.find('|'), name.size()));
-    return asked.empty() || std::any_of(asked.begin(), asked.end(), [&](std::string_view given) {
+    return requested_names.empty() ||
+           std::any_of(requested_names.begin(), requested_names.end(), [&](std::string_view given) {
              return equals_ignoring_case(given, name) || equals_ignoring_case(given, container);
            });
   };
   std::vector<std::pair<std::string_view, const Histogram*>> shown;
   for (const auto& [name, stats] : call.server.stats.commands()) {
-    if (stats.took.count() > 0 && is_asked(name)) shown.emplace_back(name, &stats.took);
+    if (stats.took.count() > 0 && is_requested(name)) shown.emplace_back(name, &stats.took);
   }
   resp::Writer reply = call.reply();
   reply.map(shown.size());
@@ -236,8 +237,9 @@ inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
       call.session.written_groups >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
     if (call.server.routing().has_one_owner()) return call.server.caught_up_replicas(shard.id);
-    const bool counts = written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
-    if (!counts) continue;
+    const bool is_relevant =
+        written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
+    if (!is_relevant) continue;
     const std::size_t count =
         call.server.caught_up_replicas(shard.id).value_or(shard.replicas.size() / 2);
     lowest = std::min(lowest.value_or(count), count);
@@ -367,30 +369,30 @@ inline constexpr auto kConfigCommands = std::to_array<Command>({
      .complexity = "O(N) where N is the number of settings", .summary = "Gets settings by pattern",
      .arguments = "parameter ..."},
     {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
-     .flags = kNoScript | kOperator, .group = "server", .since = "2.0.0", .complexity = "O(1)",
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Resets the statistics of INFO"},
-    {.name = "config|rewrite", .local = &config_rewrite, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "config|rewrite", .local = &config_rewrite, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "2.8.0", .complexity = "O(1)",
      .summary = "Always fails, because nodes do not write their configuration file"},
-    {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kOperator,
+    {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "2.0.0", .complexity = "O(N) where N is the number of settings",
      .summary = "Changes settings until this node ends",
      .arguments = "(parameter_value: parameter value) ..."},
 });
 inline constexpr auto kLatencyCommands = std::to_array<Command>({
-    {.name = "latency|doctor", .local = &latency_doctor, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "latency|doctor", .local = &latency_doctor, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Reports slow events"},
     {.name = "latency|histogram", .local = &latency_histogram, .arity = -2,
-     .flags = kOperator | kNoScript, .group = "server", .since = "7.0.0",
+     .flags = kOperatorFlags | kNoScript, .group = "server", .since = "7.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Shows how long the calls of commands took", .arguments = "[command ...]"},
     {.name = "latency|history", .local = &latency_history, .arity = 3,
-     .flags = kNoScript | kOperator, .group = "server", .since = "2.8.13", .complexity = "O(1)",
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13", .complexity = "O(1)",
      .summary = "Lists the slow occurrences of an event", .arguments = "event"},
-    {.name = "latency|latest", .local = &latency_latest, .arity = 2, .flags = kNoScript | kOperator,
+    {.name = "latency|latest", .local = &latency_latest, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "2.8.13", .complexity = "O(1)",
      .summary = "Lists the latest slow occurrence of each event"},
-    {.name = "latency|reset", .local = &latency_reset, .arity = -2, .flags = kNoScript | kOperator,
+    {.name = "latency|reset", .local = &latency_reset, .arity = -2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Removes slow events",
      .arguments = "[event ...]"},
 });
@@ -400,13 +402,13 @@ inline constexpr auto kModuleCommands = std::to_array<Command>({
      .summary = "Always returns an empty list"},
 });
 inline constexpr auto kSlowLogCommands = std::to_array<Command>({
-    {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kOperator,
+    {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kOperatorFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
      .summary = "Lists the latest slow commands", .arguments = "[count]"},
-    {.name = "slowlog|len", .local = &slow_log_len, .arity = 2, .flags = kOperator,
+    {.name = "slowlog|len", .local = &slow_log_len, .arity = 2, .flags = kOperatorFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(1)",
      .summary = "Counts the entries of the slow log"},
-    {.name = "slowlog|reset", .local = &slow_log_reset, .arity = 2, .flags = kOperator,
+    {.name = "slowlog|reset", .local = &slow_log_reset, .arity = 2, .flags = kOperatorFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
      .summary = "Empties the slow log"},
 });
@@ -428,14 +430,14 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "module", .arity = -2, .group = "server", .since = "4.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about modules",
      .subcommands = kModuleCommands},
-    {.name = "monitor", .local = &monitor, .arity = 1, .flags = kNoScript | kOperator | kNoMulti,
+    {.name = "monitor", .local = &monitor, .arity = 1, .flags = kNoScript | kOperatorFlags | kNoMulti,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the requests that clients send to this node"},
     {.name = "replconf", .local = &replconf, .arity = -1,
-     .flags = kDangerous | kNoScript | kOperator | kAllowBusy, .group = "server", .since = "3.0.0",
+     .flags = kDangerous | kNoScript | kOperatorFlags | kAllowBusy, .group = "server", .since = "3.0.0",
      .complexity = "O(1)", .summary = "Prepares SYNC"},
     {.name = "shutdown", .local = &shutdown, .arity = -1,
-     .flags = kNoScript | kOperator | kNoMulti | kAllowBusy, .group = "server", .since = "1.0.0",
+     .flags = kNoScript | kOperatorFlags | kNoMulti | kAllowBusy, .group = "server", .since = "1.0.0",
      .complexity = "Waits for work in progress", .summary = "Stops this node",
      .arguments = "[nosave_save: NOSAVE | SAVE] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]"},
     {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
@@ -449,11 +451,11 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "2.6.0", .complexity = "O(1)",
      .summary = "Returns the time of this machine"},
     {.name = "wait", .local = &wait, .arity = 3,
-     .flags = kAboutConnection | kWaitsForReplies, .group = "generic", .since = "3.0.0",
+     .flags = kConnectionCategory | kWaitsForReplies, .group = "generic", .since = "3.0.0",
      .complexity = "O(1)", .summary = "Counts the other voters that have all acknowledged writes",
      .arguments = "numreplicas timeout"},
     {.name = "waitaof", .local = &wait_aof, .arity = 4,
-     .flags = kAboutConnection | kWaitsForReplies, .group = "generic",
+     .flags = kConnectionCategory | kWaitsForReplies, .group = "generic",
      .since = "7.2.0", .complexity = "O(1)",
      .summary = "Counts the disks that have all acknowledged writes",
      .arguments = "numlocal numreplicas timeout"},

@@ -118,25 +118,25 @@ inline void publish(const LocalCall& call, bool is_sharded) {
 
 // Describes a subcommand of PUBSUB. It either selects names by a pattern (`by_pattern`), or takes
 // them from its arguments.
-struct Asked {
+struct PubSubQuery {
   std::string_view subcommand;
   SubscriptionKind kind;
   bool by_pattern;
 };
 
-inline constexpr std::array kAsked = {
-    Asked{"channels", SubscriptionKind::kChannel, true},
-    Asked{"numpat", SubscriptionKind::kPattern, true},
-    Asked{"numsub", SubscriptionKind::kChannel, false},
-    Asked{"shardchannels", SubscriptionKind::kShardChannel, true},
-    Asked{"shardnumsub", SubscriptionKind::kShardChannel, false},
+inline constexpr std::array kPubSubQueries = {
+    PubSubQuery{"channels", SubscriptionKind::kChannel, true},
+    PubSubQuery{"numpat", SubscriptionKind::kPattern, true},
+    PubSubQuery{"numsub", SubscriptionKind::kChannel, false},
+    PubSubQuery{"shardchannels", SubscriptionKind::kShardChannel, true},
+    PubSubQuery{"shardnumsub", SubscriptionKind::kShardChannel, false},
 };
 
-inline const Asked* find_asked(Args args) {
-  const auto found = std::ranges::find_if(kAsked, [&](const Asked& asked) {
-    return args.size() > 1 && equals_ignoring_case(args[1], asked.subcommand);
+inline const PubSubQuery* find_query(Args args) {
+  const auto found = std::ranges::find_if(kPubSubQueries, [&](const PubSubQuery& query) {
+    return args.size() > 1 && equals_ignoring_case(args[1], query.subcommand);
   });
-  return found == kAsked.end() ? nullptr : &*found;
+  return found == kPubSubQueries.end() ? nullptr : &*found;
 }
 
 // Adds the counts that answer() produced on another node to `counts`. Ignores malformed text,
@@ -181,24 +181,25 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 
 // Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
 inline bool counts_subscribers(Args args) {
-  const detail::Asked* asked = detail::find_asked(args);
-  return asked != nullptr && !(asked->by_pattern && args.size() > 3);
+  const detail::PubSubQuery* query = detail::find_query(args);
+  return query != nullptr && !(query->by_pattern && args.size() > 3);
 }
 
 // Counts this node's subscribers for the names that the PUBSUB request `args` selects. Returns
 // nullopt if matching the pattern takes too long.
 inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions, Args args) {
   SubscriberCounts counts;
-  const detail::Asked* asked = detail::find_asked(args);
-  if (asked == nullptr) return counts;
+  const detail::PubSubQuery* query = detail::find_query(args);
+  if (query == nullptr) return counts;
   const auto add = [&](std::string_view name) {
-    counts.emplace(name, subscriptions.subscribers(asked->kind, name));
+    counts.emplace(name, subscriptions.subscribers(query->kind, name));
   };
-  if (asked->by_pattern) {
+  if (query->by_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
     constexpr std::uint64_t kStepsPerName = 128;  // about the cost of listing one name
-    GlobMatcher glob(GlobMatcher::kFewSteps + kStepsPerName * subscriptions.count(asked->kind));
-    const std::vector<std::string_view> names = subscriptions.names(asked->kind, pattern, glob);
+    GlobMatcher glob(GlobMatcher::kEventLoopSteps +
+                     kStepsPerName * subscriptions.count(query->kind));
+    const std::vector<std::string_view> names = subscriptions.names(query->kind, pattern, glob);
     if (glob.is_exhausted()) return std::nullopt;
     std::ranges::for_each(names, add);
   } else {
@@ -208,16 +209,16 @@ inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions,
 }
 
 // Writes the reply to PUBSUB, adding up this node's counts and the other nodes' `answers`.
-inline void reply_counts(Args args, std::optional<SubscriberCounts> own,
+inline void reply_counts(Args args, std::optional<SubscriberCounts> local_counts,
                          std::span<const std::string> answers, resp::Writer reply) {
-  if (!own) return reply.error(kPatternTooSlow);
-  SubscriberCounts& counts = *own;
+  if (!local_counts) return reply.error(kPatternTooSlow);
+  SubscriberCounts& counts = *local_counts;
   for (const std::string& text : answers) detail::add_answer(text, counts);
-  const detail::Asked& asked = *detail::find_asked(args);
-  if (asked.kind == SubscriptionKind::kPattern) {
+  const detail::PubSubQuery& query = *detail::find_query(args);
+  if (query.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
   }
-  if (asked.by_pattern) {
+  if (query.by_pattern) {
     reply.array(counts.size());
     for (const auto& [name, subscribers] : counts) reply.bulk(name);
     return;
@@ -231,8 +232,8 @@ inline void reply_counts(Args args, std::optional<SubscriberCounts> own,
 
 // Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
-  const detail::Asked& asked = *detail::find_asked(call.args);
-  if (asked.by_pattern && call.args.size() > 3) return call.refuse_arguments();
+  const detail::PubSubQuery& query = *detail::find_query(call.args);
+  if (query.by_pattern && call.args.size() > 3) return call.refuse_arguments();
   reply_counts(call.args, count(call.server.subscriptions, call.args), {}, call.reply());
 }
 
@@ -258,32 +259,32 @@ inline std::string answer(const Subscriptions& subscriptions, std::string_view r
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kAboutSubscriptions = kPubSub | kLoading | kStale;
-inline constexpr std::uint32_t kPublishFlags = kAboutSubscriptions | kFast | kPublishes;
-inline constexpr std::uint32_t kUnsubscribeFlags = kAboutSubscriptions | kNoScript | kNotice;
+inline constexpr std::uint32_t kPubSubFlags = kPubSub | kLoading | kStale;
+inline constexpr std::uint32_t kPublishFlags = kPubSubFlags | kFast | kPublishes;
+inline constexpr std::uint32_t kUnsubscribeFlags = kPubSubFlags | kNoScript | kRepliesWithPush;
 inline constexpr std::uint32_t kSubscribeFlags = kUnsubscribeFlags | kSubscribes;
 
 // clang-format off
 inline constexpr auto kPubSubCommands = std::to_array<Command>({
-    {.name = "pubsub|channels", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+    {.name = "pubsub|channels", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0", .complexity = "O(N) where N is the number of channels",
      .summary = "Lists the channels that have subscribers", .arguments = "[pattern]",
      .kind = CommandKind::kCountSubscribers},
-    {.name = "pubsub|numpat", .local = &pubsub, .arity = 2, .flags = kAboutSubscriptions,
+    {.name = "pubsub|numpat", .local = &pubsub, .arity = 2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0", .complexity = "O(1)",
      .summary = "Counts the patterns that clients have subscribed to",
      .kind = CommandKind::kCountSubscribers},
-    {.name = "pubsub|numsub", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+    {.name = "pubsub|numsub", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0",
      .complexity = "O(N) where N is the number of channels asked for",
      .summary = "Counts the subscribers of channels", .arguments = "[channel ...]",
      .kind = CommandKind::kCountSubscribers},
-    {.name = "pubsub|shardchannels", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+    {.name = "pubsub|shardchannels", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of shard channels",
      .summary = "Lists the shard channels that have subscribers", .arguments = "[pattern]",
      .kind = CommandKind::kCountSubscribers},
-    {.name = "pubsub|shardnumsub", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+    {.name = "pubsub|shardnumsub", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of shard channels asked for",
      .summary = "Counts the subscribers of shard channels", .arguments = "[shardchannel ...]",

@@ -42,10 +42,10 @@ namespace detail {
 using Fields = std::vector<std::pair<std::string_view, std::string>>;
 
 // Returns the shard that the Sentinel master name `name` refers to.
-inline const ClusterShard& shard_named(const LocalCall& call, const Topology& topology,
-                                       std::string_view name) {
+inline const ClusterShard& shard_for_master_name(const LocalCall& call, const Topology& topology,
+                                                 std::string_view name) {
   static const ClusterShard kNone;
-  const GroupId id = MasterChanges::shard_named(call.server.routing(), name);
+  const GroupId id = MasterChanges::shard_for_master_name(call.server.routing(), name);
   const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
   return found == topology.shards.end() ? kNone : *found;
 }
@@ -66,7 +66,7 @@ inline bool is_up(const Topology& topology, const ClusterNode& node) {
 }
 
 // Returns all members whose client address is known, other than `except`.
-inline std::vector<const ClusterNode*> others(const Topology& topology, NodeId except) {
+inline std::vector<const ClusterNode*> nodes_except(const Topology& topology, NodeId except) {
   std::vector<const ClusterNode*> nodes;
   for (const ClusterNode& node : topology.nodes) {
     if (node.id != except && !node.host.empty()) nodes.push_back(&node);
@@ -105,10 +105,11 @@ inline void add(Fields& fields, Fields more) {
 
 inline void reply_master(const LocalCall& call, const Topology& topology, std::string_view name,
                          resp::Writer& reply) {
-  const ClusterShard& shard = shard_named(call, topology, name);
+  const ClusterShard& shard = shard_for_master_name(call, topology, name);
   const ClusterNode* node = last_leader(topology, shard);
-  const std::size_t followers = others(topology, node == nullptr ? NodeId{} : node->id).size();
-  const std::size_t sentinels = others(topology, topology.self).size();
+  const std::size_t followers =
+      nodes_except(topology, node == nullptr ? NodeId{} : node->id).size();
+  const std::size_t sentinels = nodes_except(topology, topology.self).size();
   const bool is_led = leader(topology, shard) != nullptr;
   Fields fields =
       describe(call, node, std::string(name), is_led ? "master" : "master,s_down,o_down");
@@ -132,7 +133,8 @@ inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
   const ClusterShard* const led = topology.led_by(topology.self);
-  const ClusterShard& shard = led != nullptr ? *led : detail::shard_named(call, topology, {});
+  const ClusterShard& shard =
+      led != nullptr ? *led : detail::shard_for_master_name(call, topology, {});
   const ClusterNode* leader = detail::leader(topology, shard);
   const auto offset =
       static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
@@ -145,7 +147,7 @@ inline void role(const LocalCall& call) {
     reply.bulk(leader == nullptr ? "connect" : "connected");
     return reply.integer(offset);
   }
-  auto followers = detail::others(topology, topology.self);
+  auto followers = detail::nodes_except(topology, topology.self);
   std::erase_if(followers, [](const ClusterNode* node) { return !node->connected; });
   reply.array(3);
   reply.bulk("master");
@@ -165,7 +167,7 @@ inline void get_master_address(const LocalCall& call) {
   call.server.master_changes.add_name(call.args[2]);
   const Topology topology = call.server.topology();
   const ClusterNode* leader =
-      detail::leader(topology, detail::shard_named(call, topology, call.args[2]));
+      detail::leader(topology, detail::shard_for_master_name(call, topology, call.args[2]));
   resp::Writer reply = call.reply();
   if (leader == nullptr) return reply.null_array();
   reply.array(2);
@@ -194,9 +196,9 @@ inline void masters(const LocalCall& call) {
 inline void replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
-  const ClusterShard& shard = detail::shard_named(call, topology, call.args[2]);
+  const ClusterShard& shard = detail::shard_for_master_name(call, topology, call.args[2]);
   const ClusterNode* leader = detail::last_leader(topology, shard);
-  const auto nodes = detail::others(topology, leader == nullptr ? NodeId{} : leader->id);
+  const auto nodes = detail::nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
   const std::string master_port =
       std::to_string(leader == nullptr ? 0 : leader->port_for(call.session.by_tls));
   resp::Writer reply = call.reply();
@@ -225,7 +227,7 @@ inline void replicas(const LocalCall& call) {
 inline void sentinels(const LocalCall& call) {
   call.server.master_changes.add_name(call.args[2]);
   const Topology topology = call.server.topology();
-  const auto nodes = detail::others(topology, topology.self);
+  const auto nodes = detail::nodes_except(topology, topology.self);
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
@@ -260,34 +262,34 @@ inline void my_id(const LocalCall& call) {
 
 // clang-format off
 inline constexpr auto kSentinelCommands = std::to_array<Command>({
-    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3, .flags = kAnytime,
+    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3, .flags = kAnyStateFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Checks whether a majority of the nodes is connected", .arguments = "master-name"},
     {.name = "sentinel|get-master-addr-by-name", .local = &get_master_address, .arity = 3,
-     .flags = kAnytime, .group = "sentinel", .since = "2.8.4",
+     .flags = kAnyStateFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Gets the address of the leader", .arguments = "master-name"},
-    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kAnytime,
+    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kAnyStateFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader", .arguments = "master-name"},
-    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kAnytime,
+    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kAnyStateFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
-    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kAnytime, .group = "sentinel",
+    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kAnyStateFlags, .group = "sentinel",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Gets the id of this node"},
-    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kAnytime,
+    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kAnyStateFlags,
      .group = "sentinel", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
-    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kAnytime,
+    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kAnyStateFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the other nodes, because each node is a Sentinel",
      .arguments = "master-name"},
-    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kAnytime,
+    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kAnyStateFlags,
      .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "role", .local = &role, .arity = 1, .flags = kAnytime | kFast | kDangerous,
+    {.name = "role", .local = &role, .arity = 1, .flags = kAnyStateFlags | kFast | kDangerous,
      .group = "server", .since = "2.8.12", .complexity = "O(1)",
      .summary = "Tells whether this node leads, and which nodes follow or lead it"},
     {.name = "sentinel", .arity = -2, .group = "sentinel", .since = "2.8.4",

@@ -91,7 +91,7 @@ class SyntaxParser {
 
  private:
   [[nodiscard]] bool is(std::string_view word) const { return word_ == word; }
-  [[nodiscard]] bool begins_within(char first, char last) const {
+  [[nodiscard]] bool starts_with_char_in(char first, char last) const {
     return !word_.empty() && word_.front() >= first && word_.front() <= last;
   }
 
@@ -104,70 +104,70 @@ class SyntaxParser {
   }
 
   Argument argument() {
-    Argument read;
+    Argument parsed;
     const bool is_group = is("(");
     if (is("[") || is_group) {
       const bool is_optional = is("[");
       advance();
-      read = argument();
-      read.is_optional = read.is_optional || is_optional;
+      parsed = argument();
+      parsed.is_optional = parsed.is_optional || is_optional;
       advance();  // skip the closing bracket
     } else {
-      read = named();
+      parsed = parse_unbracketed();
     }
     if (is("...")) {
-      read.is_multiple = true;
-      read.repeats_token = is_group && !read.token.empty();
+      parsed.is_multiple = true;
+      parsed.repeats_token = is_group && !parsed.token.empty();
       advance();
     }
-    return read;
+    return parsed;
   }
 
   // Parses an argument that is not in brackets.
-  Argument named() {
-    Argument read;
-    if (begins_within('A', 'Z')) {
-      read.token = take(read);
-      if (!begins_within('a', 'z')) {
-        for (const char c : read.token) read.name += to_lower(c);
-        read.type = "pure-token";
-        return read;
+  Argument parse_unbracketed() {
+    Argument parsed;
+    if (starts_with_char_in('A', 'Z')) {
+      parsed.token = take_word(parsed);
+      if (!starts_with_char_in('a', 'z')) {
+        for (const char c : parsed.token) parsed.name += to_lower(c);
+        parsed.type = "pure-token";
+        return parsed;
       }
     }
     const bool is_group = word_.ends_with(':');
-    const std::string_view word = take(read);
+    const std::string_view word = take_word(parsed);
     if (is_group) {
-      read.name = word;
-      group(read);
-      return read;
+      parsed.name = word;
+      group(parsed);
+      return parsed;
     }
     const std::size_t equals = word.find('=');
-    read.name = word.substr(0, equals);
-    read.type = equals == std::string_view::npos ? type_of(word) : word.substr(equals + 1);
-    if (read.type.starts_with('\'')) {
-      read.token = read.type.substr(1, read.type.size() - 2);
-      read.type = "pure-token";
+    parsed.name = word.substr(0, equals);
+    parsed.type = equals == std::string_view::npos ? type_of(word) : word.substr(equals + 1);
+    if (parsed.type.starts_with('\'')) {
+      parsed.token = parsed.type.substr(1, parsed.type.size() - 2);
+      parsed.type = "pure-token";
     }
-    return read;
+    return parsed;
   }
 
-  void group(Argument& read) {
-    read.arguments = sequence();
-    read.type = is("|") ? "oneof" : "block";
+  void group(Argument& parsed) {
+    parsed.arguments = sequence();
+    parsed.type = is("|") ? "oneof" : "block";
     while (is("|")) {
       advance();
-      std::ranges::move(sequence(), std::back_inserter(read.arguments));
+      std::ranges::move(sequence(), std::back_inserter(parsed.arguments));
     }
   }
 
   // Consumes the next word and returns it without a trailing ":" or "@version". Stores the version
   // in the argument's `since`.
-  std::string_view take(Argument& read) {
+  std::string_view take_word(Argument& parsed) {
     const std::string_view word = word_.substr(0, word_.size() - (word_.ends_with(':') ? 1 : 0));
     advance();
     const std::size_t at = word.find('@');
     if (at == std::string_view::npos) return word;
-    read.since = word.substr(at + 1);
+    parsed.since = word.substr(at + 1);
     return word.substr(0, at);
   }
 

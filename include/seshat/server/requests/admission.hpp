@@ -48,7 +48,7 @@ class Admission {
     command_ = check_request(args, requests_.host.limits(), session_, reply);
     waits_for_ = WaitsFor::kNothing;
     if (command_ != nullptr && session_.permissions != nullptr) {
-      if (requests_.selects_under_way > 0) {
+      if (requests_.session_changes_in_flight > 0) {
         waits_for_ = WaitsFor::kReplies;  // ACL SETUSER may be about to permit this request
       } else if (awaits_users(*command_, args)) {
         waits_for_ = WaitsFor::kPause;
@@ -76,7 +76,7 @@ class Admission {
       case WaitsFor::kNothing:
         return false;
       case WaitsFor::kReads:
-        return requests_.reads_under_way > 0;
+        return requests_.reads_in_flight > 0;
       case WaitsFor::kReplies:
         return !requests_.replies.empty();
       case WaitsFor::kSlowWrites:
@@ -104,12 +104,12 @@ class Admission {
   }
   [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
     const bool depends_on_reply =
-        requests_.must_drain() || requests_.selects_under_way > 0 || requests_.is_blocked();
+        requests_.must_drain() || requests_.session_changes_in_flight > 0 || requests_.is_blocked();
     if (depends_on_reply) return WaitsFor::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
-    if (requests_.reads_under_way > 0) {
+    if (requests_.reads_in_flight > 0) {
       // A read after WATCH must not return older data than WATCH has seen.
-      const bool follows_watch = command.is_read() && requests_.watches_under_way > 0;
+      const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
       if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
     }
     if (command.has(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
@@ -122,8 +122,8 @@ class Admission {
         ((command.has(kScripting) || session_.transaction.active()) &&
          store_.pause_for_version()) ||
         (command.has(kPublishes) && !server_.may_publish()) ||
-        (subscribes(command) && !server_.hear_other_nodes()) ||
-        (command.has(kHearsChanges) && !hear_changes());
+        (subscribes(command) && !server_.subscribe_to_other_nodes()) ||
+        (command.has(kNeedsChangeReports) && !enable_change_reports());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
   }
   // Returns whether CLIENT PAUSE WRITE treats the command as a write.
@@ -140,12 +140,12 @@ class Admission {
                                [](const auto& queued) { return queued.command->has(kSubscribes); });
   }
   // The moments at which a request publishes its Pub/Sub messages.
-  struct Messages {
+  struct PublishTimes {
     bool with_entry = false;  // when its log entry is applied: PUBLISH in a script
     bool with_reply = false;  // when its reply is built: PUBLISH in a transaction
     bool at_once = false;
   };
-  [[nodiscard]] Messages messages_of(const Command& command) const {
+  [[nodiscard]] PublishTimes publish_times_of(const Command& command) const {
     if (session_.queues(command)) return {};
     if (command.kind != CommandKind::kExec) {
       return {command.has(kScripting) && command.is_write(), false, command.has(kPublishes)};
@@ -156,20 +156,21 @@ class Admission {
     for (const auto& [queued, words] : session_.transaction.commands()) {
       has_script = has_script || queued->has(kScripting);
       publishes = publishes || queued->has(kPublishes);
-      has_entry = has_entry || queued->is_about_keys();
+      has_entry = has_entry || queued->accesses_keys();
     }
     return {has_script, publishes, publishes && !has_entry};
   }
   // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
   // `command` could overtake those of an earlier request.
   [[nodiscard]] WaitsFor order_messages(const Command& command) {
-    if (requests_.replies.empty()) unsent_ = {};
-    const Messages next = messages_of(command);
-    const bool overtakes = (next.at_once && (unsent_.with_entry || unsent_.with_reply)) ||
-                           (next.with_entry && unsent_.with_reply);
+    if (requests_.replies.empty()) unsent_messages_ = {};
+    const PublishTimes next = publish_times_of(command);
+    const bool overtakes =
+        (next.at_once && (unsent_messages_.with_entry || unsent_messages_.with_reply)) ||
+        (next.with_entry && unsent_messages_.with_reply);
     if (overtakes) return WaitsFor::kReplies;
-    unsent_.with_entry = unsent_.with_entry || next.with_entry;
-    unsent_.with_reply = unsent_.with_reply || next.with_reply;
+    unsent_messages_.with_entry = unsent_messages_.with_entry || next.with_entry;
+    unsent_messages_.with_reply = unsent_messages_.with_reply || next.with_reply;
     return WaitsFor::kNothing;
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
@@ -206,18 +207,18 @@ class Admission {
   }
   // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if a shard will
   // start reporting only after the entries that it is applying now.
-  [[nodiscard]] bool hear_changes() const {
-    bool hears_all = true;
+  [[nodiscard]] bool enable_change_reports() const {
+    bool all_enabled = true;
     for (const GroupId shard : requests_.routing.shards()) {
-      hears_all = store_.reports().report_changed_keys(shard) && hears_all;
+      all_enabled = store_.reports().report_changed_keys(shard) && all_enabled;
     }
-    if (!hears_all) server_.tracked_keys.awaits_reports = true;
-    return hears_all;
+    if (!all_enabled) server_.tracked_keys.awaits_reports = true;
+    return all_enabled;
   }
   // Returns whether the request must wait until this node has loaded the users of its cluster.
   // Before that, only users of client.acl_file can log in.
   [[nodiscard]] bool awaits_users(const Command& command, Args args) const {
-    if (!access_.awaits_users || access_.users.is_own(session_.user)) return false;
+    if (!access_.awaits_users || access_.users.is_from_acl_file(session_.user)) return false;
     const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
     return logs_in || !session_.permissions->check(command, args).is_allowed();
   }
@@ -225,8 +226,8 @@ class Admission {
   [[nodiscard]] bool check_permission(const Command& command, Args args) {
     const Verdict verdict = session_.permissions->check(command, args);
     if (verdict.is_allowed()) return true;
-    if (access_.users.is_waiting() && !access_.users.is_own(session_.user)) {
-      resp::Writer(reply_, session_.protocol).error(why_users_unknown());
+    if (access_.users.is_waiting() && !access_.users.is_from_acl_file(session_.user)) {
+      resp::Writer(reply_, session_.protocol).error(users_unknown_error());
       return false;
     }
     resp::Writer(reply_, session_.protocol)
@@ -236,7 +237,7 @@ class Admission {
   }
   // Returns the error for a request that arrives before this node has loaded the cluster's users.
   // If there is no leader, the error reports that instead.
-  [[nodiscard]] std::string why_users_unknown() const {
+  [[nodiscard]] std::string users_unknown_error() const {
     std::string text = store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.by_tls);
     return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersUnknownText) : text;
   }
@@ -249,7 +250,7 @@ class Admission {
   const Command* command_ = nullptr;
   std::string reply_;  // error or help text; a member, so that its buffer is reused
   WaitsFor waits_for_ = WaitsFor::kNothing;
-  Messages unsent_;  // messages that requests in flight may still publish
+  PublishTimes unsent_messages_;  // messages that requests in flight may still publish
 };
 
 }  // namespace seshat

@@ -44,7 +44,7 @@ class SyncFile {
   [[nodiscard]] Result<std::string> add(std::string_view records) {
     const bool is_end = records.empty();
     for (backup::Record record; !records.empty();) {
-      if (backup::take_record(records, record) != backup::Taken::kRecord) {
+      if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
       if (Result<void> added = writer_.add(record); !added) return added.error();
@@ -93,7 +93,7 @@ class BackupReplies {
         reply.writer().simple_string("OK");
         return done();
       case admin_commands::BackupStep::kDone:
-        return note_done(reply, done);
+        return record_completed_backup(reply, done);
       case admin_commands::BackupStep::kEnd:
         end();
         reply.writer().simple_string("OK");
@@ -130,16 +130,16 @@ class BackupReplies {
   }
 
  private:
-  using Begun = std::function<void(const backup::Info&)>;
+  using BeginCallback = std::function<void(const backup::Info&)>;
 
-  void begin(QueuedReply& reply, const Begun& begun, const Done& done) {
+  void begin(QueuedReply& reply, const BeginCallback& on_begin, const Done& done) {
     end();
-    store_.backups().begin([this, &reply, begun, done](const Result<BackupStart>& start) {
+    store_.backups().begin([this, &reply, on_begin, done](const Result<BackupStart>& start) {
       if (start) {
         end();  // another request may have begun a backup in the meantime
         id_ = start->id;
         taken_at_ms_ = start->info.taken_at_ms;
-        begun(start->info);
+        on_begin(start->info);
       } else {
         reply.writer().error(start.error().text);
       }
@@ -147,10 +147,10 @@ class BackupReplies {
       done();
     });
   }
-  void note_done(QueuedReply& reply, const Done& done) {
+  void record_completed_backup(QueuedReply& reply, const Done& done) {
     const auto answer = [&reply, done](const CallReply& noted) {
       resp::Writer writer = reply.writer();
-      admin_commands::reply_call(noted, writer);
+      admin_commands::write_call_reply(noted, writer);
       done();
     };
     if (taken_at_ms_ == 0)

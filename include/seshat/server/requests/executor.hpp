@@ -45,18 +45,18 @@ namespace seshat {
 // may log in as the changed user.
 class UsersRequest final : public LoggedRequest {
  public:
-  UsersRequest(Requests& of_connection, const Command* its_command)
-      : LoggedRequest(of_connection, its_command) {
-    ++requests.selects_under_way;
+  UsersRequest(Requests& connection_requests, const Command* request_command)
+      : LoggedRequest(connection_requests, request_command) {
+    ++requests.session_changes_in_flight;
   }
 
   void readable() override { finish_change(); }
   void failed(Refusal refusal) override {
     is_applied_ ? finish_change() : LoggedRequest::failed(refusal);
   }
-  void ending() override {
-    --requests.selects_under_way;
-    LoggedRequest::ending();
+  void on_finish() override {
+    --requests.session_changes_in_flight;
+    LoggedRequest::on_finish();
   }
 
  private:
@@ -93,9 +93,9 @@ class Executor {
     session.last_command = command.name;
     if (command.first_version != ClusterVersion::k1_0 &&
         command.first_version > requests_.host.store().cluster_version())
-      return refuse(args, "-" + too_new_text(command) + "\r\n");
+      return refuse(args, "-" + command_too_new_error(command) + "\r\n");
     if (session.queues(command)) return transactions_.queue(command, args);
-    if (requests_.host.control().monitor.is_on()) show(command, args);
+    if (requests_.host.control().monitor.is_on()) show_to_monitors(command, args);
     if (may_be_audited(command))
       audit(requests_.host.control(), session, session.database, command, args);
     switch (command.kind) {
@@ -144,13 +144,13 @@ class Executor {
   void refuse(Args args, std::string_view reply) {
     TransactionQueue& transaction = requests_.session.transaction;
     if (reply.starts_with('-')) {  // an error, not the text of HELP
-      transaction.break_off();
+      transaction.mark_broken();
       ServerStats& stats = requests_.host.control().stats;
       stats.count_error(reply.substr(1));
       const Command* refused = named_command(args);
       stats.count_refused(refused == nullptr ? std::string_view() : refused->name);
       if (refused != nullptr)
-        requests_.host.control().note_limit(requests_.session, refused->name, reply);
+        requests_.host.control().record_limit_error(requests_.session, refused->name, reply);
     }
     if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
       return requests_.reply_at_once([&](std::string& out) { out += reply; });
@@ -179,7 +179,7 @@ class Executor {
  private:
   // Shows the request to MONITOR clients. As in Redis, queued commands are shown at EXEC, and admin
   // commands are never shown.
-  void show(const Command& command, Args args) {
+  void show_to_monitors(const Command& command, Args args) {
     ServerControl& server = requests_.host.control();
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
@@ -190,7 +190,7 @@ class Executor {
     if (command.kind == CommandKind::kExec && session.transaction.has_work()) {
       for (const auto& [queued, words] : session.transaction.commands()) {
         if (queued->has(kSelects))
-          database = connection_commands::selectable(session, words[1]).value_or(database);
+          database = connection_commands::selectable_database(session, words[1]).value_or(database);
         show_one(*queued, std::vector<std::string_view>(words.begin(), words.end()));
       }
     }
@@ -202,7 +202,7 @@ class Executor {
     std::uint32_t database = session.database;
     for (const auto& [queued, words] : session.transaction.commands()) {
       if (queued->has(kSelects))
-        database = connection_commands::selectable(session, words[1]).value_or(database);
+        database = connection_commands::selectable_database(session, words[1]).value_or(database);
       if (!may_be_audited(*queued) || queued->keys.count_at != 0) continue;
       audit(requests_.host.control(), session, database, *queued,
             std::vector<std::string_view>(words.begin(), words.end()));
@@ -213,7 +213,7 @@ class Executor {
     const auto run = [&](std::string& out) {
       command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});
     };
-    requests_.reply_at_once(run, command.has(kNotice));
+    requests_.reply_at_once(run, command.has(kRepliesWithPush));
   }
   void run_read(const Command& command, Args args) {
     if (Router::is_for_all_shards(requests_.routing, command, requests_.session.database))
@@ -223,7 +223,7 @@ class Executor {
     if (to) to->groups != 0 ? run_parts(command, args) : reads_.run(command, args, *to);
   }
   void run_write(const Command& command, Args args) {
-    if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
+    if (const Command* reads = kv::read_only_variant(command, args)) return run_read(*reads, args);
     if (!command.has(kWrite) && command.has(kAdmin) && requests_.session.permissions != nullptr) {
       return requests_.reply_error(
           "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
@@ -260,8 +260,9 @@ class Executor {
                             : writes_.run(command, args, to);
   }
   void run_parts(const Command& command, Args args, Request* replaced = nullptr) {
-    const auto run_part = [this](const Command& own, Args words, const Route& to) {
-      own.is_read() ? reads_.run(own, words, to) : propose(own, words, to);
+    const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
+      part_command.is_read() ? reads_.run(part_command, words, to)
+                             : propose(part_command, words, to);
     };
     requests_.add<MultiShardRequest>(&command, TransactionQueue::size_of(args), 0, run_part)
         .begin(args, replaced);
@@ -273,7 +274,7 @@ class Executor {
     request.args.assign(args.begin(), args.end());
     std::string rpc;
     resp::append_command(rpc, args);
-    requests_.host.control().ask_other_nodes(rpc, [&request](const auto& answers) {
+    requests_.host.control().query_other_nodes(rpc, [&request](const auto& answers) {
       const std::vector<std::string_view> words(request.args.begin(), request.args.end());
       const Subscriptions& subscriptions = request.requests.host.control().subscriptions;
       pubsub_commands::reply_counts(words, pubsub_commands::count(subscriptions, words), answers,
@@ -287,15 +288,16 @@ class Executor {
     if (const auto denied = admin_commands::denial(command, requests_.session)) {
       return requests_.reply_error(*denied);
     }
-    AdminRequest asked;
-    if (const auto problem = command.admin(args, asked)) return requests_.reply_error(*problem);
-    if (asked.keys && !asked.keys->databases.empty() &&
-        asked.keys->databases[0] >= requests_.session.databases)
+    AdminRequest admin_request;
+    if (const auto problem = command.admin(args, admin_request))
+      return requests_.reply_error(*problem);
+    if (admin_request.keys && !admin_request.keys->databases.empty() &&
+        admin_request.keys->databases[0] >= requests_.session.databases)
       return requests_.reply_error("ERR there is no such database; see client.databases");
     Request& request = requests_.add(&command, TransactionQueue::size_of(args));
-    requests_.host.store().administer(asked, [&request](const CallReply& reply) {
+    requests_.host.store().administer(admin_request, [&request](const CallReply& reply) {
       resp::Writer writer = request.writer();
-      admin_commands::reply_call(reply, writer);
+      admin_commands::write_call_reply(reply, writer);
       request.requests.finish(request);
     });
   }
@@ -314,7 +316,7 @@ class Executor {
     const Users& users = requests_.host.control().access.users;
     std::vector<std::string> arguments;
     const std::string problem =
-        acl_commands::change_of_users(args, users, all_commands(), arguments);
+        acl_commands::prepare_user_change(args, users, all_commands(), arguments);
     if (!problem.empty()) return requests_.reply_error(problem);
     Operation operation;
     operation.type = OperationType::kUsers;

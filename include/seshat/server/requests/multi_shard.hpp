@@ -44,10 +44,10 @@ class MultiShardRequest final : public Request, private RequestPart {
   // A callback that starts one shard's part. It must add one request to the reply queue.
   using RunPart = std::function<void(const Command& command, Args args, const Route& route)>;
 
-  MultiShardRequest(Requests& of_connection, const Command* its_command, RunPart run_part)
-      : Request(of_connection, its_command), run_part_(std::move(run_part)) {
-    if (is_read()) ++requests.reads_under_way;
-    if (is_watch()) ++requests.watches_under_way;
+  MultiShardRequest(Requests& connection_requests, const Command* request_command, RunPart run_part)
+      : Request(connection_requests, request_command), run_part_(std::move(run_part)) {
+    if (is_read()) ++requests.reads_in_flight;
+    if (is_watch()) ++requests.watches_in_flight;
   }
 
   // Starts the request. If `replaced` is not null, the reply is delivered to that request. This
@@ -56,33 +56,33 @@ class MultiShardRequest final : public Request, private RequestPart {
 
   // ---- Request
   void restart() override {
-    if (!runs_alone()) return wait_for(WaitReason::kTurn);
+    if (!runs_alone()) return wait_for(WaitReason::kEarlierRequest);
     run();
   }
   void done(const Outcome& outcome) override {
-    if (outcome.kind == Outcome::Kind::kTooLarge) fits_log_ = false;
-    take_logged_read(*this, outcome);
+    if (outcome.kind == Outcome::Kind::kTooLarge) fits_in_log_entry_ = false;
+    finish_logged_read(*this, outcome);
   }
   void failed(Refusal refusal) override {
-    const bool may_pass = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
-                          refusal == Refusal::kUnknown;
-    if (!may_pass) return refuse(refusal);
+    const bool is_transient = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
+                              refusal == Refusal::kUnknown;
+    if (!is_transient) return refuse(refusal);
     wait_for(WaitReason::kGuard);
   }
-  void ending() override {
-    if (is_read()) --requests.reads_under_way;
-    if (is_watch()) --requests.watches_under_way;
+  void on_finish() override {
+    if (is_read()) --requests.reads_in_flight;
+    if (is_watch()) --requests.watches_in_flight;
     if (is_watch() && !reply.starts_with('+')) requests.session.transaction.fail_watch();
   }
 
  private:
   struct Part final : RequestPart {
-    Part(MultiShardRequest& of, GroupId its_group) : request(of), group(its_group) {}
-    [[nodiscard]] Request& whole() const override { return request; }
+    Part(MultiShardRequest& parent, GroupId part_group) : request(parent), group(part_group) {}
+    [[nodiscard]] Request& parent_request() const override { return request; }
 
-    void done(std::string its_reply, std::optional<Refusal> its_refusal) override {
-      refusal = its_refusal;
-      request.part_done(*this, std::move(its_reply));
+    void done(std::string part_reply, std::optional<Refusal> part_refusal) override {
+      refusal = part_refusal;
+      request.part_done(*this, std::move(part_reply));
     }
 
     MultiShardRequest& request;
@@ -95,10 +95,10 @@ class MultiShardRequest final : public Request, private RequestPart {
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
 
   // ---- RequestPart, for the request that this one replaces
-  [[nodiscard]] Request& whole() const override { return *replaced_; }
+  [[nodiscard]] Request& parent_request() const override { return *replaced_; }
   [[nodiscard]] bool may_be_queued() const override { return true; }
-  void done(std::string its_reply, std::optional<Refusal> refusal) override {
-    replaced_->reply = std::move(its_reply);
+  void done(std::string part_reply, std::optional<Refusal> refusal) override {
+    replaced_->reply = std::move(part_reply);
     replaced_->refused = refusal;
     requests.finish(*replaced_);
   }
@@ -121,15 +121,15 @@ class MultiShardRequest final : public Request, private RequestPart {
     }
     return std::nullopt;
   }
-  [[nodiscard]] std::vector<GroupId> groups_for_copies() const;
-  [[nodiscard]] std::vector<GroupId> groups_left() const;
+  [[nodiscard]] std::vector<GroupId> broadcast_groups() const;
+  [[nodiscard]] std::vector<GroupId> remaining_groups() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
   [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit from) const;
   void end_scan_of_range();
 
   // ---- Merging
-  void part_done(Part& part, std::string its_reply);
-  void end_one();
+  void part_done(Part& part, std::string part_reply);
+  void count_finished_part();
   void end_after_refusal(const Part& worst);
   void compare_versions();
   void merge(SplitCommand::Replies replies);
@@ -138,11 +138,13 @@ class MultiShardRequest final : public Request, private RequestPart {
   Request* replaced_ = nullptr;
   std::deque<Part> parts_;
   std::optional<SplitCommand> split_;
-  std::map<GroupId, std::string> first_round_;  // each shard's reply to the first of the two reads
+  std::map<GroupId, std::string>
+      first_round_replies_;  // each shard's reply to the first of the two reads
 
-  bool fits_log_ = true;
-  std::map<GroupId, KeySet> written_;  // the shards that have executed a write, with their keys
-  std::size_t unfinished_ = 0;
+  bool fits_in_log_entry_ = true;
+  std::map<GroupId, KeySet>
+      written_shards_;  // the shards that have executed a write, with their keys
+  std::size_t unfinished_parts_ = 0;
   std::size_t reply_bytes_ = 0;    // total size of the replies of all parts
   KeyUnit scan_end_ = kSlotCount;  // first slot after the range that SCAN is reading
 };
@@ -159,16 +161,16 @@ inline void MultiShardRequest::begin(Args words, Request* replaced) {
     protocol = replaced->protocol;
     part = this;
   }
-  if (command->is_write()) requests.delay_later(*this);
+  if (command->is_write()) requests.delay_later_requests(*this);
   if (command->is_write() && replaced == nullptr && !requests.is_first(*this))
-    return wait_for(WaitReason::kTurn);
+    return wait_for(WaitReason::kEarlierRequest);
   run();
 }
 
 inline void MultiShardRequest::run() {
   route = {.group = kSystemGroup, .is_forwarded = true, .layout = routing().layout()};
   parts_.clear();
-  first_round_.clear();
+  first_round_replies_.clear();
   if (const auto shard = shard_without_master()) {
     route.group = *shard;
     if (!requests.enqueue(*this, WaitReason::kLeader)) refuse(Refusal::kNoQuorum);
@@ -179,10 +181,10 @@ inline void MultiShardRequest::run() {
     split_.emplace(*command, words(), routing());
   } else {
     const std::vector<GroupId> groups =
-        command->merge == Merge::kCursor ? choose_shard_to_scan() : groups_left();
+        command->merge == Merge::kCursor ? choose_shard_to_scan() : remaining_groups();
     split_.emplace(*command, words(), groups);
   }
-  for (const auto& [group, own] : split_->parts()) {
+  for (const auto& [group, part_words] : split_->parts()) {
     Part& added = parts_.emplace_back(*this, group);
     if (command->is_write()) added.keys = routing().find(group)->keys();
     route.groups |= std::uint64_t{1} << group.value;
@@ -192,30 +194,30 @@ inline void MultiShardRequest::run() {
 
 inline void MultiShardRequest::run_parts() {
   reply_bytes_ = 0;
-  unfinished_ = parts_.size() + 1;  // a part may be done before the next one has begun
+  unfinished_parts_ = parts_.size() + 1;  // a part may be done before the next one has begun
   for (Part& each : parts_) {
-    const SplitCommand::Words& own = split_->parts().at(each.group);
-    std::vector<std::string_view> words(own.begin(), own.end());
+    const SplitCommand::Words& part_words = split_->parts().at(each.group);
+    std::vector<std::string_view> words(part_words.begin(), part_words.end());
     const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
-    if (!first_round_.empty()) words[0] = "";  // the second round reads only the version
+    if (!first_round_replies_.empty()) words[0] = "";  // the second round reads only the version
     if (is_versioned()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_part(each);
     run_part_(is_versioned() ? versioned_read::kCommand : *command, words,
               {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.layout});
   }
-  end_one();
+  count_finished_part();
 }
 
 // ---- Dividing -----------------------------------------------------------------------------------
 
 // Returns the groups that still have to execute the request. A shard does not execute a write
 // twice, unless it has gained keys since.
-inline std::vector<GroupId> MultiShardRequest::groups_left() const {
-  std::vector<GroupId> groups = groups_for_copies();
+inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
+  std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
-    return written_.contains(group) &&
+    return written_shards_.contains(group) &&
            (command->has(kScripting) ||
-            (routing().find(group)->keys() - written_.at(group)).empty());
+            (routing().find(group)->keys() - written_shards_.at(group)).empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -224,17 +226,17 @@ inline std::vector<GroupId> MultiShardRequest::groups_left() const {
 // Returns the groups that each get a copy of the request. For SCAN, they include shards that this
 // node led until recently: the client may have scanned their new leader already, or not know it.
 // This is safe, because SCAN may return a key twice.
-inline std::vector<GroupId> MultiShardRequest::groups_for_copies() const {
+inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
   if (!is_for_own_shards()) return shards;
   const ReplicatedStore& store = requests.host.store();
-  const std::uint64_t unaware_ms =
+  const std::uint64_t slot_map_age_ms =
       requests.host.control().now_ms() -
-      std::max(requests.session.connected_at_ms, requests.session.told_masters_ms);
+      std::max(requests.session.connected_at_ms, requests.session.topology_sent_at_ms);
   std::erase_if(shards, [&](GroupId shard) {
     return store.leads(shard) != true &&
-           !(command->merge == Merge::kCursor && store.was_master(shard, unaware_ms));
+           !(command->merge == Merge::kCursor && store.was_master(shard, slot_map_age_ms));
   });
   return shards;
 }
@@ -258,7 +260,7 @@ inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
 
 inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
   std::uint64_t shards = 0;
-  for (const GroupId shard : groups_for_copies()) shards |= std::uint64_t{1} << shard.value;
+  for (const GroupId shard : broadcast_groups()) shards |= std::uint64_t{1} << shard.value;
   const KeyUnits former = requests.host.store().former_slots();
   for (KeyUnit slot = from; slot < kSlotCount; ++slot) {
     if (former[slot] || (shards >> routing().shard_of(slot).value & 1) != 0)
@@ -289,18 +291,18 @@ inline void MultiShardRequest::end_scan_of_range() {
 
 // ---- Merging ------------------------------------------------------------------------------------
 
-inline void MultiShardRequest::part_done(Part& part, std::string its_reply) {
-  if (command->is_write() && !its_reply.starts_with('-')) written_[part.group] = part.keys;
-  reply_bytes_ += its_reply.size();
+inline void MultiShardRequest::part_done(Part& part, std::string part_reply) {
+  if (command->is_write() && !part_reply.starts_with('-')) written_shards_[part.group] = part.keys;
+  reply_bytes_ += part_reply.size();
   if (reply_bytes_ <= requests.host.max_reply_bytes()) {
-    part.reply = std::move(its_reply);
+    part.reply = std::move(part_reply);
     requests.replies.set_memory(*this, reply_bytes_);
   }
-  end_one();
+  count_finished_part();
 }
 
-inline void MultiShardRequest::end_one() {
-  if (--unfinished_ != 0) return;
+inline void MultiShardRequest::count_finished_part() {
+  if (--unfinished_parts_ != 0) return;
   if (reply_bytes_ > requests.host.max_reply_bytes())
     writer().error("ERR reply too large: ask for fewer keys");
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
@@ -310,7 +312,7 @@ inline void MultiShardRequest::end_one() {
     if (!each.refusal) return 0;
     if (each.refusal == Refusal::kRetry) return 1;
     if (each.refusal == Refusal::kNotLeader) return 2;
-    return leaves_outcome_open(*each.refusal) ? 4 : 3;
+    return is_outcome_unknown(*each.refusal) ? 4 : 3;
   };
   const auto worst = std::ranges::max_element(parts_, {}, weight);
   if (worst != parts_.end() && worst->refusal) return end_after_refusal(*worst);
@@ -325,7 +327,7 @@ inline void MultiShardRequest::end_after_refusal(const Part& worst) {
   route.group = worst.group;
   if (worst.refusal == Refusal::kRetry && requests.enqueue(*this, WaitReason::kGuard)) return;
   if (worst.refusal == Refusal::kNotLeader && requests.enqueue(*this, WaitReason::kLeader)) return;
-  refuse(written_.empty() ? *worst.refusal : Refusal::kUnknown);
+  refuse(written_shards_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
 // Handles the replies of one round of a versioned read: starts the second round, or merges the
@@ -340,19 +342,20 @@ inline void MultiShardRequest::compare_versions() {
     std::string_view array = each.reply;
     return take_version(array);
   };
-  const auto without = std::ranges::find(parts_, 0, version_of);
-  if (first_round_.empty() && without == parts_.end()) {
-    for (Part& each : parts_) first_round_[each.group] = std::exchange(each.reply, {});
+  const auto unversioned_part = std::ranges::find(parts_, 0, version_of);
+  if (first_round_replies_.empty() && unversioned_part == parts_.end()) {
+    for (Part& each : parts_) first_round_replies_[each.group] = std::exchange(each.reply, {});
     return run_parts();
   }
-  SplitCommand::Replies values(first_round_.begin(), first_round_.end());
+  SplitCommand::Replies values(first_round_replies_.begin(), first_round_replies_.end());
   bool is_unchanged = !values.empty();
   for (const Part& each : parts_)
     is_unchanged = is_unchanged && take_version(values.at(each.group)) == version_of(each);
   if (is_unchanged) return merge(std::move(values));
-  if (fits_log_) return read_through_log(*this);
-  if (without == parts_.end()) return wait_for(WaitReason::kGuard);
-  (void)requests.host.store().propose(without->group, {OperationType::kKeepRemovals, 0, {}}, *this);
+  if (fits_in_log_entry_) return read_through_log(*this);
+  if (unversioned_part == parts_.end()) return wait_for(WaitReason::kGuard);
+  (void)requests.host.store().propose(unversioned_part->group,
+                                      {OperationType::kKeepRemovals, 0, {}}, *this);
 }
 
 // Merges the replies of all shards and finishes the request. "Not found" from FUNCTION DELETE
@@ -361,13 +364,13 @@ inline void MultiShardRequest::merge(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_->merge(std::move(replies), to);
   if (command->merge == Merge::kCursor && !reply.starts_with('-')) end_scan_of_range();
-  if (command->merge == Merge::kOneSucceeded && SplitCommand::says_not_found(reply) &&
-      (!requests.forwards() || !written_.empty()))
+  if (command->merge == Merge::kOneSucceeded && SplitCommand::is_library_not_found(reply) &&
+      (!requests.forwards() || !written_shards_.empty()))
     reply = "+OK\r\n";
-  if (reply.starts_with('-') && !written_.empty())
+  if (reply.starts_with('-') && !written_shards_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
-  first_round_.clear();
+  first_round_replies_.clear();
   for (Part& each : parts_) std::string().swap(each.reply);
   requests.finish(*this);
 }

@@ -67,8 +67,8 @@ struct RemoteReply {
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
 // `report` comes from CalledCommands. `writer` is the client's session if the script may write.
-inline void note_called(ServerControl& server, std::string_view report,
-                        const Session* writer = nullptr) {
+inline void record_script_calls(ServerControl& server, std::string_view report,
+                                const Session* writer = nullptr) {
   const auto count = [&](const CalledCommands::Count& called) {
     if (called.command == CalledCommands::kCrossesSlots) ++server.stats.cross_slot_commands;
     if (called.command == CalledCommands::kCrossesDatabases) ++server.stats.cross_database_commands;
@@ -86,7 +86,7 @@ inline void note_called(ServerControl& server, std::string_view report,
 
 // Proposes a read as a transaction, so that it queues for the locks of its keys. Otherwise, a read
 // of keys that are constantly locked would starve. The request's done() must call
-// take_logged_read().
+// finish_logged_read().
 inline void read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   std::vector<std::string> numbers;
@@ -99,13 +99,13 @@ inline void read_through_log(Request& request) {
       .awaits_locks = true};
   request.route.is_forwarded = true;
   if (request.route.groups != 0)
-    return host.store().propose_in_parts(operation, request.waited_ms(), request);
+    return host.store().propose_multi_shard(operation, request.waited_ms(), request);
   (void)host.store().propose(request.route.group, std::move(operation), request);
 }
 
-inline void take_logged_read(Request& request, const Outcome& outcome) {
+inline void finish_logged_read(Request& request, const Outcome& outcome) {
   // A read that is too large for a log entry is retried: it can succeed while no key is locked.
-  if (outcome.kind != Outcome::Kind::kReply || !kv::is_outcome(outcome, true, 1))
+  if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.failed(Refusal::kRetry);
   resp::Writer to = request.writer();
   kv::reply_outcome(outcome, request.command, to);
@@ -152,7 +152,7 @@ class Reads {
   Requests& requests_;
   ReadScratch scratch_;
   // Cached pointers for the group that was read last, which save calls to the store.
-  GroupId databases_of_;
+  GroupId cached_group_;
   const DatabaseNumbers* databases_ = nullptr;
   KeyUses* key_uses_ = nullptr;
   const SharedGuard* guard_ = nullptr;
@@ -161,15 +161,15 @@ class Reads {
 // A read that could not be answered at once.
 class ReadRequest : public Request {
  public:
-  ReadRequest(Requests& of_connection, const Command* its_command, Reads& reads)
-      : Request(of_connection, its_command), reads_(reads) {}
+  ReadRequest(Requests& connection_requests, const Command* request_command, Reads& reads)
+      : Request(connection_requests, request_command), reads_(reads) {}
 
   // Calls readable() once the local replica is current enough; a follower asks the leader for its
   // read index. Without a local replica, sends the read to the leader.
   void wait_until_readable() {
     if (replica_number() == 0) return read_remotely();
     const bool reads_here =
-        requests.session.read_only || (command != nullptr && command->has(kOnFollowers));
+        requests.session.read_only || (command != nullptr && command->has(kAllowedOnFollowers));
     requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
   }
   // Executes the read on another thread, so that the event loop does not wait for the disk. Tries
@@ -184,9 +184,9 @@ class ReadRequest : public Request {
 
   // Asks the store to report keys that gain elements, for a blocking read. If reports were off,
   // they are complete only after another log entry.
-  void ask_for_reports() {
-    lacks_reports_ =
-        !requests.host.store().reports().report_gained_keys(route.group) || lacks_reports_;
+  void enable_key_reports() {
+    lacks_key_reports_ =
+        !requests.host.store().reports().report_gained_keys(route.group) || lacks_key_reports_;
   }
 
   // ---- Request
@@ -194,10 +194,10 @@ class ReadRequest : public Request {
   void readable() override;
   void failed(Refusal refusal) override;
   void restart() override;
-  void ending() override;
+  void on_finish() override;
 
  protected:
-  std::string called_;  // report of CalledCommands; set only with script_tracking
+  std::string script_report_;  // report of CalledCommands; set only with script_tracking
 
  private:
   // The maximum number of calls of wait_for_time(). A limit is needed because more keys may expire
@@ -205,7 +205,12 @@ class ReadRequest : public Request {
   static constexpr int kMaxWaitsForTime = 16;
 
   // The operation whose outcome done() receives next.
-  enum class Answer : std::uint8_t { kOfTime, kOfRemoteRead, kOfLoggedRead, kOfTarget };
+  enum class PendingOperation : std::uint8_t {
+    kTimeEntry,
+    kRemoteRead,
+    kLoggedRead,
+    kMoveTargetProbe
+  };
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
   [[nodiscard]] Budget budget_for(DiskRead view) const;
@@ -219,11 +224,11 @@ class ReadRequest : public Request {
   [[nodiscard]] bool read_closed_keys(const Footprint& used);
   [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
-  void take_reply(std::string_view answer);
+  void handle_remote_reply(std::string_view answer);
   // Blocks a read that has found nothing. If key changes are not reported yet, first commits a log
   // entry and reads again. The first read must not wait for this entry, because it resolves XREAD's
   // $.
-  void found_nothing() { lacks_reports_ ? wait_for_time() : begin_waiting(); }
+  void found_nothing() { lacks_key_reports_ ? wait_for_time() : begin_waiting(); }
   // Finishes the request with its reply, unless a blocking read has found nothing or WATCH must be
   // repeated.
   void reply_found() {
@@ -231,7 +236,7 @@ class ReadRequest : public Request {
     if (may_wait() && is_null(reply)) {
       reply.clear();
       if (!next_args_.empty()) args = std::exchange(next_args_, {});
-      waits_for_guard_ = 0;
+      guard_wait_count_ = 0;
       return found_nothing();
     }
     requests.note(*this, RequestEvent::Kind::kReply);
@@ -252,19 +257,19 @@ class ReadRequest : public Request {
   }
 
   Reads& reads_;
-  std::vector<std::string> next_args_;  // arguments for the next attempt of a blocking read
-  std::uint64_t replica_ = 0;           // replica_number() when the disk read began
-  Answer awaited_ = Answer::kOfTime;
-  int waits_for_time_ = 0;
+  std::vector<std::string> next_args_;   // arguments for the next attempt of a blocking read
+  std::uint64_t disk_read_replica_ = 0;  // replica_number() when the disk read began
+  PendingOperation pending_operation_ = PendingOperation::kTimeEntry;
+  int time_wait_count_ = 0;
   // Number of a move whose target shard did not serve the keys yet when this read began.
   std::uint64_t undecided_move_ = 0;
 
   std::shared_ptr<const Guard> guard_;  // the guard that pass_guard() checked last
   Index last_lock_ = Guard::kAllLocks;  // the read ignores locks taken after this log index
-  int waits_for_guard_ = 0;
-  std::uint64_t guarded_until_ms_ = 0;
+  int guard_wait_count_ = 0;
+  std::uint64_t guard_deadline_ms_ = 0;
   bool is_fresh_ = false;  // a time entry was applied after the request arrived
-  bool lacks_reports_ = false;
+  bool lacks_key_reports_ = false;
 };
 
 // =================================================================================================
@@ -275,14 +280,14 @@ namespace read_detail {
 
 // The maximum bytes that a request may read and reply on the event loop, which takes a few
 // milliseconds. Larger reads run on the thread pool.
-inline constexpr std::size_t kMaxBytesAtOnce = 1 << 20;
+inline constexpr std::size_t kMaxBytesOnLoop = 1 << 20;
 // The work budget of a read on the thread pool, unless Limits::max_steps_per_read allows more. It
 // lasts a second or two, in which other reads may have to wait.
 inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
 
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
 // value.
-inline void free_large(ReadScratch& scratch) {
+inline void free_large_buffer(ReadScratch& scratch) {
   constexpr std::size_t kKeptSizeBytes = 4096;
   if (scratch.record.capacity() > kKeptSizeBytes) std::string().swap(scratch.record);
 }
@@ -294,7 +299,7 @@ inline int first_key_of(const Command& command) {
 // Returns whether the read needs an atomic view of several keys. Other reads can ignore a
 // transaction that locks a key after they began, and count as earlier. An atomic read can't,
 // because another of its keys may show a write that followed the transaction.
-inline bool needs_one_moment(const Command& command, const Footprint& used) {
+inline bool needs_atomic_view(const Command& command, const Footprint& used) {
   return !used.is_one_key() && !used.has_all && command.kind != CommandKind::kWatch &&
          command.waits == nullptr && &command != &versioned_read::kCommand;
 }
@@ -305,7 +310,7 @@ inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Com
                         Args args, const Route& route) {
   if (shared.has_moved_since(guard)) return true;
   const Footprint used = footprint_of(command, args, route.database, route.scope);
-  return needs_one_moment(command, used) && shared.was_locked_since(guard, used);
+  return needs_atomic_view(command, used) && shared.was_locked_since(guard, used);
 }
 
 }  // namespace read_detail
@@ -331,10 +336,10 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   const bool is_watch = command.kind == CommandKind::kWatch;
   const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args);
   // The usual case: everything is in memory, and the reply goes straight to the output.
-  const bool is_usual = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
+  const bool is_plain_read = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
   if (!is_watch && !wait_ms) requests_.remember_keys(command, args);
   Lookup lookup = Lookup::kFound;
-  if (is_readable && is_usual && requests_.replies.empty()) {
+  if (is_readable && is_plain_read && requests_.replies.empty()) {
     lookup = answer_at_once(command, to, args);
     if (lookup == Lookup::kFound) return;
   }
@@ -350,11 +355,11 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   request.script_tracking = requests_.track_script(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory(request, args_bytes);
-  ++requests_.reads_under_way;
-  if (is_watch) ++requests_.watches_under_way;
+  ++requests_.reads_in_flight;
+  if (is_watch) ++requests_.watches_in_flight;
   if (waiting != nullptr) {
     waiting->begin(*wait_ms);
-    request.ask_for_reports();
+    request.enable_key_reports();
   } else {
     requests_.keep_before_messages(request);
   }
@@ -389,19 +394,19 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   const std::uint64_t version = numbers.version();
   const std::uint32_t number = numbers.number(route.database);
   const Guard& guard = *guard_->current();
-  if (!guard.is_clear(route.layout) &&
+  if (!guard.admits_all_keys(route.layout) &&
       guard.check(footprint_of(command, args, route.database, route.scope), route.layout,
                   last_lock) != Guard::Verdict::kFree)
     return Lookup::kGuarded;
   // Update the access times of the keys. In a script, each called command does this itself.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
-    note_uses(key_uses_, command, args, number);
+    record_key_uses(key_uses_, command, args, number);
   const std::size_t begin = reply.size();
-  constexpr std::size_t kMost = read_detail::kMaxBytesAtOnce;
-  const LimitedMap map(host.store().cached(route.group), kMost);
+  constexpr std::size_t kMaxBytes = read_detail::kMaxBytesOnLoop;
+  const LimitedMap map(host.store().cached(route.group), kMaxBytes);
   ReadCall call{map, args, route.slot, scratch_, times};
   call.first_key = read_detail::first_key_of(command);
-  call.budget = {std::min(kMost, host.max_reply_bytes()), kMost, true};
+  call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
   call.database = route.database;
   call.number = number;
   call.next_args = next_args;
@@ -428,20 +433,20 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   if (lookup == Lookup::kFound) {
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
-    if (called) note_called(host.control(), called->report());
+    if (called) record_script_calls(host.control(), called->report());
     if (called && report != nullptr) *report = called->report();
   }
-  read_detail::free_large(scratch_);
+  read_detail::free_large_buffer(scratch_);
   return lookup;
 }
 
 inline bool Reads::are_absent(const Route& route, const std::vector<std::string>& keys) {
-  constexpr std::size_t kMostKeys = 128;  // more would delay the event loop
-  if (keys.size() > kMostKeys) return false;
+  constexpr std::size_t kMaxKeys = 128;  // more would delay the event loop
+  if (keys.size() > kMaxKeys) return false;
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
   const Guard& guard = *guard_->current();
-  if (!guard.is_clear(route.layout)) return false;
+  if (!guard.admits_all_keys(route.layout)) return false;
   StoredValue value;
   for (const std::string& key : keys) {
     const Lookup lookup =
@@ -453,11 +458,11 @@ inline bool Reads::are_absent(const Route& route, const std::vector<std::string>
 }
 
 inline const DatabaseNumbers& Reads::databases(GroupId group) {
-  if (databases_ == nullptr || databases_of_ != group) {
+  if (databases_ == nullptr || cached_group_ != group) {
     databases_ = &requests_.host.store().databases(group);
     key_uses_ = requests_.host.store().key_uses(group);
     guard_ = &requests_.host.store().guard(group);
-    databases_of_ = group;
+    cached_group_ = group;
   }
   return *databases_;
 }
@@ -466,17 +471,17 @@ inline const DatabaseNumbers& Reads::databases(GroupId group) {
 
 inline void ReadRequest::done(const Outcome& outcome) {
   if (requests.is_disconnected) return requests.finish(*this);
-  switch (awaited_) {
-    case Answer::kOfTime:
+  switch (pending_operation_) {
+    case PendingOperation::kTimeEntry:
       is_fresh_ = true;
-      lacks_reports_ = false;
+      lacks_key_reports_ = false;
       return wait_until_readable();
-    case Answer::kOfRemoteRead:
+    case PendingOperation::kRemoteRead:
       is_fresh_ = false;
-      return take_reply(outcome.reply);
-    case Answer::kOfLoggedRead:
-      return take_logged_read(*this, outcome);
-    case Answer::kOfTarget:
+      return handle_remote_reply(outcome.reply);
+    case PendingOperation::kLoggedRead:
+      return finish_logged_read(*this, outcome);
+    case PendingOperation::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return failed(Refusal::kRetry);
       undecided_move_ = guard_->ownership->move;
       return readable();
@@ -497,7 +502,7 @@ inline void ReadRequest::readable() {
   resp::Writer to = writer();
   switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
                                 has_waited(), is_fresh_, last_lock_,
-                                script_tracking ? &called_ : nullptr)) {
+                                script_tracking ? &script_report_ : nullptr)) {
     case Lookup::kGuarded:
       next_args_.clear();
       return wait_for_guard();
@@ -519,14 +524,14 @@ inline void ReadRequest::readable() {
 inline bool ReadRequest::pass_guard() {
   guard_ = requests.host.store().guard(route.group).current();
   if (requests.has_queued_before(*this)) {
-    wait_for(WaitReason::kTurn);
+    wait_for(WaitReason::kEarlierRequest);
     return false;
   }
-  if (guard_->is_clear(route.layout)) return true;
+  if (guard_->admits_all_keys(route.layout)) return true;
   const Footprint used =
       footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                    route.database, route.scope);
-  if (waits_for_guard_ == 0 && !read_detail::needs_one_moment(*command, used))
+  if (guard_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
     last_lock_ = guard_->newest_lock();
   const Guard::Verdict verdict = guard_->check(used, route.layout, last_lock_);
   if (verdict == Guard::Verdict::kFree) return true;
@@ -558,7 +563,7 @@ inline bool ReadRequest::read_closed_keys(const Footprint& used) {
   if (is_target || !move || move->number != own.move) return false;
   const std::string step = protobuf::encode<proto::MoveStep>(
       MoveStep{.kind = MoveStep::Kind::kRows, .move = own.move, .token = own.token});
-  awaited_ = Answer::kOfTarget;
+  pending_operation_ = PendingOperation::kMoveTargetProbe;
   route.is_forwarded = true;
   (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {step}}, *this);
   return true;
@@ -569,18 +574,18 @@ inline bool ReadRequest::read_closed_keys(const Footprint& used) {
 inline void ReadRequest::wait_for_guard() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
-  if (waits_for_guard_++ == 0) guarded_until_ms_ = now_ms + kMaxWaitMs;
+  if (guard_wait_count_++ == 0) guard_deadline_ms_ = now_ms + kMaxWaitMs;
   const Footprint used =
       footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                    route.database, route.scope);
-  const bool is_logged = waits_for_guard_ > 1 && read_detail::needs_one_moment(*command, used) &&
+  const bool is_logged = guard_wait_count_ > 1 && read_detail::needs_atomic_view(*command, used) &&
                          (command->flags & (kNoMulti | kScripting)) == 0 &&
                          command->kind != CommandKind::kScan;
   if (is_logged) {
-    awaited_ = Answer::kOfLoggedRead;
+    pending_operation_ = PendingOperation::kLoggedRead;
     return read_through_log(*this);
   }
-  if (now_ms > guarded_until_ms_) return failed(Refusal::kRetry);
+  if (now_ms > guard_deadline_ms_) return failed(Refusal::kRetry);
   requests.host.store().await_change(route.group, [this] { wait_until_readable(); });
 }
 
@@ -588,16 +593,16 @@ inline void ReadRequest::restart() {
   const std::vector<std::string_view> words(args.begin(), args.end());
   Router router(requests.routing, requests.session, route.database);
   if (!reroute(router.add(*command, words))) return;
-  waits_for_guard_ = waits_for_time_ = 0;
+  guard_wait_count_ = time_wait_count_ = 0;
   last_lock_ = Guard::kAllLocks;
-  replica_ = 0;
+  disk_read_replica_ = 0;
   is_fresh_ = false;
   if (route.groups != 0 || Router::is_for_all_shards(requests.routing, *command, route.database)) {
-    if (!runs_alone()) return wait_for(WaitReason::kTurn);
+    if (!runs_alone()) return wait_for(WaitReason::kEarlierRequest);
     set_state(State::kReplaced);
     return requests.run_in_parts(*this, words);
   }
-  if (may_wait()) ask_for_reports();
+  if (may_wait()) enable_key_reports();
   wait_until_readable();
 }
 
@@ -607,7 +612,7 @@ inline Budget ReadRequest::budget_for(DiskRead view) const {
     return {reply_bytes, std::max(read_detail::kMaxBytesOnPool,
                                   requests.host.limits().max_steps_per_read * kWorkPerStep)};
   const std::uint64_t brief_bytes =
-      read_detail::kMaxBytesAtOnce + requests.host.limits().max_value_size_bytes;
+      read_detail::kMaxBytesOnLoop + requests.host.limits().max_value_size_bytes;
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
 }
 
@@ -621,7 +626,7 @@ inline Budget ReadRequest::budget_for(DiskRead view) const {
 inline void ReadRequest::read_from_disk(DiskRead view) {
   if (replica_number() == 0) return read_remotely();
   if (guard_ == nullptr && !pass_guard()) return;
-  if (replica_ == 0) replica_ = replica_number();
+  if (disk_read_replica_ == 0) disk_read_replica_ = replica_number();
   requests.note(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
@@ -677,8 +682,8 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
       if (!confirm_disk_read()) return;
       requests.host.control().stats.keyspace_hits += hits;
       requests.host.control().stats.keyspace_misses += misses;
-      note_called(requests.host.control(), report);
-      if (script_tracking) called_ = report;
+      record_script_calls(requests.host.control(), report);
+      if (script_tracking) script_report_ = report;
       reply_found();
     });
   };
@@ -692,7 +697,7 @@ inline bool ReadRequest::confirm_disk_read() {
       shared.has_changed_since(*guard_) &&
       read_detail::is_outdated(shared, *guard_, *command,
                                std::vector<std::string_view>(args.begin(), args.end()), route);
-  if (std::exchange(replica_, 0) == replica_number() && !is_outdated) return true;
+  if (std::exchange(disk_read_replica_, 0) == replica_number() && !is_outdated) return true;
   reply.clear();
   next_args_.clear();
   is_outdated ? wait_for_guard() : wait_until_readable();
@@ -700,11 +705,11 @@ inline bool ReadRequest::confirm_disk_read() {
 }
 
 inline void ReadRequest::wait_for_time(OperationType type) {
-  if (++waits_for_time_ > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
+  if (++time_wait_count_ > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
   requests.note(*this, RequestEvent::Kind::kExpire);
   Operation operation;
   operation.type = type;
-  awaited_ = Answer::kOfTime;
+  pending_operation_ = PendingOperation::kTimeEntry;
   (void)requests.host.store().propose(route.group, std::move(operation), *this);
 }
 
@@ -713,18 +718,18 @@ inline void ReadRequest::read_remotely() {
       std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
       route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
       may_wait(), has_waited(), route.layout, script_tracking.has_value()});
-  awaited_ = Answer::kOfRemoteRead;
+  pending_operation_ = PendingOperation::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write(route.group),
                                       std::move(body), *this);
 }
 
-inline void ReadRequest::take_reply(std::string_view answer) {
-  if (requests.has_queued_before(*this)) return wait_for(WaitReason::kTurn);
+inline void ReadRequest::handle_remote_reply(std::string_view answer) {
+  if (requests.has_queued_before(*this)) return wait_for(WaitReason::kEarlierRequest);
   RemoteReply taken;
   if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
     reply = std::move(taken.reply);
-    called_ = std::move(taken.called);
+    script_report_ = std::move(taken.called);
     return reply_found();
   }
   if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
@@ -737,18 +742,18 @@ inline void ReadRequest::failed(Refusal refusal) {
   // The entry that a read waited for changes no key, so its outcome does not matter.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;
-  const bool is_asked_here = requests.session.read_only && !route.is_forwarded;
+  const bool is_local_read = requests.session.read_only && !route.is_forwarded;
   const bool may_repeat =
-      refusal == Refusal::kNotLeader && !is_asked_here && requests.forwards(route);
+      refusal == Refusal::kNotLeader && !is_local_read && requests.forwards(route);
   if (!may_repeat) return refuse(refusal);
   wait_for(WaitReason::kLeader);
 }
 
-inline void ReadRequest::ending() {
-  if (!refused) requests.remember_script_keys(script_tracking, called_);
-  --requests.reads_under_way;
+inline void ReadRequest::on_finish() {
+  if (!refused) requests.remember_script_keys(script_tracking, script_report_);
+  --requests.reads_in_flight;
   if (is_watch()) {
-    --requests.watches_under_way;
+    --requests.watches_in_flight;
     finish_watch();
   }
   std::vector<std::string>().swap(args);
@@ -759,9 +764,9 @@ inline void ReadRequest::ending() {
 // Proposes that the replicas start to record removed keys, and then repeats WATCH. This happens the
 // first time that an absent key is watched. Returns false if nothing was proposed.
 inline bool ReadRequest::begin_keeping_removals() {
-  if (!reply.starts_with('*') || waits_for_time_ >= kMaxWaitsForTime) return false;
+  if (!reply.starts_with('*') || time_wait_count_ >= kMaxWaitsForTime) return false;
   const auto is_unsure = [](const WatchedKey& watched) {
-    return !watched.token.there && watched.token.seen_at == Index{};
+    return !watched.token.is_present && watched.token.seen_at == Index{};
   };
   if (std::ranges::none_of(watched_keys(args, reply), is_unsure)) return false;
   reply.clear();

@@ -45,7 +45,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     ConnectionHost& host = *this;
     const std::uint64_t id = ++last_id_;
     Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
-    auto& request = client.requests.add<Served>(command, 0, 0, client);
+    auto& request = client.requests.add<ServedRead>(command, 0, 0, client);
     request.route = {group, client.read.slot,  client.read.database, client.read.scope,
                      true,  client.read.layout};
     request.args = std::move(client.read.args);
@@ -61,8 +61,8 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
  private:
   // A local stand-in for the remote client, for the duration of one read.
   struct Client {
-    Client(ConnectionHost& host, std::uint64_t id, RemoteRead its_read, Waiter& its_waiter)
-        : read(std::move(its_read)), waiter(its_waiter), requests(host, session, replies) {
+    Client(ConnectionHost& host, std::uint64_t id, RemoteRead remote_read, Waiter& reply_waiter)
+        : read(std::move(remote_read)), waiter(reply_waiter), requests(host, session, replies) {
       session.id = id;
       session.protocol = read.is_resp3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
       session.database = read.database;
@@ -77,10 +77,10 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     Reads reads{requests};
   };
 
-  class Served final : public ReadRequest {
+  class ServedRead final : public ReadRequest {
    public:
-    Served(Requests& of_client, const Command* its_command, Client& client)
-        : ReadRequest(of_client, its_command, client.reads), client_(client) {}
+    ServedRead(Requests& client_requests, const Command* request_command, Client& client)
+        : ReadRequest(client_requests, request_command, client.reads), client_(client) {}
 
     [[nodiscard]] bool may_wait() const override { return client_.read.may_wait; }
     [[nodiscard]] bool has_waited() const override { return client_.read.has_waited; }
@@ -89,12 +89,12 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
       refusal_ = refusal;
       requests.finish(*this);
     }
-    void ending() override {
+    void on_finish() override {
       if (refusal_) return client_.waiter.failed(*refusal_);
       if (!reply.empty()) args.clear();
       Outcome outcome{Outcome::Kind::kReply};
       outcome.reply = protobuf::encode<proto::RemoteReply>(
-          RemoteReply{std::exchange(reply, {}), std::move(args), std::move(called_)});
+          RemoteReply{std::exchange(reply, {}), std::move(args), std::move(script_report_)});
       client_.waiter.done(outcome);
     }
 
@@ -108,7 +108,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
   [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
   [[nodiscard]] bool has_memory() const override { return server_.has_memory(); }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return server_.max_reply_bytes(); }
-  void wants_attention(std::uint64_t id) override { answered_.push_back(id); }
+  void schedule_connection(std::uint64_t id) override { answered_.push_back(id); }
 
   ConnectionHost& server_;
   std::map<std::uint64_t, Client> clients_;

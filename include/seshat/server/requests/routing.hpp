@@ -64,7 +64,7 @@ class Router {
   // Returns whether every shard gets a copy of the request, in which case no Router is needed.
   [[nodiscard]] static bool is_for_all_shards(const RoutingTable& routing, const Command& command,
                                               std::uint32_t database) {
-    if (!SplitCommand::is_copied(command) || routing.has_one_owner()) return false;
+    if (!SplitCommand::is_broadcast_command(command) || routing.has_one_owner()) return false;
     return command.reach == Reach::kEverything || routing.is_sharded(database) ||
            (command.reach == Reach::kCode && command.is_write());
   }
@@ -85,7 +85,7 @@ class Router {
   // Adds the keys of a single command.
   Router& add(const Command& command, Args args) {
     add_keys(command, args, true);
-    if (command.reach != Reach::kKeys && !SplitCommand::is_copied(command))
+    if (command.reach != Reach::kKeys && !SplitCommand::is_broadcast_command(command))
       add_reach(command, args);
     return *this;
   }
@@ -95,10 +95,10 @@ class Router {
     std::uint32_t database = session_.database;
     for (const auto& [command, words] : transaction.commands()) {
       if (command->has(kSelects)) {
-        database = connection_commands::selectable(session_, words[1]).value_or(database);
+        database = connection_commands::selectable_database(session_, words[1]).value_or(database);
       }
       const std::vector<std::string_view> args(words.begin(), words.end());
-      if (command->is_about_keys()) add_queued(database, *command, args);
+      if (command->accesses_keys()) add_queued(database, *command, args);
     }
     return *this;
   }
@@ -110,15 +110,16 @@ class Router {
   }
 
   // Returns whether the request would fail if database 0 were sharded.
-  [[nodiscard]] bool crosses_slots() const { return !if_sharded_.empty(); }
+  [[nodiscard]] bool crosses_slots() const { return !error_if_sharded_.empty(); }
   // Returns whether the request would fail in any cluster with more than one shard.
-  [[nodiscard]] bool crosses_databases() const { return !if_many_shards_.empty(); }
+  [[nodiscard]] bool crosses_databases() const { return !error_if_many_shards_.empty(); }
   // Returns why the request can't be executed, or an empty string if route() is valid.
   [[nodiscard]] std::string_view error() const {
     if (!routing_.is_known())
       return "CLUSTERDOWN no leader is known, because this node is joining the cluster";
     if (routing_.has_one_owner()) return {};
-    return crosses_databases() || !routing_.is_sharded(0) ? if_many_shards_ : if_sharded_;
+    return crosses_databases() || !routing_.is_sharded(0) ? error_if_many_shards_
+                                                          : error_if_sharded_;
   }
   [[nodiscard]] Route route() const {
     using Kind = KeyScope::Kind;
@@ -157,25 +158,25 @@ class Router {
   }
   // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI, because in a
   // transaction a shard can't tell whether it succeeds in the other shards.
-  void add_keys(const Command& command, Args args, bool is_alone) {
+  void add_keys(const Command& command, Args args, bool is_outside_multi) {
     std::optional<Slot> first;
     for_each_key(command, args, [&](std::string_view key) {
       const Slot slot = slot_of(key);
       add_slot(slot);
       if (!first) first = slot;
       if (slot == *first || database_ != 0 || key_scope::is_divisible(command)) return;
-      if (!is_alone || command.name != "msetnx") if_sharded_ = key_scope::kCrossSlot;
+      if (!is_outside_multi || command.name != "msetnx") error_if_sharded_ = key_scope::kCrossSlot;
     });
   }
   void add_reach(const Command& command, Args args) {
-    if (command.reach == Reach::kSlot) add_slot_named(args[2]);
-    if (const auto why = key_scope::why_not_in_shard(command, args, true); !why.empty())
-      return void(if_many_shards_ = why);
-    if (const auto why = key_scope::why_not_in_shard(command, args, database_ != 0); !why.empty())
-      if_sharded_ = why;
+    if (command.reach == Reach::kSlot) add_slot_from_text(args[2]);
+    if (const auto why = key_scope::shard_scope_error(command, args, true); !why.empty())
+      return void(error_if_many_shards_ = why);
+    if (const auto why = key_scope::shard_scope_error(command, args, database_ != 0); !why.empty())
+      error_if_sharded_ = why;
   }
   void add_database(std::uint32_t database) {
-    if (has_database_ && database != database_) if_many_shards_ = key_scope::kTwoDatabases;
+    if (has_database_ && database != database_) error_if_many_shards_ = key_scope::kTwoDatabases;
     has_database_ = true;
     database_ = database;
   }
@@ -184,7 +185,7 @@ class Router {
     if (slot != *slot_) other_groups_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
   // Adds the slot whose number is `text`. Ignores an invalid number, which the command refuses.
-  void add_slot_named(std::string_view text) {
+  void add_slot_from_text(std::string_view text) {
     const std::int64_t slot = resp::parse_integer(text).value_or(-1);
     if (slot >= 0 && slot < kSlotCount) add_slot(static_cast<Slot>(slot));
   }
@@ -196,8 +197,8 @@ class Router {
   bool has_database_ = false;
   std::uint64_t other_groups_ = 0;  // bitmask of the shards of all slots other than slot_
   // The request's error if database 0 is sharded, and if there are several shards; empty: none.
-  std::string_view if_sharded_;
-  std::string_view if_many_shards_;
+  std::string_view error_if_sharded_;
+  std::string_view error_if_many_shards_;
 };
 
 // Returns whether a subscriber of this shard channel must be redirected. As in Redis Cluster, the

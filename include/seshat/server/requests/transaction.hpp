@@ -40,14 +40,14 @@ class TransactionRequest final : public LoggedRequest {
  public:
   using Commands = std::vector<TransactionQueue::Queued>;
 
-  TransactionRequest(Requests& of_connection, const Command* exec, Commands commands)
-      : LoggedRequest(of_connection, exec),
+  TransactionRequest(Requests& connection_requests, const Command* exec, Commands commands)
+      : LoggedRequest(connection_requests, exec),
         commands_(std::move(commands)),
         changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
           // kNoAuth matches AUTH and HELLO.
-          return (queued.command->flags & (kSelects | kNoAuth | kNotice)) != 0;
+          return (queued.command->flags & (kSelects | kNoAuth | kRepliesWithPush)) != 0;
         })) {
-    if (changes_session_) ++requests.selects_under_way;
+    if (changes_session_) ++requests.session_changes_in_flight;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
@@ -67,10 +67,10 @@ class TransactionRequest final : public LoggedRequest {
     LoggedRequest::restart();
   }
 
-  void ending() override {
-    if (changes_session_) --requests.selects_under_way;
+  void on_finish() override {
+    if (changes_session_) --requests.session_changes_in_flight;
     Commands().swap(commands_);
-    LoggedRequest::ending();
+    LoggedRequest::on_finish();
   }
   void answer(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply) {
@@ -83,13 +83,13 @@ class TransactionRequest final : public LoggedRequest {
   }
 
  private:
-  [[nodiscard]] bool may_be(const Outcome& outcome) const override {
+  [[nodiscard]] bool is_possible_outcome(const Outcome& outcome) const override {
     const auto count = std::ranges::count_if(
-        commands_, [](const auto& queued) { return queued.command->is_about_keys(); });
-    return kv::is_outcome(outcome, true, static_cast<std::size_t>(count));
+        commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
+    return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(count));
   }
   // Publishes the transaction's messages, although the client has disconnected or gets an error.
-  void lost_replies() override {
+  void on_replies_lost() override {
     for (const auto& [queued, words] : commands_) {
       if (!queued->has(kPublishes)) continue;
       const std::vector<std::string_view> arguments(words.begin(), words.end());
@@ -103,7 +103,7 @@ class TransactionRequest final : public LoggedRequest {
     // Local replies, such as that of COMMAND, need their own limit: the log entry's excludes them.
     constexpr std::size_t kMaxLocalBytes = 8 << 20;
     // Extra cost of a command such as CONFIG GET, which can take a millisecond for a short reply.
-    constexpr std::size_t kBytesOfSlowCommand = 32 << 10;
+    constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
     writer().array(commands_.size());
@@ -111,18 +111,21 @@ class TransactionRequest final : public LoggedRequest {
     for (const auto& [queued, words] : commands_) {
       const std::size_t begin = reply.size();
       resp::Writer to = writer();
-      if (queued->is_about_keys()) {
+      if (queued->accesses_keys()) {
         kv::reply_resp3(take_first_reply(replies), queued, to);
       } else if (local_bytes > kMaxLocalBytes) {
         to.error("ERR transaction too large: this command was not run");
       } else {
         run_local(*queued, words);
         local_bytes += reply.size() - begin;
-        if (!queued->has(kFast) && !queued->has(kNotice)) local_bytes += kBytesOfSlowCommand;
+        if (!queued->has(kFast) && !queued->has(kRepliesWithPush))
+          local_bytes += kSlowCommandCostBytes;
       }
-      const std::string_view own = std::string_view(reply).substr(begin);
-      requests.host.control().stats.count_nested(queued->name, 1, own.starts_with('-') ? 1 : 0);
-      if (own.starts_with('-')) requests.host.control().stats.count_error(own.substr(1));
+      const std::string_view command_reply = std::string_view(reply).substr(begin);
+      requests.host.control().stats.count_nested(queued->name, 1,
+                                                 command_reply.starts_with('-') ? 1 : 0);
+      if (command_reply.starts_with('-'))
+        requests.host.control().stats.count_error(command_reply.substr(1));
     }
   }
   void run_local(const Command& queued, const TransactionQueue::Words& words) {
@@ -135,7 +138,7 @@ class TransactionRequest final : public LoggedRequest {
         return writer().error(acl_commands::no_permission_text(session, verdict, queued.name));
       }
     }
-    if (queued.has(kNotice)) requests.replies.precedes_messages(*this);
+    if (queued.has(kRepliesWithPush)) requests.replies.order_before_messages(*this);
     queued.local({queued, arguments, session, requests.host.control(), reply});
     if (queued.name == "hello") protocol = session.protocol;  // applies to the later replies, too
   }
@@ -157,9 +160,10 @@ class Transactions {
     TransactionQueue& transaction = requests_.session.transaction;
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
-    const bool mutes = command.name == "client|reply";  // it would leave gaps in the reply of EXEC
+    const bool mutes_replies =
+        command.name == "client|reply";  // it would leave gaps in the reply of EXEC
     if (command.kind == CommandKind::kAdmin ||
-        !command.may_be_nested(requests_.host.store().cluster_version()) || mutes) {
+        !command.may_be_nested(requests_.host.store().cluster_version()) || mutes_replies) {
       problem = "ERR Command not allowed inside a transaction";
     } else if (command.has(kDenyOom) &&
                requests_.host.store().disk_is_full(
@@ -171,8 +175,8 @@ class Transactions {
     }
     if (!problem.empty()) {
       if (!transaction.broken())
-        requests_.host.control().note_limit(requests_.session, command.name, problem);
-      transaction.break_off();
+        requests_.host.control().record_limit_error(requests_.session, command.name, problem);
+      transaction.mark_broken();
       return requests_.reply_error(problem);
     }
     transaction.queue(command, args);
@@ -186,9 +190,9 @@ class Transactions {
     if (!to) return;
     const std::string denied = denial_in(transaction);
     if (!denied.empty()) return requests_.reply_error(denied);
-    const auto is_about_keys = [](const auto& queued) { return queued.command->is_about_keys(); };
+    const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
     const bool needs_entry = !transaction.watched().empty() ||
-                             std::ranges::any_of(transaction.commands(), is_about_keys);
+                             std::ranges::any_of(transaction.commands(), accesses_keys);
     std::vector<std::string> numbers;
     Operation operation = operation_of(transaction, *to, numbers);
     if (needs_entry && !requests_.check_lua(operation.type)) return;
@@ -204,7 +208,7 @@ class Transactions {
     if (request.has_watched_moved()) return request.answer({Outcome::Kind::kNone});
     for (const auto& [queued, words] : request.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
-      if (queued->is_about_keys()) requests_.remember_keys(*queued, args);
+      if (queued->accesses_keys()) requests_.remember_keys(*queued, args);
       if (!request.script_tracking) request.script_tracking = requests_.track_script(*queued);
     }
     requests_.keep_before_messages(request);
@@ -250,14 +254,15 @@ class Transactions {
   [[nodiscard]] Operation operation_of(const TransactionQueue& transaction, const Route& to,
                                        std::vector<std::string>& numbers) const {
     const kv::Limits& limits = requests_.host.limits();
-    std::vector<PlacedCommand> commands;
+    std::vector<CommandInDatabase> commands;
     std::uint32_t database = requests_.session.database;
     bool has_scripts = false;
     for (const auto& [command, words] : transaction.commands()) {
       if (command->has(kSelects)) {
-        database = connection_commands::selectable(requests_.session, words[1]).value_or(database);
+        database = connection_commands::selectable_database(requests_.session, words[1])
+                       .value_or(database);
       }
-      if (!command->is_about_keys()) continue;
+      if (!command->accesses_keys()) continue;
       commands.push_back({database, &words});
       has_scripts = has_scripts || command->has(kScripting);
     }
@@ -281,7 +286,7 @@ class Transactions {
   // reply queue.
   [[nodiscard]] std::size_t values_in_replies(const TransactionQueue& transaction) const {
     const std::size_t enough =
-        Requests::Replies::kMaxReservedBytes / requests_.value_room_bytes() + 1;
+        Requests::Replies::kMaxReservedBytes / requests_.estimated_value_bytes() + 1;
     std::size_t values = 0;
     for (const auto& [command, words] : transaction.commands()) {
       if (values >= enough) break;

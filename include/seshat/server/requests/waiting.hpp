@@ -42,7 +42,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     const std::vector<std::string_view> words(args.begin(), args.end());
     AwaitedKeys awaited{route.group, route.database, awaited_keys(*command, words)};
     if (wait_ms != 0) awaited.until_ms = requests.host.control().now_ms() + wait_ms;
-    awaited.takes = !this->is_read();
+    awaited.takes_elements = !this->is_read();
     awaited.shares_with = command->group;
     if (command->shares_with != nullptr) awaited.shares_with += command->shares_with(words);
     if (moves_element(*command)) awaited.destination = words[2];
@@ -52,12 +52,12 @@ class WaitingRequest final : public Type, private BlockedRequest {
   }
 
   // ---- Request
-  void ending() override {
+  void on_finish() override {
     requests.blocked = nullptr;
     requests.session.is_blocked = false;
     clients().remove(id_, this->reply, may_have_missed());
-    if (this->is_read()) keep_from_caches();
-    Type::ending();
+    if (this->is_read()) prevent_client_caching();
+    Type::on_finish();
   }
   [[nodiscard]] bool may_wait() const override { return true; }
   [[nodiscard]] bool has_waited() const override { return has_waited_; }
@@ -69,10 +69,10 @@ class WaitingRequest final : public Type, private BlockedRequest {
   }
   bool keep_waiting(Refusal refusal) override {
     constexpr std::uint64_t kPauseMs = 100;
-    const bool may_pass = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
-                          refusal == Refusal::kRetry || refusal == Refusal::kLogFull ||
-                          refusal == Refusal::kBusy;
-    if (!may_pass || !has_waited_ || must_leave() || requests.is_disconnected) return false;
+    const bool is_transient = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
+                              refusal == Refusal::kRetry || refusal == Refusal::kLogFull ||
+                              refusal == Refusal::kBusy;
+    if (!is_transient || !has_waited_ || must_redirect() || requests.is_disconnected) return false;
     this->set_state(Request::State::kBlocked);
     requests.serve_queue_soon();
     clients().retry_at(id_, requests.host.control().now_ms() + kPauseMs);
@@ -117,7 +117,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     requests.finish(*this);
   }
   [[nodiscard]] std::uint64_t client_id() const override { return requests.session.id; }
-  [[nodiscard]] bool must_leave() const override {
+  [[nodiscard]] bool must_redirect() const override {
     const bool reads_here = this->is_read() && requests.session.read_only &&
                             requests.host.store().replica_number(route.group) != 0;
     return !reads_here && !route.is_forwarded &&
@@ -129,7 +129,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
   [[nodiscard]] bool may_have_missed() const {
     return this->is_read() || this->mark.forwarded_id != 0;
   }
-  void keep_from_caches();
+  void prevent_client_caching();
 
   BlockedClients::Id id_ = 0;
   bool has_waited_ = false;
@@ -139,9 +139,9 @@ class WaitingRequest final : public Type, private BlockedRequest {
 // not cache it. Invalidations do not wait for a blocked reply, which may never come. So the client
 // may already have received one for a change that the reply does not show.
 template <class Type>
-void WaitingRequest<Type>::keep_from_caches() {
+void WaitingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;
-  requests.replies.precedes_messages(*this);
+  requests.replies.order_before_messages(*this);
   const std::vector<std::string_view> words(args.begin(), args.end());
   for (std::string& key : awaited_keys(*command, words)) {
     requests.host.control().tracked_keys.uncacheable.emplace_back(requests.session.id,

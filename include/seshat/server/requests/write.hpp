@@ -35,8 +35,9 @@ namespace seshat {
 // A request that is executed through a Raft log entry.
 class LoggedRequest : public Request {
  public:
-  LoggedRequest(Requests& of_connection, const Command* its_command)
-      : Request(of_connection, its_command), may_be_slow_(SlowWrites::may_be_slow(*command)) {
+  LoggedRequest(Requests& connection_requests, const Command* request_command)
+      : Request(connection_requests, request_command),
+        may_be_slow_(SlowWriteLimiter::may_be_slow(*command)) {
     requests.slow_writes.begin(may_be_slow_);
   }
 
@@ -46,10 +47,11 @@ class LoggedRequest : public Request {
     Requests& all = requests;
     const GroupId group = route.group;
 
-    if ((route.layout != 0 || !all.routing.has_one_owner()) && !take_turn(operation))
-      return wait_with(codec::encode(operation), WaitReason::kTurn);
-    keep_to_repeat(operation);
-    if (route.groups != 0) return all.host.store().propose_in_parts(operation, waited_ms(), *this);
+    if ((route.layout != 0 || !all.routing.has_one_owner()) && !order_in_pipeline(operation))
+      return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
+    save_for_retry(operation);
+    if (route.groups != 0)
+      return all.host.store().propose_multi_shard(operation, waited_ms(), *this);
     const WriteMark mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
     mark = mark_of_entry;
@@ -62,19 +64,19 @@ class LoggedRequest : public Request {
     if (route.groups != 0) note_commit();
     requests.slow_writes.learn(may_be_slow_, outcome.was_slow);
     if (!outcome.called.empty())
-      note_called(requests.host.control(), outcome.called, &requests.session);
+      record_script_calls(requests.host.control(), outcome.called, &requests.session);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
     if (outcome.get<Index>() != Index{})
       requests.host.control().published_in(route.group, outcome.get<Index>());
-    if (!was_undone && (requests.is_disconnected || !is_reply)) lost_replies();
+    if (!was_undone && (requests.is_disconnected || !is_reply)) on_replies_lost();
     if (requests.is_disconnected) return requests.finish(*this);
     if (!was_undone) requests.remember_script_keys(script_tracking, outcome.called);
-    if (requests.session.tracking.skips_own && mark.index != Index{}) {
+    if (requests.session.tracking.skips_own_writes && mark.index != Index{}) {
       requests.host.control().tracked_keys.note_write(route.group, mark.index, requests.session.id);
     }
-    if (mark.forwarded_id != 0 && !may_be(outcome)) return failed(Refusal::kUnknown);
+    if (mark.forwarded_id != 0 && !is_possible_outcome(outcome)) return failed(Refusal::kUnknown);
     if (may_wait() && is_reply && is_null(outcome.reply)) return begin_waiting();
     answer(outcome);
   }
@@ -83,25 +85,25 @@ class LoggedRequest : public Request {
       requests.forget_write(route.group, mark);
     }
     if (keep_waiting(refusal)) return;
-    if (refusal != Refusal::kNotLeader || to_repeat_.empty()) return refuse(refusal);
+    if (refusal != Refusal::kNotLeader || retry_operation_.empty()) return refuse(refusal);
     mark = {};
     wait_for(WaitReason::kLeader);
   }
 
-  void ending() override {
+  void on_finish() override {
     requests.slow_writes.end(may_be_slow_);
-    std::string().swap(to_repeat_);
+    std::string().swap(retry_operation_);
   }
 
  protected:
   void restart() override {
-    const std::string bytes = to_repeat_;
+    const std::string bytes = retry_operation_;
     restart_with(*codec::decode_operation(bytes));
   }
 
   void restart_with(Operation operation) {
     if (requests.is_disconnected) return requests.finish(*this);
-    set_to_repeat({});
+    set_retry_operation({});
     if (operation.type == OperationType::kUsers) {
       route.layout = requests.routing.layout();
       return propose(std::move(operation));
@@ -112,7 +114,8 @@ class LoggedRequest : public Request {
     if (!reroute(is_exec ? router.add(*read_transaction(words)) : router.add(*command, words)))
       return;
     if (Router::is_for_all_shards(requests.routing, *command, route.database)) {
-      if (!runs_alone()) return wait_with(codec::encode(operation), WaitReason::kTurn);
+      if (!runs_alone())
+        return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
       const std::optional<Route> to = Router::atomic_route(requests.host.store(), *command);
       if (!to) {
         set_state(State::kReplaced);
@@ -121,7 +124,7 @@ class LoggedRequest : public Request {
       route = *to;
     }
     if (route.groups != 0 && !runs_alone())
-      return wait_with(codec::encode(operation), WaitReason::kTurn);
+      return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
     if (has_scripts(operation.type)) operation.scope = route.scope;
     if (may_wait()) (void)requests.host.store().reports().report_gained_keys(route.group);
     propose(std::move(operation));
@@ -130,29 +133,29 @@ class LoggedRequest : public Request {
   // Writes the reply and finishes the request.
   virtual void answer(const Outcome& outcome) = 0;
   // Returns whether the operation can have this outcome. Another node may have sent a wrong one.
-  [[nodiscard]] virtual bool may_be(const Outcome& outcome) const {
-    return kv::is_outcome(outcome, false, 1);
+  [[nodiscard]] virtual bool is_possible_outcome(const Outcome& outcome) const {
+    return kv::is_valid_outcome(outcome, false, 1);
   }
   // Called if the operation was executed, but the client will not get the replies of its commands.
-  virtual void lost_replies() {}
+  virtual void on_replies_lost() {}
 
  private:
   // Saves the operation for a retry, in case it is forwarded to a node that no longer leads.
-  void keep_to_repeat(const Operation& operation) {
+  void save_for_retry(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
     if (!requests.forwards(route)) return;
     if (TransactionQueue::size_of(operation.arguments) > kMaxBytes) return;
-    set_to_repeat(codec::encode(operation));
+    set_retry_operation(codec::encode(operation));
   }
-  void set_to_repeat(std::string operation) {
-    requests.replies.set_memory(*this, memory_bytes - to_repeat_.size() + operation.size());
-    to_repeat_ = std::move(operation);
+  void set_retry_operation(std::string operation) {
+    requests.replies.set_memory(*this, memory_bytes - retry_operation_.size() + operation.size());
+    retry_operation_ = std::move(operation);
   }
 
   // ---- Many shards
   // Sets the fields of `operation` that keep it from overtaking an earlier, refused write of the
   // connection. Returns false if the write must wait for earlier requests.
-  [[nodiscard]] bool take_turn(Operation& operation) {
+  [[nodiscard]] bool order_in_pipeline(Operation& operation) {
     if (operation.type == OperationType::kUsers) return true;
     const bool is_first = part != nullptr || requests.is_first(*this);
     if (requests.has_queued_before(*this) || (route.groups != 0 && !is_first)) return false;
@@ -164,7 +167,7 @@ class LoggedRequest : public Request {
             ? 0
             : 1 + static_cast<std::uint32_t>(requests.session.id % Guard::kPipelines);
     if (route.groups == 0) return true;
-    requests.delay_later(*this);
+    requests.delay_later_requests(*this);
     if (operation.max_transaction_size_bytes == 0)
       operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
     return true;
@@ -173,10 +176,10 @@ class LoggedRequest : public Request {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
     Index& last = requests.refused_at[route.group];
     last = std::max(last, outcome.get<Index>());
-    wait_with(outcome.reply, WaitReason::kGuard);
+    wait_to_retry(outcome.reply, WaitReason::kGuard);
   }
-  void wait_with(std::string operation, WaitReason reason) {
-    set_to_repeat(std::move(operation));
+  void wait_to_retry(std::string operation, WaitReason reason) {
+    set_retry_operation(std::move(operation));
     mark = {};
     wait_for(reason);
   }
@@ -192,12 +195,12 @@ class LoggedRequest : public Request {
                          ? read_transaction(operation.arguments)->commands.at(0).args
                          : operation.arguments;
     std::vector<std::string_view> words(all.begin(), all.end());
-    if (is_plain(operation.type)) words.insert(words.begin(), command->name);
+    if (is_set_or_delete(operation.type)) words.insert(words.begin(), command->name);
     return words;
   }
 
   const bool may_be_slow_;
-  std::string to_repeat_;  // the encoded operation, kept for a retry
+  std::string retry_operation_;  // the encoded operation, kept for a retry
 };
 
 // A write that consists of a single command.
@@ -212,9 +215,9 @@ class WriteRequest : public LoggedRequest {
     operation.has_waited = has_waited();
     restart_with(std::move(operation));
   }
-  void ending() override {
+  void on_finish() override {
     std::vector<std::string>().swap(args);
-    LoggedRequest::ending();
+    LoggedRequest::on_finish();
   }
 
  protected:
@@ -222,7 +225,7 @@ class WriteRequest : public LoggedRequest {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
     } else if (route.groups != 0 && command->merge == Merge::kOneSucceeded &&
-               !requests.forwards() && SplitCommand::says_not_found(outcome.reply)) {
+               !requests.forwards() && SplitCommand::is_library_not_found(outcome.reply)) {
       // A Redis Cluster client sends FUNCTION DELETE to every master; an earlier one has executed
       // it.
       writer().simple_string("OK");
@@ -232,8 +235,8 @@ class WriteRequest : public LoggedRequest {
     }
     requests.finish(*this);
   }
-  [[nodiscard]] bool may_be(const Outcome& outcome) const override {
-    return kv::is_outcome(outcome, command->has(kScripting), 1);
+  [[nodiscard]] bool is_possible_outcome(const Outcome& outcome) const override {
+    return kv::is_valid_outcome(outcome, command->has(kScripting), 1);
   }
 };
 
@@ -251,7 +254,7 @@ class Writes {
       request.route = to;
       request.args.assign(args.begin(), args.end());
       request.begin(*wait_ms);
-      if (check_absent(request)) return request.begin_waiting();
+      if (are_awaited_keys_absent(request)) return request.begin_waiting();
       request.propose(std::move(operation));
     } else {
       auto& request = requests_.add<WriteRequest>(&command, args_bytes, values);
@@ -265,7 +268,7 @@ class Writes {
  private:
   // Returns whether all keys of a blocking write are absent, so that it can block without a log
   // entry. Key changes must be reported from before the lookup, so that no later element is missed.
-  [[nodiscard]] bool check_absent(const WriteRequest& request) {
+  [[nodiscard]] bool are_awaited_keys_absent(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
     const bool is_reported = store.reports().report_gained_keys(group);  // also turns reports on
@@ -280,8 +283,9 @@ class Writes {
     BlockedClients* clients = requests_.host.blocked_clients();
     if (clients == nullptr || clients->count() == 0 || !command.has(kDenyOom)) return;
     if (command.group == "string") return;
-    for_each_key(command, args,
-                 [&](std::string_view key) { clients->expect(requests_.session.database, key); });
+    for_each_key(command, args, [&](std::string_view key) {
+      clients->expect_elements(requests_.session.database, key);
+    });
   }
 
   Requests& requests_;

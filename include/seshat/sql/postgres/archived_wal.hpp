@@ -36,9 +36,9 @@ namespace seshat::postgres {
 
 // Returns the paths of the per-node folders in the archive folder `history`.
 [[nodiscard]] inline Result<std::vector<std::string>> node_folders(const std::string& history) {
-  Result<std::vector<std::string>> names = backup::names_in(history);
+  Result<std::vector<std::string>> names = backup::list_folder(history);
   if (!names) return names;
-  for (std::string& name : *names) name = backup::place_in(history, name);
+  for (std::string& name : *names) name = backup::join_path(history, name);
   std::erase_if(*names, [](const std::string& path) {
     std::error_code ignored;
     return !std::filesystem::is_directory(path, ignored);
@@ -52,7 +52,7 @@ class ArchivedWal {
     Lsn begin = 0;
     Lsn next = 0;                 // where the next record begins, or the page header before it
     std::uint64_t commit_us = 0;  // commit time since 1970; 0: the record is not a commit
-    bool prepares = false;        // the record is a PREPARE TRANSACTION
+    bool is_prepare = false;      // the record is a PREPARE TRANSACTION
   };
 
   [[nodiscard]] static Result<ArchivedWal> open(const std::vector<std::string>& folders);
@@ -105,7 +105,7 @@ class ArchivedWal {
   [[nodiscard]] std::string_view page(Source& source, Lsn position);
   [[nodiscard]] std::optional<Record> read_from(Source& source, Lsn position);
   [[nodiscard]] bool has_header(std::string_view page, Lsn at) const;
-  static void describe(std::string_view head, Record& record);
+  static void parse_record_head(std::string_view head, Record& record);
   [[nodiscard]] static std::uint64_t number(std::string_view bytes, std::size_t at,
                                             std::size_t size) {
     return read_little_endian(bytes.substr(std::min(at, bytes.size()), size));
@@ -115,14 +115,15 @@ class ArchivedWal {
   }
 
   std::vector<Source> sources_;
-  std::size_t current_ = 0;
-  std::map<Lsn, std::size_t> chosen_ = {{0, 0}};  // start of a WAL range -> index in sources_
+  std::size_t current_source_ = 0;
+  std::map<Lsn, std::size_t> chosen_sources_ = {
+      {0, 0}};  // start of a WAL range -> index in sources_
   std::set<Lsn> segments_;
   std::uint32_t timeline_ = 0;  // the latest timeline
   Forks forks_;
   // The highest timeline and position in the nodes' `end` files. Seshat 1.0 does not write them.
   std::pair<std::uint64_t, Lsn> end_;
-  std::uint64_t magic_ = 0;            // page magic number, which depends on PostgreSQL's version
+  std::uint64_t magic_ = 0;  // page magic number, which depends on PostgreSQL's version
 };
 
 // =================================================================================================
@@ -139,7 +140,7 @@ inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& fol
     const std::string end = contents_of(folder + "/end");
     if (const auto words = split(end, " "); words.size() == 2)
       wal.end_ = std::max(wal.end_, {number_of(words[0]), lsn_of(words[1])});
-    const auto names = backup::names_in(folder);
+    const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
       const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
@@ -148,7 +149,7 @@ inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& fol
         timelines.insert(timeline);
       }
       const Forks forks = name == history_name(timeline)
-                              ? forks_of(contents_of(backup::place_in(folder, name)))
+                              ? forks_of(contents_of(backup::join_path(folder, name)))
                               : Forks();
       if (!forks.empty()) ++histories[timeline][forks];
     }
@@ -230,13 +231,13 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source,
     return std::nullopt;
   if (magic_ == 0) magic_ = number(source.page, 0, 2);
   Record record{after_header(position), aligned(at)};
-  describe(head, record);
+  parse_record_head(head, record);
   return record;
 }
 
 // Fills in `record` from `head`, its first bytes. A commit record has no block references. Its data
 // follows a few short headers, and begins with the commit time.
-inline void ArchivedWal::describe(std::string_view head, Record& record) {
+inline void ArchivedWal::parse_record_head(std::string_view head, Record& record) {
   constexpr std::uint64_t kYear2000Us = 946'684'800'000'000;
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
   enum : std::uint8_t { kCommit = 0x00, kPrepare = 0x10, kCommitPrepared = 0x30, kSwitch = 0x40 };
@@ -245,7 +246,7 @@ inline void ArchivedWal::describe(std::string_view head, Record& record) {
   if (number(head, 17, 1) == kXlog && (info & 0xf0) == kSwitch)
     record.next = aligned(record.next, kSegmentBytes);
   if (number(head, 17, 1) != kTransaction) return;
-  record.prepares = (info & 0x70) == kPrepare;
+  record.is_prepare = (info & 0x70) == kPrepare;
   if ((info & 0x70) != kCommit && (info & 0x70) != kCommitPrepared) return;
   std::size_t at = kHeaderBytes;
   if (number(head, at, 1) == kOrigin) at += 3;
@@ -255,12 +256,12 @@ inline void ArchivedWal::describe(std::string_view head, Record& record) {
 }
 
 inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
-  const std::size_t first = current_ + 1 == sources_.size() ? 0 : current_;
+  const std::size_t first = current_source_ + 1 == sources_.size() ? 0 : current_source_;
   for (std::size_t i = 0; i < sources_.size(); ++i) {
     const std::size_t source = (first + i) % sources_.size();
     const std::optional<Record> record = read_from(sources_[source], position);
     if (!record) continue;
-    if (std::exchange(current_, source) != source) chosen_[position] = source;
+    if (std::exchange(current_source_, source) != source) chosen_sources_[position] = source;
     return record;
   }
   return std::nullopt;
@@ -300,8 +301,8 @@ inline std::string ArchivedWal::segment(Lsn start) {
   std::string bytes;
   bytes.reserve(kSegmentBytes);
   for (Lsn at = start; at < start + kSegmentBytes; at = start + bytes.size()) {
-    const auto next = chosen_.upper_bound(at);
-    Lsn end = next == chosen_.end() ? at + kPageBytes : next->first;
+    const auto next = chosen_sources_.upper_bound(at);
+    Lsn end = next == chosen_sources_.end() ? at + kPageBytes : next->first;
     if (const auto fork = forks_.find(timeline_at(at)); fork != forks_.end())
       end = std::min(end, fork->second);
     bytes += page(sources_[std::prev(next)->second], at).substr(at % kPageBytes, end - at);
@@ -311,14 +312,16 @@ inline std::string ArchivedWal::segment(Lsn start) {
 
 inline std::set<std::string> ArchivedWal::damaged_files(Lsn begin, Lsn end) {
   std::set<std::string> files;
-  std::string right;
+  std::string good_segment;
   for (Lsn at = begin; at < end && sources_.size() > 2;) {
-    if (right.empty() || at % kSegmentBytes == 0) right = segment(at - at % kSegmentBytes);
+    if (good_segment.empty() || at % kSegmentBytes == 0)
+      good_segment = segment(at - at % kSegmentBytes);
     const auto fork = forks_.find(timeline_at(at));
     const Lsn size =
         std::min({end, aligned(at + 1, kPageBytes), fork == forks_.end() ? end : fork->second}) -
         at;
-    const std::string_view expected = std::string_view(right).substr(at % kSegmentBytes, size);
+    const std::string_view expected =
+        std::string_view(good_segment).substr(at % kSegmentBytes, size);
     for (Source& source : std::span(sources_).first(sources_.size() - 1)) {
       const std::string_view found = page(source, at).substr(at % kPageBytes, size);
       if (found != expected &&

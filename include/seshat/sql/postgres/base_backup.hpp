@@ -55,19 +55,19 @@ class BaseBackup {
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
       return system_error("no backup can begin");
     auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(ends[0]));
-    const FileHandle theirs(ends[1]);
+    const FileHandle child_socket(ends[1]);
     backup->timeline_ = static_cast<std::uint32_t>(from_hex((*slot)[1].substr(0, 8)));
-    backup->next_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
-    backup->hold(
-        backup::tar_member(backup::kOriginName, history + " " + text_of(backup->next_) + "\n"));
+    backup->next_segment_start_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
+    backup->set_output(backup::tar_member(
+        backup::kOriginName, history + " " + text_of(backup->next_segment_start_) + "\n"));
     backup->program_.emplace(
         home,
         Program::Options{{bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
-                          "--no-manifest", "--checkpoint=fast", "--host=" + home.their_path(),
+                          "--no-manifest", "--checkpoint=fast", "--host=" + home.child_path(),
                           "--port=" + std::to_string(static_cast<int>(Port::kPrimary)),
                           "--username=" + std::string(kAdmin)},
                          {},
-                         theirs.fd()});
+                         child_socket.fd()});
     backup->program_->send(0);  // waits until the child has its end of the socket pair
     return backup;
   }
@@ -79,19 +79,19 @@ class BaseBackup {
   [[nodiscard]] Result<std::string> read() {
     constexpr std::size_t kPieceBytes = 1 << 20;
     Result<void> taken;
-    if (waiting_.empty() && program_) taken = read_archive(kPieceBytes);
-    if (waiting_.empty() && taken) taken = read_segment();
+    if (output_.empty() && program_) taken = read_archive(kPieceBytes);
+    if (output_.empty() && taken) taken = read_segment();
     if (!taken) return taken.error();
-    std::string piece = waiting_.substr(sent_bytes_, kPieceBytes);
+    std::string piece = output_.substr(sent_bytes_, kPieceBytes);
     sent_bytes_ += piece.size();
-    if (sent_bytes_ == waiting_.size()) hold({});
+    if (sent_bytes_ == output_.size()) set_output({});
     return piece;
   }
 
   [[nodiscard]] Result<void> pause(const Home& home) {
     auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
     if (!paused) return paused.error();
-    pause_ = *std::move(paused);
+    pause_connection_ = *std::move(paused);
     const auto now = primary_->row("SELECT pg_current_wal_insert_lsn()");
     if (!now) return now.error();
     end_ = lsn_of(now->front());
@@ -99,22 +99,24 @@ class BaseBackup {
   }
   // Resumes the outbox. Fails if the pause ended early because its connection broke.
   [[nodiscard]] Result<void> resume() {
-    const std::unique_ptr<Connection> paused = std::move(pause_);
+    const std::unique_ptr<Connection> paused = std::move(pause_connection_);
     return paused ? paused->run("") : Error{"this backup has not paused"};
   }
-  [[nodiscard]] bool is_complete() const { return end_ && next_ >= *end_ && waiting_.empty(); }
+  [[nodiscard]] bool is_complete() const {
+    return end_ && next_segment_start_ >= *end_ && output_.empty();
+  }
 
  private:
-  void hold(std::string bytes) {
-    waiting_ = std::move(bytes);
+  void set_output(std::string bytes) {
+    output_ = std::move(bytes);
     sent_bytes_ = 0;
   }
 
   [[nodiscard]] Result<void> read_archive(std::size_t size_bytes) {
-    while (waiting_.size() < size_bytes) {
+    while (output_.size() < size_bytes) {
       const std::string_view bytes = archive_.read();
       if (bytes.empty()) return end_archive();
-      waiting_ += bytes;
+      output_ += bytes;
     }
     return {};
   }
@@ -127,41 +129,42 @@ class BaseBackup {
     const Result<std::string> history =
         primary_->read_wal_file(history_name(timeline_), kSegmentBytes);
     if (!history) return history.error();
-    waiting_ += backup::tar_member("pg_wal/" + history_name(timeline_), *history);
+    output_ += backup::tar_member("pg_wal/" + history_name(timeline_), *history);
     return {};
   }
 
-  // Reads the next WAL file into waiting_. The base backup begins with a checkpoint, so it needs no
+  // Reads the next WAL file into output_. The base backup begins with a checkpoint, so it needs no
   // WAL from before begin().
   [[nodiscard]] Result<void> read_segment() {
     const auto flushed = primary_->row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();
     const Lsn end = end_.value_or(lsn_of(flushed->front()) / kSegmentBytes * kSegmentBytes);
-    while (waiting_.empty() && next_ < end) {
-      const std::string name = segment_name(timeline_, next_);
+    while (output_.empty() && next_segment_start_ < end) {
+      const std::string name = segment_name(timeline_, next_segment_start_);
       Result<std::string> bytes =
-          primary_->read_wal_file(name, std::min(end - next_, kSegmentBytes));
+          primary_->read_wal_file(name, std::min(end - next_segment_start_, kSegmentBytes));
       if (!bytes) return bytes.error();
-      next_ += kSegmentBytes;
+      next_segment_start_ += kSegmentBytes;
       if (bytes->empty() && !has_segment_) continue;
       if (bytes->empty()) return Error{"the primary does not have the WAL file " + name};
       has_segment_ = true;
       bytes->resize(kSegmentBytes);
-      hold(backup::tar_member("pg_wal/" + name, *bytes));
+      set_output(backup::tar_member("pg_wal/" + name, *bytes));
     }
     return {};
   }
 
   const std::unique_ptr<Connection> primary_;
-  std::unique_ptr<Connection> pause_;  // the outbox pauses while it is open (Session::pause_outbox)
+  std::unique_ptr<Connection>
+      pause_connection_;  // the outbox pauses while it is open (Session::pause_outbox)
   Socket archive_;
   std::optional<Program> program_;  // pg_basebackup, until its output has ended
   std::uint32_t timeline_ = 0;
-  Lsn next_ = 0;            // the next WAL file begins here
-  std::optional<Lsn> end_;  // WAL position at which the backup ends; set by pause()
+  Lsn next_segment_start_ = 0;  // the next WAL file begins here
+  std::optional<Lsn> end_;      // WAL position at which the backup ends; set by pause()
   bool has_segment_ = false;
-  std::string waiting_;
-  std::size_t sent_bytes_ = 0;  // bytes of waiting_ that read() has returned
+  std::string output_;
+  std::size_t sent_bytes_ = 0;  // bytes of output_ that read() has returned
 };
 
 }  // namespace seshat::postgres

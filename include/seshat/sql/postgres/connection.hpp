@@ -57,7 +57,8 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
 }
 
 // Decodes the hex words that the SQL function seshat.encoded() produces: "x4745" becomes "GE".
-[[nodiscard]] inline std::vector<std::string> decoded(std::span<const std::string_view> words) {
+[[nodiscard]] inline std::vector<std::string> decode_hex_words(
+    std::span<const std::string_view> words) {
   const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
   std::vector<std::string> all;
   for (const std::string_view word : words) {
@@ -143,7 +144,7 @@ class Connection {
     if (options.major >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kStartTimeout{15};
     connection->socket().set_timeout(kStartTimeout);
-    Result<Rows> begun = connection->ask(pgwire::startup(parameters));
+    Result<Rows> begun = connection->round_trip(pgwire::startup(parameters));
     if (code != nullptr) *code = connection->code();
     if (begun && options.major != 0) {
       begun = connection->query(
@@ -161,7 +162,7 @@ class Connection {
   // Runs the statements in `text` and returns all their rows. For a replication command, returns
   // when the server begins to stream.
   [[nodiscard]] Result<Rows> query(std::string_view text) {
-    return ask(pgwire::Body().text(text).message('Q'));
+    return round_trip(pgwire::Body().text(text).message('Q'));
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
   [[nodiscard]] const std::string& code() const { return code_; }
@@ -197,7 +198,7 @@ class Connection {
             std::to_string(size_bytes) + ", true), 'hex')");
     if (!found) return found.error();
     const std::array<std::string_view, 1> word = {found->front()};
-    return std::move(decoded(word).front());
+    return std::move(decode_hex_words(word).front());
   }
 
   [[nodiscard]] Socket& socket() { return *socket_; }
@@ -207,7 +208,7 @@ class Connection {
  private:
   static constexpr std::size_t kMaxMessageBytes = 1 << 30;
 
-  [[nodiscard]] Result<Rows> ask(const std::string& request) {
+  [[nodiscard]] Result<Rows> round_trip(const std::string& request) {
     Rows rows;
     std::optional<Error> error;
     code_.clear();

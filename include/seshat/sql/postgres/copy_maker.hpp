@@ -53,7 +53,7 @@ namespace seshat::postgres {
 [[nodiscard]] inline std::vector<std::string> unpack_command(const Home& home,
                                                              const std::string& folder) {
   const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-  return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.their_path(folder)};
+  return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.child_path(folder)};
 }
 
 class CopyMaker {
@@ -104,10 +104,10 @@ class CopyMaker {
       const Result<void> made = home_.has(backup::kRestoredSqlFile) ? unpack() : create();
       for (const std::string_view name : {backup::kSealName, backup::kOriginName})
         home_.remove("next/" + std::string(name));
-      const Result<void> synced = made ? run("initdb", {"--sync-only", data()}) : made;
+      const Result<void> synced = made ? run("initdb", {"--sync-only", pgdata_option()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
     }
-    if (Result<void> reached = reach_primary(); !reached) return reached.error();
+    if (Result<void> reached = connect_to_primary(); !reached) return reached.error();
     Result<Lsn> copied = method == Method::kRewind ? rewind() : clone();
     if (!copied && method == Method::kRewind && !is_cancelled_ && primary_->run("SELECT")) {
       environment_.logger.warn("clones the database, because it can't be rewound",
@@ -121,9 +121,9 @@ class CopyMaker {
     return marked ? copied : marked.error();
   }
 
-  [[nodiscard]] std::string data() const { return "--pgdata=" + home_.their_path("next"); }
-  [[nodiscard]] std::string source() const {
-    return "host=" + in_quotes(home_.their_path()) +
+  [[nodiscard]] std::string pgdata_option() const { return "--pgdata=" + home_.child_path("next"); }
+  [[nodiscard]] std::string source_conninfo() const {
+    return "host=" + in_quotes(home_.child_path()) +
            " port=" + std::to_string(static_cast<int>(Port::kPrimary)) +
            " dbname=postgres user=" + std::string(kAdmin);
   }
@@ -148,7 +148,7 @@ class CopyMaker {
   // Creates a new database with initdb, and installs Seshat's schema. It uses the C collation,
   // because others could sort differently on another node and damage indexes.
   [[nodiscard]] Result<void> create() {
-    Arguments arguments = {data(),          "--username=" + std::string(kAdmin),
+    Arguments arguments = {pgdata_option(), "--username=" + std::string(kAdmin),
                            "--auth=reject", "--encoding=UTF8",
                            "--locale=C",    "--data-checksums",
                            "--no-sync"};
@@ -157,25 +157,25 @@ class CopyMaker {
 #endif
     if (Result<void> made = run("initdb", std::move(arguments)); !made) return made;
     const std::string schema = schema_upgrade(0) + "\n";
-    Result<void> done = run_script("template1", std::string(kFirstRoles)
+    Result<void> done = run_script("template1", std::string(kCreateInitialRoles)
                                                     .append(kRoles)
                                                     .append(schema)
                                                     .append(kDatabases)
-                                                    .append(cluster_upgrade_end()));
+                                                    .append(finish_cluster_upgrade_sql()));
     return done ? run_script("template0", schema) : done;
   }
   [[nodiscard]] Result<void> run_script(const std::string& database, const std::string& script) {
     if (Result<void> written = home_.write("script", script, Home::Sync::kNo); !written)
       return written;
     Result<void> done = run("postgres",
-                            {"--single", "-D", home_.their_path("next"), "-F", "-j", "-c",
+                            {"--single", "-D", home_.child_path("next"), "-F", "-j", "-c",
                              "exit_on_error=on", database},
                             "script");
     home_.remove("script");
     return done;
   }
 
-  [[nodiscard]] Result<void> reach_primary() {
+  [[nodiscard]] Result<void> connect_to_primary() {
     Result<std::unique_ptr<Connection>> opened = Connection::open(home_, {Port::kPrimary});
     if (!opened) return Error{"the primary can't be reached: " + opened.error().text};
     {
@@ -207,11 +207,14 @@ class CopyMaker {
   // Copies the WAL files that the clone needs from the leader's replica. Streaming is not enough: a
   // replica streams only what it has replayed, but the log may end inside a record.
   [[nodiscard]] Result<void> fetch_wal() {
-    const auto place = [](Lsn position) { return in_quotes(segment_name(0, position).substr(8)); };
+    const auto segment_suffix = [](Lsn position) {
+      return in_quotes(segment_name(0, position).substr(8));
+    };
     const auto names = primary_->query(
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
-        place(first_needed()) + " AND " + place(environment_.group.view().log.end) + ")");
+        segment_suffix(first_needed_lsn()) + " AND " +
+        segment_suffix(environment_.group.view().log.end) + ")");
     if (!names) return names.error();
     for (const Connection::Row& row : *names) {
       const Result<std::string> bytes = primary_->read_wal_file(row.at(0));
@@ -249,14 +252,14 @@ class CopyMaker {
     if (home_.free_bytes() < home_.size_bytes("data") + environment_.reserve_bytes) {
       return Error{"the disk has no room for a duplicate"};
     }
-    return run("/bin/cp", {"-Rp", home_.their_path("data"), home_.their_path("next")});
+    return run("/bin/cp", {"-Rp", home_.child_path("data"), home_.child_path("next")});
   }
 
   [[nodiscard]] Result<Lsn> clone() {
     home_.remove("next");
     if (Result<void> room = make_room(); !room) return room.error();
     const Result<void> done =
-        run("pg_basebackup", {data(), "--dbname=" + source(), "--checkpoint=fast",
+        run("pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
                               plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
                               "--manifest-checksums=NONE"});
     if (!done) return done.error();
@@ -274,10 +277,10 @@ class CopyMaker {
     if (done) done = write_settings(environment_.config, home_, "next");
     if (done) done = primary_->run("CHECKPOINT");
     if (done)
-      done = run("pg_rewind",
-                 {"--target-pgdata=" + home_.their_path("next"), "--source-server=" + source()});
+      done = run("pg_rewind", {"--target-pgdata=" + home_.child_path("next"),
+                               "--source-server=" + source_conninfo()});
     if (!done) return done.error();
-    const Lsn first = first_needed();
+    const Lsn first = first_needed_lsn();
     const bool has_history = home_.has("next/pg_wal/" + history_name(plan_.timeline.number));
     if (first == 0 || !has_history ||
         !WalFiles(home_, "next/pg_wal/").covers(plan_.timeline.number, first, began_at_)) {
@@ -285,7 +288,7 @@ class CopyMaker {
     }
     return began_at_;
   }
-  [[nodiscard]] Lsn first_needed() const {
+  [[nodiscard]] Lsn first_needed_lsn() const {
     return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
   }
   // Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.

@@ -19,7 +19,7 @@
 
 namespace seshat::postgres {
 
-[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control(const Home& home) {
+[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(const Home& home) {
   auto control = Connection::open(home, {.timeout = std::chrono::seconds(15)});
   if (!control) return control;
   if (Result<void> set = (*control)->run("SET synchronous_commit = local"); !set)
@@ -76,7 +76,7 @@ namespace seshat::postgres {
   if (number_of((*row)[0]) >= kClusterVersion) return {};
   if (Result<void> done = control.run(kRoles); !done) return done;
   const auto opened = open_database(home, control, number_of((*row)[1]), major);
-  return opened ? control.run(cluster_upgrade_end()) : opened.error();
+  return opened ? control.run(finish_cluster_upgrade_sql()) : opened.error();
 }
 
 }  // namespace seshat::postgres

@@ -35,10 +35,10 @@ namespace seshat::postgres {
 class ActingAs {
  public:
   explicit ActingAs(const std::optional<Account>& account) {
-    if (account) before_ = change_to(*account);
+    if (account) previous_account_ = change_to(*account);
   }
   ~ActingAs() {
-    if (before_) change_to(*before_);
+    if (previous_account_) change_to(*previous_account_);
   }
   ActingAs(const ActingAs&) = delete;
   ActingAs& operator=(const ActingAs&) = delete;
@@ -57,7 +57,7 @@ class ActingAs {
     return account;
   }
 
-  std::optional<Account> before_;
+  std::optional<Account> previous_account_;
 };
 
 class Directory {

@@ -37,18 +37,19 @@ class Guard {
       : home_(home), reserve_bytes_(reserve_bytes), logger_(std::move(logger)) {}
 
   // Ends sessions that fill the disk, hoard locks, or belong to a locked user. Call it every
-  // kInterval while the server runs. Set `lacks_locks` if a new connection has found the lock table
+  // kInterval while the server runs. Set `is_lock_table_full` if a new connection has found the lock table
   // full. Returns whether it has ended a session that blocked new connections.
-  bool run(bool lacks_locks) {
+  bool run(bool is_lock_table_full) {
     const std::lock_guard lock(mutex_);
     protect_disk();
-    if (lacks_locks) end_sessions(kMostLocks, "the lock table is full, and it has most locks");
-    if (clock_.now_ms() < check_at_ms_) return false;
+    if (is_lock_table_full)
+      end_sessions(kSessionWithMostLocks, "the lock table is full, and it has most locks");
+    if (clock_.now_ms() < next_check_ms_) return false;
     if (end_sessions(kLoginBlockers, "it waits for a lock that stops all logins")) return true;
-    check_at_ms_ = clock_.now_ms() + 1'000;
+    next_check_ms_ = clock_.now_ms() + 1'000;
     end_sessions(kLockHoarders,
                  "its user takes most of the lock table (max_locks_per_transaction)");
-    end_sessions(kBlockers, "it holds a lock that the node needs");
+    end_sessions(kNodeQueryBlockers, "it holds a lock that the node needs");
     end_sessions(
         "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
         "interval '1 s' AND NOT " +
@@ -59,12 +60,12 @@ class Guard {
 
   // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
   // ROLE would otherwise keep that access. Call it on a replica, before run().
-  void follow_key_users() {
+  void enforce_key_access() {
     const std::lock_guard lock(mutex_);
-    if (clock_.now_ms() < check_at_ms_) return;
-    const auto rows =
-        ask("SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
-            "'seshat_keys', 'MEMBER')");
+    if (clock_.now_ms() < next_check_ms_) return;
+    const auto rows = run_query(
+        "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
+        "'seshat_keys', 'MEMBER')");
     if (!rows || rows->at(0).at(0) == key_users_) return;
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" + key_users_ +
                      "') AND NOT pg_has_role(usesysid, 'seshat_keys', 'MEMBER')",
@@ -77,8 +78,8 @@ class Guard {
   // advisory locks fill half of the table is banned from the replica for ten minutes.
   void protect_replay() {
     const std::lock_guard lock(mutex_);
-    const auto users =
-        ask("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " + std::string(kUsersOfCrowdedTable));
+    const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
+                                 std::string(kLockUsageByUser));
     if (!users || users->empty()) return;
     for (const Connection::Row& user : *users) {
       if (user.at(2) == "t") ban(user.at(0), user.at(1));
@@ -102,7 +103,7 @@ class Guard {
   // Begins a transaction that locks the catalogs in advance. Otherwise each query of the guard
   // would need room in the lock table, and might have to wait. The transaction has no snapshot
   // between queries, so it does not hold up VACUUM.
-  static constexpr std::string_view kKeepLocks = R"sql(SET track_activities = off; BEGIN;
+  static constexpr std::string_view kLockCatalogs = R"sql(SET track_activities = off; BEGIN;
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
   // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
@@ -114,7 +115,7 @@ class Guard {
         AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
       OR locktype = 'object' AND classid = 'pg_database'::regclass
         AND NOT pg_has_role(usesysid, (SELECT datdba FROM pg_database WHERE oid = objid), 'MEMBER')))sql";
-  static constexpr std::string_view kMostLocks = R"sql(
+  static constexpr std::string_view kSessionWithMostLocks = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
   // Selects the sessions with more than their share of the lock table, if their user is over its
@@ -129,7 +130,7 @@ class Guard {
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
   // Selects a row for each user with locks if the lock table is over three quarters full. A row has
   // the user's oid and name, and whether its advisory locks fill over half of the table.
-  static constexpr std::string_view kUsersOfCrowdedTable = R"sql(
+  static constexpr std::string_view kLockUsageByUser = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total
   FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
@@ -141,7 +142,7 @@ WHERE total > 0.75 * size)sql";
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND total > 0.75 * share * current_setting('max_connections')::int)sql";
   // Selects sessions that have blocked a query of the node for 3 s. Oid 10 is the first superuser.
-  static constexpr std::string_view kBlockers = R"sql(
+  static constexpr std::string_view kNodeQueryBlockers = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
   static constexpr std::string_view kWriters =
@@ -162,17 +163,18 @@ WHERE total > 0.75 * size)sql";
   void protect_disk() {
     const std::uint64_t free_bytes = home_.free_bytes();
     if (free_bytes < reserve_bytes_ + reserve_bytes_ / 2) {
-      end_sessions("SELECT " + largest_temporary_owner(), "its temporary files fill the disk");
+      end_sessions("SELECT " + pid_with_largest_temp_files(), "its temporary files fill the disk");
     }
     const std::uint64_t step_bytes = reserve_bytes_ / 8;
-    mark_bytes_ = std::min(std::max(mark_bytes_, free_bytes), reserve_bytes_ - 2 * step_bytes);
-    if (free_bytes + step_bytes >= mark_bytes_) return;
+    free_watermark_bytes_ =
+        std::min(std::max(free_watermark_bytes_, free_bytes), reserve_bytes_ - 2 * step_bytes);
+    if (free_bytes + step_bytes >= free_watermark_bytes_) return;
     if (end_sessions(kWriters, "it writes although the disk is nearly full"))
-      mark_bytes_ = free_bytes;
+      free_watermark_bytes_ = free_bytes;
   }
   // Returns the pid of the process with the largest temporary files, or "0" if none has over 1 MB.
   // These files and folders are named pgsql_tmp<pid>.<number>.
-  [[nodiscard]] std::string largest_temporary_owner() const {
+  [[nodiscard]] std::string pid_with_largest_temp_files() const {
     const std::string folder = "data/base/pgsql_tmp/";
     std::map<std::uint64_t, std::uint64_t> sizes = {{0, 1 << 20}};
     for (const std::string& name : home_.list(folder)) {
@@ -183,10 +185,10 @@ WHERE total > 0.75 * size)sql";
         std::ranges::max_element(sizes, {}, [](const auto& each) { return each.second; })->first);
   }
 
-  [[nodiscard]] Result<Connection::Rows> ask(const std::string& query) {
+  [[nodiscard]] Result<Connection::Rows> run_query(const std::string& query) {
     if (!connection_) {
       auto opened = Connection::open(home_, {.timeout = std::chrono::seconds(5)});
-      const Result<void> ready = opened ? (*opened)->run(kKeepLocks) : opened.error();
+      const Result<void> ready = opened ? (*opened)->run(kLockCatalogs) : opened.error();
       if (!ready) return ready.error();
       connection_ = *std::move(opened);
     }
@@ -197,7 +199,7 @@ WHERE total > 0.75 * size)sql";
 
   // Ends the client sessions that the query `pids` selects. Returns whether there were any.
   bool end_sessions(std::string_view pids, const char* reason) {
-    const auto ended = ask(
+    const auto ended = run_query(
         "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE usesysid <> "
         "10 AND backend_type = 'client backend' AND pid IN (" +
@@ -218,9 +220,9 @@ WHERE total > 0.75 * size)sql";
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
   std::string key_users_ = "{}";  // oids of the roles that may use keys, as an SQL array
-  std::uint64_t check_at_ms_ = 0;
+  std::uint64_t next_check_ms_ = 0;
   // Watermark of free disk space; writing sessions are ended a little below it.
-  std::uint64_t mark_bytes_ = 0;
+  std::uint64_t free_watermark_bytes_ = 0;
 };
 
 }  // namespace seshat::postgres

@@ -55,8 +55,8 @@ class Home : public Directory {
   }
 
   // Returns the path by which PostgreSQL's programs reach `file` in this directory.
-  [[nodiscard]] std::string their_path(std::string_view file = {}) const {
-    return file.empty() ? their_path_ : their_path_ + "/" += file;
+  [[nodiscard]] std::string child_path(std::string_view file = {}) const {
+    return file.empty() ? child_path_ : child_path_ + "/" += file;
   }
   [[nodiscard]] static std::string socket(Port port) {
     return ".s.PGSQL." + std::to_string(static_cast<int>(port));
@@ -80,10 +80,10 @@ class Home : public Directory {
  private:
   explicit Home(Directory directory)
       : Directory(std::move(directory)),
-        their_path_(path(".") == name_of(".") ? name_of(".")
+        child_path_(path(".") == name_of(".") ? name_of(".")
                                               : "/proc/self/fd/" + std::to_string(kDirectoryFd)) {}
 
-  std::string their_path_;
+  std::string child_path_;
   FileHandle lock_;
 };
 

@@ -80,7 +80,7 @@ namespace detail {
 
 // Returns the directories to search for PostgreSQL: PATH, and those of Debian, Red Hat and
 // Homebrew.
-[[nodiscard]] inline std::vector<std::string> usual_places() {
+[[nodiscard]] inline std::vector<std::string> search_directories() {
   std::vector<std::string> places;
   const char* path = std::getenv("PATH");
   for (const std::string_view each : split(path != nullptr ? path : "", ":")) {
@@ -103,7 +103,7 @@ namespace detail {
   return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
 }
 
-[[nodiscard]] inline std::string why_unfit(const Installation& found, std::uint32_t major) {
+[[nodiscard]] inline std::string why_unsupported(const Installation& found, std::uint32_t major) {
   const std::string has = found.bin + " has PostgreSQL " + found.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
   if (major != 0 && found.major != major) {
@@ -132,7 +132,7 @@ namespace detail {
 }  // namespace detail
 
 // Returns the major version that created a data directory, or 0 if there is no such directory.
-[[nodiscard]] inline std::uint32_t major_of_data(const std::string& directory) {
+[[nodiscard]] inline std::uint32_t data_directory_major(const std::string& directory) {
   return detail::leading_number(contents_of(directory + "/PG_VERSION"));
 }
 
@@ -141,10 +141,10 @@ namespace detail {
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin,
                                                             std::uint32_t major) {
   std::string problem;
-  for (const std::string& place : bin.empty() ? detail::usual_places() : std::vector{bin}) {
+  for (const std::string& place : bin.empty() ? detail::search_directories() : std::vector{bin}) {
     const std::optional<Installation> found = detail::installation_in(place);
     if (!found) continue;
-    const std::string why = detail::why_unfit(*found, major);
+    const std::string why = detail::why_unsupported(*found, major);
     if (why.empty()) return *found;
     if (problem.empty()) problem = why;
   }
@@ -177,7 +177,7 @@ namespace detail {
 }
 
 // Normalizes a locale name, so that "de_DE.UTF-8" and "de_DE.utf8" compare equal.
-[[nodiscard]] inline std::string normal_locale(std::string_view name) {
+[[nodiscard]] inline std::string normalize_locale(std::string_view name) {
   std::string normal = to_lower(name);
   std::erase(normal, '-');
   return normal;

@@ -64,7 +64,7 @@ struct LogLine {
 }
 
 // Returns `text`, cut off at the first place where it could quote a password.
-[[nodiscard]] inline std::string_view before_secrets(std::string_view text) {
+[[nodiscard]] inline std::string_view truncate_before_secrets(std::string_view text) {
   if (text.starts_with("FATAL:  password authentication failed")) return text;
   return text.substr(0, std::min(text.find(" at or near \""), to_lower(text).find("password")));
 }
@@ -72,7 +72,7 @@ struct LogLine {
 // Returns the level at which the node logs a line of PostgreSQL's output.
 [[nodiscard]] inline LogLevel level_of(std::string_view line) {
   // Parts of the messages that PostgreSQL logs at each start and promotion, or while it awaits WAL.
-  constexpr auto kRoutine =
+  constexpr auto kRoutineMessages =
       std::to_array<std::string_view>({"invalid record length",
                                        "invalid magic number",
                                        "unexpected pageaddr",
@@ -106,7 +106,7 @@ struct LogLine {
   const auto has = [&](std::string_view part) { return line.find(part) != std::string_view::npos; };
   if (line.starts_with("PANIC:")) return LogLevel::kError;
   if (line.starts_with("FATAL:") && !has("the database system is")) return LogLevel::kWarn;
-  return std::ranges::any_of(kRoutine, has) ? LogLevel::kDebug : LogLevel::kInfo;
+  return std::ranges::any_of(kRoutineMessages, has) ? LogLevel::kDebug : LogLevel::kInfo;
 }
 
 }  // namespace seshat::postgres

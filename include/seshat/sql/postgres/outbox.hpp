@@ -84,7 +84,7 @@ class Outbox {
   // none, or nullopt if the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
   // Returns whether await() for this session would return at once, without a warning.
-  [[nodiscard]] bool is_settled(Oid oid, Pid pid) const {
+  [[nodiscard]] bool has_nothing_to_await(Oid oid, Pid pid) const {
     const std::lock_guard lock(mutex_);
     const auto found = workers_.find(oid);
     return !is_stopping_ && (found == workers_.end() || !found->second->clients.contains(pid));
@@ -110,14 +110,14 @@ class Outbox {
     changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
     ++pauses_;
     const auto has_batch = [](const auto& each) { return each.second->may_have_batch; };
-    return changed_.wait_for(lock, kPatience, [&] {
+    return changed_.wait_for(lock, kTimeout, [&] {
       return is_stopping_ || std::ranges::none_of(workers_, has_batch);
     }) && !is_stopping_;
   }
   void resume() {
     const std::lock_guard lock(mutex_);
     --pauses_;
-    for (const auto& [oid, worker] : workers_) worker->alarm->wake();
+    for (const auto& [oid, worker] : workers_) worker->wakeup->wake();
   }
 
   // Returns the number of committed transactions whose commands have not run yet.
@@ -134,10 +134,10 @@ class Outbox {
   }
 
  private:
-  static constexpr std::chrono::seconds kPatience{10};
+  static constexpr std::chrono::seconds kTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
-  static constexpr std::uint64_t kShardSilenceMs = 5'000;
-  static constexpr std::uint64_t kQuietMs = 1'000;
+  static constexpr std::uint64_t kShardTimeoutMs = 5'000;
+  static constexpr std::uint64_t kWorkerIdleMs = 1'000;
   static constexpr std::size_t kMaxTransactions = 1'000'000;
 
   using Lock = std::unique_lock<std::mutex>;
@@ -149,7 +149,7 @@ class Outbox {
   };
   struct Worker {
     // Returns the last time at which a shard with pending rows of `xid` completed a batch.
-    [[nodiscard]] std::uint64_t progress_ms(Xid xid) {
+    [[nodiscard]] std::uint64_t last_progress_ms(Xid xid) {
       std::uint64_t at_ms = 0;
       if (!shards.contains(xid)) return at_ms;
       for (const raft::GroupId shard : shards[xid]) at_ms = std::max(at_ms, progress_at_ms[shard]);
@@ -171,7 +171,7 @@ class Outbox {
     bool has_ended = false;
     std::shared_ptr<Socket> socket;
     // Wakes the worker; it is shared because callbacks of shards may outlive the worker.
-    std::shared_ptr<Wakeup> alarm = std::make_shared<Wakeup>();
+    std::shared_ptr<Wakeup> wakeup = std::make_shared<Wakeup>();
     std::thread thread;
   };
 
@@ -180,7 +180,7 @@ class Outbox {
   void work(Oid oid, Worker& worker);
   [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
   [[nodiscard]] Result<void> find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery);
-  void note(Worker& worker, const OutboxDelivery::Progress& progress);
+  void record_progress(Worker& worker, const OutboxDelivery::Progress& progress);
   template <class Work>
   static auto unlocked(Lock& lock, Work work) {
     lock.unlock();
@@ -201,7 +201,7 @@ class Outbox {
   std::map<Oid, std::string> problems_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
   std::vector<std::shared_ptr<Worker>> ended_;  // ended workers whose threads are not joined yet
-  Wakeup stop_alarm_;
+  Wakeup stop_wakeup_;
   std::thread scanner_;
 };
 
@@ -214,9 +214,9 @@ inline void Outbox::stop() {
   is_stopping_ = true;
   for (const auto& [oid, worker] : workers_) {
     if (worker->socket) worker->socket->close();
-    worker->alarm->wake();
+    worker->wakeup->wake();
   }
-  stop_alarm_.wake();
+  stop_wakeup_.wake();
   changed_.notify_all();
   changed_.wait(lock, [this] { return workers_.empty(); });
   for (const auto& worker : std::exchange(ended_, {})) worker->thread.join();
@@ -236,7 +236,7 @@ inline void Outbox::scan() {
     changed_.notify_all();
     if (unscanned_.empty()) return;
     lock.unlock();
-    stop_alarm_.wait_until(std::chrono::steady_clock::now() + kPatience);
+    stop_wakeup_.wait_until(std::chrono::steady_clock::now() + kTimeout);
   }
 }
 
@@ -250,7 +250,7 @@ inline Result<void> Outbox::announce(const Call& call) {
            (found == workers_.end() ? workers_.size() < environment_.max_workers
                                     : found->second->committed.size() < kMaxTransactions);
   };
-  if (!changed_.wait_for(lock, kPatience, has_room))
+  if (!changed_.wait_for(lock, kTimeout, has_room))
     return Error{"too many commands wait for their shards"};
   return connect(lock, call.oid, &call);
 }
@@ -275,7 +275,7 @@ inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
     client.waits[call->xid] |= call->waits;
   }
   const std::uint64_t failures = worker->failures;
-  changed_.wait_for(lock, kPatience, [&] {
+  changed_.wait_for(lock, kTimeout, [&] {
     return worker->is_connected || worker->has_ended || worker->failures != failures;
   });
   if (worker->is_connected) return {};
@@ -284,7 +284,7 @@ inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
 }
 
 // The wait ends with a warning if none of the transaction's shards completes a batch for
-// kShardSilenceMs.
+// kShardTimeoutMs.
 inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
@@ -296,7 +296,7 @@ inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
   for (const auto* xids : {&worker->open, &worker->committed}) {
     for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at) client.waits[*at] = true;
   }
-  worker->alarm->wake();
+  worker->wakeup->wake();
   const std::uint64_t snapshots = worker->snapshots_begun;
   const auto is_pending = [&](const auto& each) {
     return each.second &&
@@ -309,16 +309,17 @@ inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
     if (is_stopping_) return std::nullopt;
     changed_.wait_for(lock, kPollInterval);
     for (const auto& [xid, waits] : client.waits)
-      since_ms = std::max(since_ms, worker->progress_ms(xid));
-    if (clock_.now_ms() < since_ms + kShardSilenceMs) continue;
+      since_ms = std::max(since_ms, worker->last_progress_ms(xid));
+    if (clock_.now_ms() < since_ms + kShardTimeoutMs) continue;
     warning =
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";
   }
-  Client& rest = worker->clients[pid];
-  if (warning.empty()) warning = std::exchange(rest.error, {});
-  std::erase_if(rest.waits, [&](const auto& each) { return !worker->open.contains(each.first); });
-  if (rest.waits.empty()) worker->clients.erase(pid);
+  Client& remaining = worker->clients[pid];
+  if (warning.empty()) warning = std::exchange(remaining.error, {});
+  std::erase_if(remaining.waits,
+                [&](const auto& each) { return !worker->open.contains(each.first); });
+  if (remaining.waits.empty()) worker->clients.erase(pid);
   return warning;
 }
 
@@ -332,7 +333,7 @@ inline void Outbox::work(Oid oid, Worker& worker) {
   Lock lock(mutex_);
   while (!is_stopping_) {
     auto opened = unlocked(lock, [&] {
-      auto control = open_control(environment_.home);
+      auto control = open_control_connection(environment_.home);
       return control ? open_database(environment_.home, **control, oid, environment_.database.major)
                      : std::move(control);
     });
@@ -359,12 +360,12 @@ inline void Outbox::work(Oid oid, Worker& worker) {
   changed_.notify_all();
 }
 
-// Delivers the commands of one database, until its outbox is empty and was unused for kQuietMs.
+// Delivers the commands of one database, until its outbox is empty and was unused for kWorkerIdleMs.
 inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
                            environment_.history + "/" + std::to_string(oid),
-                           [alarm = worker.alarm] { alarm->wake(); }});
+                           [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
   const bool had_batch = std::exchange(worker.may_have_batch, true);
   unscanned_.erase(oid);
@@ -382,13 +383,13 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
     const auto progress = unlocked(lock, [&] { return delivery.advance(may_claim); });
     if (!progress) return progress.error();
     worker.may_have_batch = delivery.has_batch();
-    note(worker, *progress);
+    record_progress(worker, *progress);
     changed_.notify_all();
     if (worker.open.empty() && worker.committed.empty() &&
-        clock_.now_ms() > worker.used_at_ms + kQuietMs)
+        clock_.now_ms() > worker.used_at_ms + kWorkerIdleMs)
       break;
     lock.unlock();
-    worker.alarm->wait_until(std::chrono::steady_clock::now() + kPollInterval);
+    worker.wakeup->wait_until(std::chrono::steady_clock::now() + kPollInterval);
     lock.lock();
   }
   return {};
@@ -411,7 +412,7 @@ inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDeliv
   return unlocked(lock, [&] { return delivery.enqueue(ended); });
 }
 
-inline void Outbox::note(Worker& worker, const OutboxDelivery::Progress& progress) {
+inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progress& progress) {
   environment_.counts.executed += progress.rows - progress.errors.size();
   environment_.counts.failed += progress.errors.size();
   for (const raft::GroupId shard : progress.shards) worker.progress_at_ms[shard] = clock_.now_ms();

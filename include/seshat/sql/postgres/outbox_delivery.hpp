@@ -54,7 +54,7 @@ class OutboxDelivery {
   struct Environment {
     Connection& connection;
     sql::Keys& keys;
-    std::string source;          // identifies this outbox to the shards; see sql::Keys::Batch
+    std::string source;  // identifies this outbox to the shards; see sql::Keys::Batch
     // Called when a shard has replied: on any thread, and possibly after this object is destroyed.
     std::function<void()> wake;
   };
@@ -95,7 +95,7 @@ class OutboxDelivery {
   }
 
  private:
-  using Executed = sql::Keys::Executed;
+  using BatchResult = sql::Keys::BatchResult;
 
   static constexpr std::uint64_t kBatchRows = 500;
   static constexpr std::uint64_t kBatchBytes = 512 << 10;
@@ -111,7 +111,7 @@ class OutboxDelivery {
     std::uint64_t largest_bytes;
     std::uint64_t after_id = 0;
   };
-  struct Claimed {
+  struct ClaimedRow {
     Xid xid;
     std::uint64_t id;
     sql::KeyCommand command;
@@ -119,13 +119,13 @@ class OutboxDelivery {
   };
   struct Shard {
     std::deque<Part> queue;
-    std::uint64_t number = 0;                // number of the current batch
-    std::map<std::uint64_t, Claimed> batch;  // rows of the current batch, by position
-    std::deque<std::uint64_t> unexecuted;    // positions of the rows not yet executed
-    std::size_t rows_at_once = kBatchRows;
+    std::uint64_t number = 0;                   // number of the current batch
+    std::map<std::uint64_t, ClaimedRow> batch;  // rows of the current batch, by position
+    std::deque<std::uint64_t> unexecuted;       // positions of the rows not yet executed
+    std::size_t rows_per_request = kBatchRows;
     // Keeps the promise from breaking when a stopping node drops the callback that fulfils it.
-    std::shared_ptr<std::promise<Executed>> promise;
-    std::future<Executed> answer;
+    std::shared_ptr<std::promise<BatchResult>> promise;
+    std::future<BatchResult> answer;
     std::uint64_t retry_at_ms = 0;
   };
 
@@ -133,9 +133,10 @@ class OutboxDelivery {
     return raft::GroupId{static_cast<std::uint32_t>(number_of(text))};
   }
   [[nodiscard]] static sql::KeyCommand command_of(const Connection::Row& row) {
-    return {static_cast<std::uint32_t>(number_of(row.at(5))), decoded(split(row.at(6), " "))};
+    return {static_cast<std::uint32_t>(number_of(row.at(5))),
+            decode_hex_words(split(row.at(6), " "))};
   }
-  [[nodiscard]] static std::string where(Xid xid, raft::GroupId shard) {
+  [[nodiscard]] static std::string where_prefix(Xid xid, raft::GroupId shard) {
     return " WHERE xid = " + std::to_string(xid) + " AND shard = " + std::to_string(shard.value) +
            " AND error IS NULL AND id ";
   }
@@ -148,7 +149,7 @@ class OutboxDelivery {
 
   [[nodiscard]] Result<void> correct_shards(std::set<Xid>& found);
   [[nodiscard]] Result<void> claim();
-  void take_claimed(const Connection::Rows& rows);
+  void add_claimed_rows(const Connection::Rows& rows);
   void receive(Shard& shard);
   void send(raft::GroupId id, Shard& shard);
   [[nodiscard]] std::string complete(raft::GroupId id, Shard& shard);
@@ -186,7 +187,7 @@ inline Result<std::set<Xid>> OutboxDelivery::load() {
                         "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
                         "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
   if (!claimed) return claimed.error();
-  take_claimed(*claimed);
+  add_claimed_rows(*claimed);
   for (const Connection::Row& row : *claimed) ++rows_left_[number_of(row.at(4))];
   has_unlogged_claim_ = !claimed->empty();
   return found;
@@ -206,7 +207,7 @@ inline Result<void> OutboxDelivery::correct_shards(std::set<Xid>& found) {
       const Result<raft::GroupId> shard = environment_.keys.check(command_of(row));
       if (!shard || *shard == shard_of(row[0])) continue;
       statements += "UPDATE seshat.outbox SET shard = " + std::to_string(shard->value) +
-                    where(number_of(row[4]), shard_of(row[0])) + "= " + row[3] + "; ";
+                    where_prefix(number_of(row[4]), shard_of(row[0])) + "= " + row[3] + "; ";
     }
   }
 }
@@ -266,12 +267,12 @@ inline Result<void> OutboxDelivery::claim() {
       Part& part = shard.queue.front();
       const std::uint64_t count = std::min(
           {part.rows, kBatchRows - rows, (kBatchBytes - size_bytes) / part.largest_bytes + 1});
-      const std::string rest =
-          where(part.xid, id) + "> " + std::to_string(part.after_id) + " AND batch IS NULL";
+      const std::string unclaimed_rows =
+          where_prefix(part.xid, id) + "> " + std::to_string(part.after_id) + " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
-                    std::to_string(rows) + rest;
+                    std::to_string(rows) + unclaimed_rows;
       if (count < part.rows) {
-        statements += " AND id < (SELECT id FROM seshat.outbox" + rest +
+        statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_rows +
                       " ORDER BY id LIMIT 1 OFFSET " + std::to_string(count) + ")";
       }
       statements.append(" RETURNING").append(kColumns).append("; ");
@@ -284,45 +285,45 @@ inline Result<void> OutboxDelivery::claim() {
   if (statements.empty()) return {};
   const auto claimed = connection_.query("SET LOCAL synchronous_commit = on; " + statements);
   if (!claimed) return claimed.error();
-  take_claimed(*claimed);
+  add_claimed_rows(*claimed);
   return {};
 }
 
 // Adds claimed rows to the batches of their shards. It checks each command again, because limits
 // may have changed since at_commit checked it.
-inline void OutboxDelivery::take_claimed(const Connection::Rows& rows) {
+inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
     Shard& shard = shards_[shard_of(row.at(0))];
-    Claimed claimed{number_of(row.at(4)), number_of(row.at(3)), command_of(row)};
-    const std::uint64_t place = number_of(row[2]) << kIdBits | claimed.id;
+    ClaimedRow claimed{number_of(row.at(4)), number_of(row.at(3)), command_of(row)};
+    const std::uint64_t position = number_of(row[2]) << kIdBits | claimed.id;
     if (!shard.queue.empty() && shard.queue.front().xid == claimed.xid) {
       shard.queue.front().after_id = std::max(shard.queue.front().after_id, claimed.id);
     }
     if (const auto checked = environment_.keys.check(claimed.command); checked) {
-      shard.unexecuted.insert(std::ranges::upper_bound(shard.unexecuted, place), place);
+      shard.unexecuted.insert(std::ranges::upper_bound(shard.unexecuted, position), position);
     } else {
       claimed.error = checked.error().text;
     }
     shard.number = number_of(row[1]);
-    shard.batch.emplace(place, std::move(claimed));
+    shard.batch.emplace(position, std::move(claimed));
   }
 }
 
 inline void OutboxDelivery::send(raft::GroupId id, Shard& shard) {
   if (shard.unexecuted.empty() || shard.answer.valid() || clock_.now_ms() < shard.retry_at_ms)
     return;
-  shard.rows_at_once = std::min(shard.rows_at_once, shard.unexecuted.size());
+  shard.rows_per_request = std::min(shard.rows_per_request, shard.unexecuted.size());
   sql::Keys::Batch batch{id, environment_.source, shard.number, {}};
-  for (std::size_t i = 0; i < shard.rows_at_once; ++i) {
+  for (std::size_t i = 0; i < shard.rows_per_request; ++i) {
     batch.rows.push_back({shard.unexecuted[i], shard.batch.at(shard.unexecuted[i]).command});
   }
-  shard.promise = std::make_shared<std::promise<Executed>>();
+  shard.promise = std::make_shared<std::promise<BatchResult>>();
   shard.answer = shard.promise->get_future();
-  environment_.keys.execute(std::move(batch),
-                            [promise = shard.promise, wake = environment_.wake](Executed result) {
-                              promise->set_value(std::move(result));
-                              wake();
-                            });
+  environment_.keys.execute(
+      std::move(batch), [promise = shard.promise, wake = environment_.wake](BatchResult result) {
+        promise->set_value(std::move(result));
+        wake();
+      });
 }
 
 // Processes the shard's reply, if it has arrived. If the rows were too large for one log entry, the
@@ -332,26 +333,26 @@ inline void OutboxDelivery::receive(Shard& shard) {
   if (!shard.answer.valid() ||
       shard.answer.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
     return;
-  Executed executed = shard.answer.get();
-  if (executed.status == Executed::Status::kTryAgain) {
+  BatchResult executed = shard.answer.get();
+  if (executed.status == BatchResult::Status::kTryAgain) {
     shard.retry_at_ms = clock_.now_ms() + kRetryMs;
     return;
   }
-  if (executed.status == Executed::Status::kTooLarge) {
-    if (shard.rows_at_once > 1) return void(shard.rows_at_once /= 2);
+  if (executed.status == BatchResult::Status::kTooLarge) {
+    if (shard.rows_per_request > 1) return void(shard.rows_per_request /= 2);
     executed.errors[shard.unexecuted.front()] = "ERR command too large; nothing was done";
   }
-  for (auto& [place, error] : executed.errors) {
-    if (shard.batch.contains(place)) shard.batch.at(place).error = std::move(error);
+  for (auto& [position, error] : executed.errors) {
+    if (shard.batch.contains(position)) shard.batch.at(position).error = std::move(error);
   }
-  for (std::size_t i = 0; i < shard.rows_at_once; ++i) shard.unexecuted.pop_front();
+  for (std::size_t i = 0; i < shard.rows_per_request; ++i) shard.unexecuted.pop_front();
 }
 
 // Records the shard's batch as done. Returns the SQL that deletes its rows or stores their errors.
 inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> ids;
-  for (auto& [place, row] : std::exchange(shard.batch, {})) {
+  for (auto& [position, row] : std::exchange(shard.batch, {})) {
     ++progress_.rows;
     ids[row.xid].push_back(row.id);
     if (--rows_left_[row.xid] == 0) {
@@ -360,17 +361,17 @@ inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
     }
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
-    statements += "UPDATE seshat.outbox SET error = " + in_quotes(row.error) + where(row.xid, id) +
-                  "= " + std::to_string(row.id) + "; ";
+    statements += "UPDATE seshat.outbox SET error = " + in_quotes(row.error) +
+                  where_prefix(row.xid, id) + "= " + std::to_string(row.id) + "; ";
     progress_.errors.emplace_back(row.xid, row.error);
   }
-  for (const auto& [xid, of_xid] : ids) {
+  for (const auto& [xid, row_ids] : ids) {
     if (shard.queue.empty() || shard.queue.front().xid != xid)
       progress_.parts_finished.emplace_back(xid, id);
-    statements += "DELETE FROM seshat.outbox" + where(xid, id) + "BETWEEN " +
-                  std::to_string(of_xid.front()) + " AND " + std::to_string(of_xid.back()) + "; ";
+    statements += "DELETE FROM seshat.outbox" + where_prefix(xid, id) + "BETWEEN " +
+                  std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
   }
-  shard.rows_at_once = kBatchRows;
+  shard.rows_per_request = kBatchRows;
   progress_.shards.insert(id);
   return statements;
 }

@@ -34,17 +34,17 @@ using backup::FileHandle;
   return Error{what + ": " + std::generic_category().message(errno)};
 }
 
-enum class Awaited : std::uint8_t { kBytes, kRoom };
+enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
 // The callbacks of Pipe::watch(). Each watch() causes one call of one of them, possibly before
 // watch() returns.
 class PipeWatcher {
  public:
   // Asks the watcher to wait for `socket` itself: the pipe is ready when that socket is.
-  virtual void watch_socket(int socket, Awaited what) = 0;
-  // Reports that the pipe is ready. Any thread may call it. If `has_time` is true, the watcher may
+  virtual void watch_socket(int socket, PipeEvent what) = 0;
+  // Reports that the pipe is ready. Any thread may call it. If `may_run_inline` is true, the watcher may
   // do brief work on the calling thread.
-  virtual void pipe_is_ready(bool has_time) = 0;
+  virtual void pipe_is_ready(bool may_run_inline) = 0;
 
  protected:
   ~PipeWatcher() = default;
@@ -71,7 +71,7 @@ class Pipe {
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
   // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each value of `what`
   // can have only one watcher at a time.
-  virtual void watch(Awaited what, PipeWatcher& watcher) = 0;
+  virtual void watch(PipeEvent what, PipeWatcher& watcher) = 0;
 };
 
 class Socket final : public Pipe {
@@ -117,14 +117,14 @@ class Socket final : public Pipe {
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     return send(bytes, MSG_DONTWAIT);
   }
-  void watch(Awaited what, PipeWatcher& watcher) override {
+  void watch(PipeEvent what, PipeWatcher& watcher) override {
     watcher.watch_socket(file_.fd(), what);
   }
 
  private:
   [[nodiscard]] std::optional<std::string_view> receive(int flags) {
-    constexpr std::size_t kLargestBytes = 128 << 10;
-    if (last_size_ == buffer_.size()) buffer_.resize(std::min(2 * buffer_.size(), kLargestBytes));
+    constexpr std::size_t kMaxBufferBytes = 128 << 10;
+    if (last_size_ == buffer_.size()) buffer_.resize(std::min(2 * buffer_.size(), kMaxBufferBytes));
     ssize_t size = 0;
     do {
       size = ::recv(file_.fd(), buffer_.data(), buffer_.size(), flags);

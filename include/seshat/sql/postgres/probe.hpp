@@ -27,10 +27,10 @@ namespace seshat::postgres {
 class Probe {
  public:
   static constexpr std::chrono::milliseconds kInterval{1'500};
-  static constexpr std::uint64_t kPatienceMs = 6'000;
+  static constexpr std::uint64_t kHangTimeoutMs = 6'000;
 
   struct Failure {
-    std::uint64_t for_ms = 0;
+    std::uint64_t duration_ms = 0;
     std::string reason = {};
   };
 
@@ -67,22 +67,22 @@ class Probe {
       connection = attached.error();
     }
     lock.lock();
-    lacks_locks_ = code == "53200";
-    if (connection || is_full(code)) connecting_ = {};
+    is_lock_table_full_ = code == "53200";
+    if (connection || is_resource_error(code)) connecting_ = {};
     if (!connection) return void(connecting_.reason = connection.error().text);
     writing_.begin(clock_.now_ms(), "it completes no commit");
     lock.unlock();
     const Result<sql::Lsn> written = (*connection)->commit_locally();
     lock.lock();
     writing_.is_blocked = false;
-    if (written ? *written <= logged_ : is_full((*connection)->code())) writing_ = {};
+    if (written ? *written <= logged_ : is_resource_error((*connection)->code())) writing_ = {};
   }
 
   // Returns whether a probe has found the lock table full since the last call.
-  [[nodiscard]] bool take_lacks_locks() { return lacks_locks_.exchange(false); }
+  [[nodiscard]] bool take_lock_table_full() { return is_lock_table_full_.exchange(false); }
   // Restarts the timers, because a client has caused the wait so far. A failover would not help:
   // the client could block the next primary in the same way.
-  void excuse() {
+  void restart_timers() {
     const std::lock_guard lock(mutex_);
     for (Wait* wait : {&connecting_, &writing_}) {
       if (wait->since_ms != 0) wait->since_ms = clock_.now_ms();
@@ -108,13 +108,13 @@ class Probe {
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 
   // Returns whether the SQLSTATE `code` means insufficient resources or an exceeded limit.
-  [[nodiscard]] static bool is_full(const std::string& code) {
+  [[nodiscard]] static bool is_resource_error(const std::string& code) {
     return code.starts_with("53") || code.starts_with("54");
   }
 
   const Home& home_;
   const Clock& clock_;
-  std::atomic<bool> lacks_locks_{false};
+  std::atomic<bool> is_lock_table_full_{false};
   std::mutex mutex_;  // guards the members below
   Wait connecting_;
   Wait writing_;

@@ -89,22 +89,22 @@ class Program {
       while (waiting > 0) waiting -= std::max(read_some(), 1);
     }
     const std::lock_guard lock(mutex_);
-    siginfo_t ending{};
+    siginfo_t exit_info{};
     return !result_ &&
-           ::waitid(P_PID, static_cast<id_t>(pid_), &ending, WEXITED | WNOWAIT | WNOHANG) == 0 &&
-           ending.si_pid == 0;
+           ::waitid(P_PID, static_cast<id_t>(pid_), &exit_info, WEXITED | WNOWAIT | WNOHANG) == 0 &&
+           exit_info.si_pid == 0;
   }
 
  private:
   // Everything that the child process needs. It is prepared before the fork, because the child must
   // not allocate memory.
-  struct Plan {
+  struct SpawnPlan {
     std::vector<char*> arguments;
     std::vector<char*> variables;
     std::array<std::pair<int, int>, 5> files;  // file descriptors: {in the parent, in the child}
     std::optional<Account> account;
     pid_t parent;
-    int most_files;
+    int max_open_files;
   };
 
   [[nodiscard]] std::string name() const {
@@ -128,17 +128,17 @@ class Program {
     }
     changed_.notify_all();
     read_all();
-    siginfo_t ending{};
-    while (::waitid(P_PID, static_cast<id_t>(pid), &ending, WEXITED | WNOWAIT) != 0 &&
+    siginfo_t exit_info{};
+    while (::waitid(P_PID, static_cast<id_t>(pid), &exit_info, WEXITED | WNOWAIT) != 0 &&
            errno == EINTR) {
     }
-    if (ending.si_code == CLD_EXITED && ending.si_status == 0) {
+    if (exit_info.si_code == CLD_EXITED && exit_info.si_status == 0) {
       end({});
     } else {
       const std::string how =
-          ending.si_code == CLD_EXITED ? " has ended with code " : " was killed by signal ";
-      end(Error{name() + how + std::to_string(ending.si_status) + (complaint_.empty() ? "" : ": ") +
-                complaint_});
+          exit_info.si_code == CLD_EXITED ? " has ended with code " : " was killed by signal ";
+      end(Error{name() + how + std::to_string(exit_info.si_status) +
+                (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr, 0);  // reap the child last, so that send() can't signal a reused pid
   }
@@ -163,28 +163,28 @@ class Program {
     const ssize_t size = ::read(output_.fd(), bytes.data(), bytes.size());
     for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
       if (c != '\n' && line_.size() < kMaxLineBytes) line_ += c;
-      if (c == '\n' && !line_.empty()) take_line(std::exchange(line_, {}));
+      if (c == '\n' && !line_.empty()) handle_line(std::exchange(line_, {}));
     }
     return static_cast<int>(size);
   }
-  void take_line(const std::string& line) {
-    constexpr std::array kSigns = {"FATAL: ",       "PANIC: ",
-                                   "error: ",       "tar: ",
-                                   "cp: ",          "outside the valid range",
-                                   "requires a ",   "terminated by signal",
-                                   "invalid value", "unrecognized configuration"};
+  void handle_line(const std::string& line) {
+    constexpr std::array kErrorMarkers = {"FATAL: ",       "PANIC: ",
+                                          "error: ",       "tar: ",
+                                          "cp: ",          "outside the valid range",
+                                          "requires a ",   "terminated by signal",
+                                          "invalid value", "unrecognized configuration"};
     // Messages that do not explain a failure: they follow from another error, or concern one
     // client.
-    constexpr std::array kEchoes = {"the database system is", "contains errors",
-                                    "authentication failed",  "does not exist",
-                                    "terminating connection", "connection to client"};
+    constexpr std::array kIgnoredErrors = {"the database system is", "contains errors",
+                                           "authentication failed",  "does not exist",
+                                           "terminating connection", "connection to client"};
     const auto has = [&](const char* part) { return line.find(part) != std::string::npos; };
     const LogLine parsed = parse_log_line(line);
-    const bool is_of_client =
+    const bool is_about_client =
         parsed.process == "client backend" && !parsed.text.starts_with("PANIC");
-    if (!is_of_client && line[0] != '\t' && std::ranges::any_of(kSigns, has) &&
-        std::ranges::none_of(kEchoes, has))
-      complaint_ = parsed.text;
+    if (!is_about_client && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, has) &&
+        std::ranges::none_of(kIgnoredErrors, has))
+      last_error_line_ = parsed.text;
     if (options_.on_line) options_.on_line(line);
   }
 
@@ -198,16 +198,16 @@ class Program {
     if (const char* libraries = std::getenv("LD_LIBRARY_PATH")) {
       variables.push_back(std::string("LD_LIBRARY_PATH=") + libraries);
     }
-    Plan plan{pointers_to(options_.arguments),
-              pointers_to(variables),
-              {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
-                {options_.output >= 0 ? options_.output : output.fd(), 1},
-                {output.fd(), 2},
-                {home_.lock_fd(), Home::kLockFd},
-                {home_.fd(), Home::kDirectoryFd}}},
-              home_.account(),
-              ::getpid(),
-              static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
+    SpawnPlan plan{pointers_to(options_.arguments),
+                   pointers_to(variables),
+                   {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
+                     {options_.output >= 0 ? options_.output : output.fd(), 1},
+                     {output.fd(), 2},
+                     {home_.lock_fd(), Home::kLockFd},
+                     {home_.fd(), Home::kDirectoryFd}}},
+                   home_.account(),
+                   ::getpid(),
+                   static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
     sigset_t all{};
     sigfillset(&all);
     ::pthread_sigmask(SIG_BLOCK, &all, nullptr);
@@ -221,23 +221,24 @@ class Program {
 
   // Starts the child process, and returns its pid. On Linux it uses vfork(), because fork() would
   // stop all threads of a large node while it copies the page tables.
-  [[gnu::noinline]] static pid_t start_child(Plan& plan) {
+  [[gnu::noinline]] static pid_t start_child(SpawnPlan& plan) {
 #ifdef __linux__
     const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
 #else
     const pid_t pid = ::fork();
 #endif
-    if (pid == 0) become_program(plan);
+    if (pid == 0) exec_program(plan);
     return pid;
   }
-  [[noreturn, gnu::noinline]] static void become_program(Plan& plan) {
+  [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the program; the node stops it itself
-    for (auto& [ours, theirs] : plan.files) ours = ::fcntl(ours, F_DUPFD, Home::kDirectoryFd + 1);
+    for (auto& [parent_fd, child_fd] : plan.files)
+      parent_fd = ::fcntl(parent_fd, F_DUPFD, Home::kDirectoryFd + 1);
     for (int fd = 3; fd <= Home::kDirectoryFd; ++fd) ::close(fd);
-    for (const auto& [ours, theirs] : plan.files) ::dup2(ours, theirs);
-    close_from(Home::kDirectoryFd + 1, plan.most_files);
-    if (::chdir("/") == 0 && give_up_rights(plan)) {
+    for (const auto& [parent_fd, child_fd] : plan.files) ::dup2(parent_fd, child_fd);
+    close_from(Home::kDirectoryFd + 1, plan.max_open_files);
+    if (::chdir("/") == 0 && drop_privileges(plan)) {
       sigset_t none{};
       sigemptyset(&none);
       ::sigprocmask(SIG_SETMASK, &none, nullptr);
@@ -255,7 +256,7 @@ class Program {
   // Switches the child to `plan.account`. On Linux, it also requests SIGQUIT when the parent dies.
   // It makes raw system calls there: after vfork(), the C library would switch all of the node's
   // threads.
-  [[nodiscard]] static bool give_up_rights(const Plan& plan) {
+  [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
     const std::optional<Account>& to = plan.account;
 #ifdef __linux__
     const bool is_changed =
@@ -273,7 +274,7 @@ class Program {
   std::mutex output_mutex_;  // guards the next three members
   FileHandle output_;
   std::string line_;
-  std::string complaint_;
+  std::string last_error_line_;
   std::mutex mutex_;
   std::condition_variable changed_;
   pid_t pid_ = 0;

@@ -63,13 +63,13 @@ class RestoredDatabase {
   [[nodiscard]] Result<void> replay();
   [[nodiscard]] Result<bool> fetch(const std::string& name);
   [[nodiscard]] Result<void> open_databases(bool force);
-  [[nodiscard]] Result<void> run_alone(
+  [[nodiscard]] Result<void> run_single_user(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_line = {}) const {
     if (Result<void> written = home_.write("script", query + "\n", Home::Sync::kNo); !written)
       return written;
     return run(home_,
-               {{bin_ + "/postgres", "--single", "-D", home_.their_path("data"), "--", database},
+               {{bin_ + "/postgres", "--single", "-D", home_.child_path("data"), "--", database},
                 "script",
                 -1,
                 on_line},
@@ -100,7 +100,7 @@ inline Result<void> RestoredDatabase::write(std::string_view bytes) {
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
       return system_error("tar can't be started");
     to_tar_.emplace(FileHandle(ends[0]));
-    const FileHandle theirs(ends[1]);
+    const FileHandle tar_end(ends[1]);
     home_.make_directory("data");
     tar_.emplace(home_,
                  Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
@@ -141,7 +141,7 @@ inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
   for (const std::string_view name : {backup::kSealName, backup::kOriginName})
     home_.remove("data/" + std::string(name));
   if (done)
-    done = run(home_, {{bin_ + "/initdb", "--sync-only", "--pgdata=" + home_.their_path("data")}},
+    done = run(home_, {{bin_ + "/initdb", "--sync-only", "--pgdata=" + home_.child_path("data")}},
                false);
   const sql::Copy copy{sql::Copy::Kind::kPrimary, system_random() | 1, system_random() | 1};
   if (done) done = home_.write("copy", sql::encode(copy), Home::Sync::kYes);
@@ -152,7 +152,7 @@ inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
 inline Result<void> RestoredDatabase::open_archive() {
   const auto origin = BackupOrigin::parse(home_.read("data/" + std::string(backup::kOriginName)));
   if (!origin) return Error{"this backup is older than the archive: use a newer one"};
-  const std::string history = backup::place_in(config_.archive_dir, origin->history);
+  const std::string history = backup::join_path(config_.archive_dir, origin->history);
   auto folders = node_folders(history);
   if (!folders) return folders.error();
   if (folders->empty())
@@ -166,7 +166,7 @@ inline Result<void> RestoredDatabase::open_archive() {
   backup_end_ =
       lsn_of(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
   while (const auto record = own->read(backup_end_)) {
-    keeps_wal_ = keeps_wal_ || record->prepares;
+    keeps_wal_ = keeps_wal_ || record->is_prepare;
     backup_end_ = record->next;
   }
   wal_.emplace(*std::move(all));
@@ -183,18 +183,19 @@ inline Result<void> RestoredDatabase::find_target(std::uint64_t until_us) {
     if (record->commit_us > until_us) return {};
     if (record->commit_us != 0) target_ = *record;
     newest_us = std::max(newest_us, record->commit_us);
-    keeps_wal_ = keeps_wal_ || record->prepares;
+    keeps_wal_ = keeps_wal_ || record->is_prepare;
   }
   const bool has_gap = wal_->continues_after(position);
   if (newest_us == until_us || (until_us == kLatest && !has_gap)) return {};
-  const std::string reach = newest_us == 0
-                                ? "it adds no commit to this backup"
-                                : "its last commit is from " + exact_time_text(newest_us);
+  const std::string last_commit_text =
+      newest_us == 0 ? "it adds no commit to this backup"
+                     : "its last commit is from " + exact_time_text(newest_us);
   if (!has_gap)
-    return Error{"the archive ends before " + exact_time_text(until_us) + "; " + reach +
+    return Error{"the archive ends before " + exact_time_text(until_us) + "; " + last_commit_text +
                  ". Use --until latest"};
   return Error{"the archive has a gap: " + wal_->file_at(position) +
-               " is missing or damaged in the folder of every node. Before the gap, " + reach +
+               " is missing or damaged in the folder of every node. Before the gap, " +
+               last_commit_text +
                ". Name that time, use a newer backup, or add the folders of other nodes"};
 }
 
@@ -228,12 +229,12 @@ inline Result<void> RestoredDatabase::replay() {
     if (!has) done = has.error();
     (void)backup::write_all(answers.fd(), has && *has ? "yes\n" : "no\n", {});
   };
-  const Result<void> replayed =
-      run_alone("postgres",
-                "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
-                "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
-                    in_quotes(home_.their_path("databases")),
-                answer);
+  const Result<void> replayed = run_single_user(
+      "postgres",
+      "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
+      "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
+          in_quotes(home_.child_path("databases")),
+      answer);
   return replayed || !done ? done
                            : Error{"the SQL database does not start: " + replayed.error().text};
 }
@@ -257,15 +258,15 @@ inline Result<bool> RestoredDatabase::fetch(const std::string& name) {
 inline Result<void> RestoredDatabase::open_databases(bool force) {
   const std::string lines = home_.read("databases");
   for (const std::string_view line : split(lines, "\n")) {
-    const std::string name = decoded({&line, 1}).front();
+    const std::string name = decode_hex_words({&line, 1}).front();
     if (line[0] == '1' && (force || target_.commit_us == 0)) continue;
     if (line[0] == '1')
       return Error{
           "at " + exact_time_text(target_.commit_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string detail;  // PostgreSQL's DETAIL line, which names a missing locale
-    const Result<void> opened = run_alone(name, "SELECT", [&](std::string_view said) {
-      if (said.starts_with("DETAIL:")) detail = said;
+    const Result<void> opened = run_single_user(name, "SELECT", [&](std::string_view output_line) {
+      if (output_line.starts_with("DETAIL:")) detail = output_line;
     });
     if (opened) continue;
     detail.insert(0, "the database " + name + " can't be opened: " + opened.error().text + " ");

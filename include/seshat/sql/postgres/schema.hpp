@@ -26,7 +26,7 @@
 
 namespace seshat::postgres {
 
-inline constexpr std::string_view kFirstRoles = R"sql(
+inline constexpr std::string_view kCreateInitialRoles = R"sql(
 CREATE ROLE seshat_keys;
 CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 )sql";
@@ -221,7 +221,7 @@ inline constexpr std::string_view kStandIns = R"sql((
   WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
 
 // Returns an SQL expression for the oid of a session's user, in a row of pg_stat_get_activity().
-[[nodiscard]] inline std::string login_role() {
+[[nodiscard]] inline std::string login_role_sql() {
   return "coalesce((SELECT operator FROM " + std::string(kStandIns) +
          " WHERE id = usesysid), usesysid::int8)";
 }
@@ -235,7 +235,7 @@ inline constexpr std::string_view kManagedRoles =
 // From PostgreSQL 16 on, users can create roles. Such a role is admitted only while its creator is.
 // The creator is the role's administrator, by a grant of the superuser (oid 10).
 [[nodiscard]] inline std::string is_admitted() {
-  return login_role() +
+  return login_role_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
          std::string(kManagedRoles) +
@@ -264,7 +264,7 @@ inline constexpr std::string_view kClusterVersionQuery =
 // Returns the last statements of a cluster upgrade, which restrict access and record the version.
 // The database `keys` only reserves its name; it is closed so that tools skip it. Users may create
 // nothing in the database `postgres`, because operators have their full rights there.
-[[nodiscard]] inline std::string cluster_upgrade_end() {
+[[nodiscard]] inline std::string finish_cluster_upgrade_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
          "'" +

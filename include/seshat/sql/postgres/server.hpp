@@ -87,7 +87,7 @@ class Server final : public sql::Postgres {
   // Returns whether standby.signal still exists. A promotion removes it before writing any WAL.
   [[nodiscard]] bool is_still_replica() override {
     if (!home_.has("data/standby.signal")) return false;
-    files_.remove_unborn_timelines();
+    files_.remove_aborted_timelines();
     return true;
   }
 
@@ -108,17 +108,17 @@ class Server final : public sql::Postgres {
   void start(sql::Copy::Kind as) override;
   [[nodiscard]] Result<Replay> replay(const sql::WalLog& log) override;
   void end_queries() override {
-    (void)ask(
+    (void)query_row(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) "
         "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
         1);
   }
   void promote() override {
-    goal_ = Activity::kPrimary;
+    target_activity_ = Activity::kPrimary;
     activity_ = Activity::kStarting;
     end_queries();
-    const auto asked = ask("SELECT pg_promote(false)", 1);
-    if (!asked) fail(asked.error());
+    const auto requested = query_row("SELECT pg_promote(false)", 1);
+    if (!requested) fail(requested.error());
   }
   [[nodiscard]] Result<Origin> origin() override;
   void stream(std::shared_ptr<sql::WalFeed> feed) override {
@@ -160,7 +160,7 @@ class Server final : public sql::Postgres {
     stop();
     failure_ = error;
   }
-  [[nodiscard]] Result<Connection::Row> ask(std::string_view query, std::size_t columns) {
+  [[nodiscard]] Result<Connection::Row> query_row(std::string_view query, std::size_t columns) {
     if (!control_) {
       auto opened = Connection::open(home_, {Port::kServer, "postgres", false, kTimeout});
       if (!opened) return opened.error();
@@ -168,11 +168,11 @@ class Server final : public sql::Postgres {
     }
     return control_->row(query, columns);
   }
-  void take_line(std::string_view line);
+  void handle_line(std::string_view line);
   [[nodiscard]] Result<void> finish_install();
   [[nodiscard]] std::map<std::string, std::string> read_control_file();
-  [[nodiscard]] Minimums needed_by_replica();
-  void watch_start();
+  [[nodiscard]] MinimumSettings replica_minimums();
+  void poll_startup();
 
   const Config::Sql& config_;
   const std::uint64_t reserve_bytes_;
@@ -184,18 +184,18 @@ class Server final : public sql::Postgres {
   Result<Installation> installation_ = Error{};
   // Major version of the data directory when this node started. It is used while the Raft log has
   // no database yet, as after a restore.
-  const std::uint32_t first_major_ = detail::leading_number(home_.read("data/PG_VERSION"));
+  const std::uint32_t initial_major_ = detail::leading_number(home_.read("data/PG_VERSION"));
   std::uint32_t searched_major_ = 0;
   std::uint64_t search_at_ms_ = 0;
   WalFiles files_{home_};
 
   Activity activity_ = Activity::kStopped;
-  Activity goal_ = Activity::kReplica;  // the role that the starting server should reach
+  Activity target_activity_ = Activity::kReplica;  // the role that the starting server should reach
   std::uint64_t kill_at_ms_ = 0;
   bool is_read_only_ = false;
-  Minimums minimums_;
-  std::string awaited_;         // the server's last "waiting for WAL" log line
-  std::atomic<int> waits_{0};   // how often the server has repeated `awaited_`
+  MinimumSettings minimums_;
+  std::string wal_wait_line_;           // the server's last "waiting for WAL" log line
+  std::atomic<int> wal_wait_count_{0};  // how often the server has repeated `wal_wait_line_`
   // Whether the remaining lines of the current log message are dropped: they may contain a
   // password.
   bool hides_message_ = false;
@@ -214,7 +214,7 @@ class Server final : public sql::Postgres {
 // =================================================================================================
 
 inline Result<sql::Database> Server::check(const sql::Database& database) {
-  const std::uint32_t major = database.major != 0 ? database.major : first_major_;
+  const std::uint32_t major = database.major != 0 ? database.major : initial_major_;
   const bool is_new_version = major != 0 && major != searched_major_;
   if (is_new_version || (!installation_ && clock_.now_ms() >= search_at_ms_)) {
     installation_ = find_installation(config_.postgres_dir, major);
@@ -235,12 +235,12 @@ inline Result<sql::Database> Server::check(const sql::Database& database) {
 }
 
 inline Server::Status Server::poll() {
-  const bool was_wanted = activity_ != Activity::kStopping;
+  const bool should_run = activity_ != Activity::kStopping;
   std::optional<Lsn> copied_to;
   if (const auto made = maker_ ? maker_->take_result() : std::nullopt) {
     maker_.reset();
-    if (was_wanted && *made) copied_to = **made;
-    if (was_wanted && !*made) failure_ = made->error();
+    if (should_run && *made) copied_to = **made;
+    if (should_run && !*made) failure_ = made->error();
   }
   if (const auto ended = program_ ? program_->wait({}) : std::nullopt) {
     stream_.reset();
@@ -249,15 +249,15 @@ inline Server::Status Server::poll() {
     program_.reset();
     checkpoint_.reset();
     const bool is_planned = activity_ == Activity::kShuttingDown && *ended;
-    if (was_wanted && !is_planned)
+    if (should_run && !is_planned)
       failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
   }
   if (!maker_ && !program_) {
     activity_ = Activity::kStopped;
     return {activity_, std::exchange(failure_, std::nullopt), copied_to};
   }
-  if (activity_ == Activity::kStarting) watch_start();
-  if (!was_wanted && program_ && clock_.now_ms() >= kill_at_ms_) program_->send(SIGKILL);
+  if (activity_ == Activity::kStarting) poll_startup();
+  if (!should_run && program_ && clock_.now_ms() >= kill_at_ms_) program_->send(SIGKILL);
   return {activity_};
 }
 
@@ -270,13 +270,13 @@ inline void Server::start(sql::Copy::Kind as) {
         std::string("data/promote")}) {
     home_.remove(file);
   }
-  goal_ = as == sql::Copy::Kind::kPrimary ? Activity::kPrimary : Activity::kReplica;
+  target_activity_ = as == sql::Copy::Kind::kPrimary ? Activity::kPrimary : Activity::kReplica;
   is_read_only_ = false;
   cause_ = home_.has("data/PG_VERSION") ? Cause::kOther : Cause::kData;
   home_.remove("next");
-  minimums_ = goal_ == Activity::kReplica ? needed_by_replica() : Minimums{};
+  minimums_ = target_activity_ == Activity::kReplica ? replica_minimums() : MinimumSettings{};
   Result<void> prepared = write_settings(config_, home_, "data", minimums_);
-  if (prepared && goal_ == Activity::kReplica) {
+  if (prepared && target_activity_ == Activity::kReplica) {
     home_.remove("data/pg_replslot/seshat");
     if (!home_.has("data/standby.signal")) {
       cause_ = Cause::kData;
@@ -284,27 +284,27 @@ inline void Server::start(sql::Copy::Kind as) {
     }
   }
   if (!prepared) return fail(prepared.error());
-  waits_ = 0;
+  wal_wait_count_ = 0;
   program_.emplace(
-      home_, Program::Options{{installation_->bin + "/postgres", "-D", home_.their_path("data")},
+      home_, Program::Options{{installation_->bin + "/postgres", "-D", home_.child_path("data")},
                               {},
                               -1,
-                              [this](std::string_view line) { take_line(line); }});
+                              [this](std::string_view line) { handle_line(line); }});
   early_commits_.watch(&*program_);
   activity_ = Activity::kStarting;
 }
 
-inline void Server::take_line(std::string_view line) {
+inline void Server::handle_line(std::string_view line) {
   const LogLine parsed = parse_log_line(line);
   early_commits_.note(parsed);
   if (parsed.shows_damage()) cause_ = Cause::kData;
   if (parsed.shows_crashed_backend() && cause_ == Cause::kOther) cause_ = Cause::kBackend;
   if (parsed.process == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
-    waits_ = std::exchange(awaited_, line) == line ? waits_ + 1 : 0;
+    wal_wait_count_ = std::exchange(wal_wait_line_, line) == line ? wal_wait_count_ + 1 : 0;
     return;
   }
   if (parsed.pid.empty() && hides_message_) return;
-  std::string text(before_secrets(parsed.text));
+  std::string text(truncate_before_secrets(parsed.text));
   hides_message_ = text.size() < parsed.text.size();
   if (hides_message_) text += "...";
   logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
@@ -347,13 +347,13 @@ inline std::map<std::string, std::string> Server::read_control_file() {
     if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
   };
   (void)run(home_,
-            {{installation_->bin + "/pg_controldata", home_.their_path("data")}, {}, -1, take},
+            {{installation_->bin + "/pg_controldata", home_.child_path("data")}, {}, -1, take},
             false);
   return values;
 }
 
 // Returns the primary's limits from the control file. A replica's limits must be at least as high.
-inline Minimums Server::needed_by_replica() {
+inline MinimumSettings Server::replica_minimums() {
   auto control = read_control_file();
   return {{"max_connections", number_of(control["max_connections setting"])},
           {"max_locks_per_transaction", number_of(control["max_locks_per_xact setting"])},
@@ -361,18 +361,19 @@ inline Minimums Server::needed_by_replica() {
           {"max_worker_processes", number_of(control["max_worker_processes setting"])}};
 }
 
-// Checks whether the starting server has reached `goal_`, and updates `activity_`. The last line of
+// Checks whether the starting server has reached `target_activity_`, and updates `activity_`. The last line of
 // postmaster.pid says when the server accepts connections.
-inline void Server::watch_start() {
+inline void Server::poll_startup() {
   constexpr int kMaxWaits = 500;  // ten seconds, at one retry every 20 ms
-  if (!control_ && waits_ > kMaxWaits) {
+  if (!control_ && wal_wait_count_ > kMaxWaits) {
     cause_ = Cause::kData;
     return fail({"the replica lacks WAL that it needs to start"});
   }
   if (!control_ && home_.read("data/postmaster.pid").find("\nready") == std::string::npos) return;
-  const auto row = ask("SELECT pg_is_in_recovery()", 1);
+  const auto row = query_row("SELECT pg_is_in_recovery()", 1);
   if (!row) return fail(row.error());
-  if ((*row)[0] == (goal_ == Activity::kReplica ? "t" : "f")) activity_ = goal_;
+  if ((*row)[0] == (target_activity_ == Activity::kReplica ? "t" : "f"))
+    activity_ = target_activity_;
 }
 
 inline void Server::stop() {
@@ -391,11 +392,11 @@ inline void Server::stop() {
 // record is left in `log`. Having the WAL in its files is not enough for a promotion, because a
 // promoted server does not look for more WAL.
 inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
-  const auto row =
-      ask("SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
-          "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
-          "pg_is_wal_replay_paused()",
-          3);
+  const auto row = query_row(
+      "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
+      "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
+      "pg_is_wal_replay_paused()",
+      3);
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
   Replay replay{lsn_of((*row)[0]), (*row)[1] == "t"};
@@ -406,7 +407,7 @@ inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
 }
 
 inline Result<Server::Origin> Server::origin() {
-  const auto row = ask(
+  const auto row = query_row(
       "SELECT pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_flush_lsn(), redo_lsn "
       "FROM pg_control_checkpoint()",
       3);

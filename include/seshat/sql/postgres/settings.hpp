@@ -33,12 +33,13 @@ inline constexpr std::uint64_t kSpareConnections = 8;
 // Connections beyond sql.max_connections, for clients that are still logging in.
 inline constexpr std::uint64_t kLoginConnections = 16;
 
-using Minimums = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
+using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
 
 // Returns the text of postgresql.conf. Later lines win, so Seshat's defaults come first, then
 // sql.settings, and then the settings that must not change.
 [[nodiscard]] inline std::string server_settings(const Config::Sql& sql, const Home& home,
-                                                 const Minimums& minimums, bool is_read_only) {
+                                                 const MinimumSettings& minimums,
+                                                 bool is_read_only) {
   // The node enforces sql.max_connections itself, so PostgreSQL's limit is higher. Each client may
   // need a second connection, for the outbox worker of its database. The reserved connections are
   // for the node, and for processes that are exiting.
@@ -74,14 +75,14 @@ using Minimums = std::map<std::string, std::uint64_t>;  // lower bounds of setti
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},
-       {"unix_socket_directories", home.their_path()},
+       {"unix_socket_directories", home.child_path()},
        {"wal_sender_timeout", "0"}});
-  for (const auto& [name, least] : minimums) {
+  for (const auto& [name, minimum] : minimums) {
     const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
                                        &config::SqlSettings::value_type::first);
     const bool is_enough =
-        own != settings.rend() && parse_number<std::uint64_t>(own->second) >= least;
-    if (!is_enough) settings.emplace_back(name, std::to_string(least));
+        own != settings.rend() && parse_number<std::uint64_t>(own->second) >= minimum;
+    if (!is_enough) settings.emplace_back(name, std::to_string(minimum));
   }
   if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
   std::string text = "# Seshat writes this file at each start. Use sql.settings to change it.\n";
@@ -93,7 +94,7 @@ using Minimums = std::map<std::string, std::uint64_t>;  // lower bounds of setti
 // Writes pg_hba.conf and postgresql.conf into the data directory `folder`, which is in `home`.
 [[nodiscard]] inline Result<void> write_settings(const Config::Sql& sql, const Home& home,
                                                  const std::string& folder,
-                                                 const Minimums& minimums = {},
+                                                 const MinimumSettings& minimums = {},
                                                  bool is_read_only = false) {
   const std::string admin(kAdmin);
   const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +

@@ -26,7 +26,7 @@ namespace detail {
 // first run of `postgres` checks the values and their combination; the second begins a session.
 [[nodiscard]] inline Result<std::string> try_settings(const Config::Sql& config, const Home& home,
                                                       const std::string& bin) {
-  const std::string data = home.their_path("data");
+  const std::string data = home.child_path("data");
   Result<void> done = run(home,
                           {{bin + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
                             "--username=" + std::string(kAdmin), data}},
@@ -53,20 +53,20 @@ namespace detail {
   const auto unchecked = [](const Error& why) {
     return Error{"sql.settings was not checked: " + why.text};
   };
-  const auto found =
-      find_installation(config.sql.postgres_dir, major_of_data(config.node.data_dir + "/sql/data"));
+  const auto found = find_installation(config.sql.postgres_dir,
+                                       data_directory_major(config.node.data_dir + "/sql/data"));
   if (!found) return unchecked(found.error());
   std::error_code error;
   std::string folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
   if (::mkdtemp(folder.data()) == nullptr)
     return unchecked(system_error(folder + " can't be created (set TMPDIR)"));
   const Result<Home> home = Home::open(folder, config.sql.user);
-  const Result<std::string> said =
+  const Result<std::string> problem =
       home ? detail::try_settings(config.sql, *home, found->bin) : home.error();
   if (home) home->remove("data");
   ::rmdir((folder + "/sql").c_str());
   ::rmdir(folder.c_str());
-  return said ? said : unchecked(said.error());
+  return problem ? problem : unchecked(problem.error());
 }
 
 }  // namespace seshat::postgres

@@ -144,7 +144,7 @@ class WalFiles {
 
   // Removes the WAL files of timelines without a history file. An interrupted promotion can leave
   // such a file, and another server may reuse its timeline number for a different fork.
-  void remove_unborn_timelines() const {
+  void remove_aborted_timelines() const {
     for (const std::string& name : home_.list(folder_)) {
       const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
       if (name.size() != 24 || timeline <= 1) continue;

@@ -49,8 +49,7 @@ class WalStream {
   [[nodiscard]] static std::string status_update(sql::Lsn logged, bool wants_reply) {
     pgwire::Body body;
     // The three positions are the WAL that is written, flushed and applied.
-    body.bytes("r").number(logged, 8).number(logged, 8).number(logged,
-                                                               8);
+    body.bytes("r").number(logged, 8).number(logged, 8).number(logged, 8);
     return body.number(0, 8).number(wants_reply ? 1 : 0, 1).message('d');
   }
 

@@ -49,7 +49,7 @@ class Commands {
     const postgres::Home& home;
     const SharedStatus& status;
     const Clock& clock;
-    std::function<void()> ask_for_clone;
+    std::function<void()> request_clone;
   };
 
   explicit Commands(Environment environment) : environment_(std::move(environment)) {}
@@ -59,12 +59,13 @@ class Commands {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
     const std::string action = to_lower(words.at(0));
-    const SharedStatus::Now now = environment_.status.now();
+    const SharedStatus::Snapshot now = environment_.status.now();
     if (action == "status" && words.size() == 1) {
       write_status(*now, reply);
     } else if (action == "users" && words.size() == 1 && now->admits_clients()) {
       write_users(reply);
-    } else if (const Result<std::string> text = act(action, std::span(words).subspan(1), *now);
+    } else if (const Result<std::string> text =
+                   run_action(action, std::span(words).subspan(1), *now);
                text) {
       reply.bulk(*text);
     } else {
@@ -92,7 +93,8 @@ class Commands {
     std::uint64_t used_at_ms = 0;
   };
 
-  [[nodiscard]] Result<std::string> act(const std::string& action, Words words, const Status& now) {
+  [[nodiscard]] Result<std::string> run_action(const std::string& action, Words words,
+                                               const Status& now) {
     if (!now.admits_clients()) return Error{now.why_not_serving()};
     if (action == "extension" && (words.size() == 2 || words.size() == 3))
       return change_extension(words, now);
@@ -138,16 +140,16 @@ inline void Commands::write_status(const Status& now, resp::Writer& reply) {
   reply.array(members.size());
   for (const NodeId node : members) {
     const sql::Report& report = now.report_of(node);
-    const bool is_heard = now.reports.contains(node);
+    const bool has_report = now.reports.contains(node);
     const bool has_position =
-        is_heard && report.position != 0 &&
+        has_report && report.position != 0 &&
         (report.state == sql::State::kPrimary || report.state == sql::State::kReplica);
     reply.map(has_position ? 7 : 4);
     reply.field("node", node.value);
-    reply.field("state", is_heard ? name_of(report.state) : "silent");
+    reply.field("state", has_report ? name_of(report.state) : "silent");
     reply.field("version", report.version);
-    reply.field("problem", is_heard ? report.problem
-                                    : "it is down or cut off, or it lacks sql.enabled = true");
+    reply.field("problem", has_report ? report.problem
+                                      : "it is down or cut off, or it lacks sql.enabled = true");
     if (!has_position) continue;
     reply.field("timeline", now.view.log.current().number);
     reply.field("wal", postgres::text_of(report.position));
@@ -258,7 +260,7 @@ inline Result<std::string> Commands::explain_wal(const std::string& count,
   };
   const Result<void> done = postgres::run(
       environment_.home,
-      {{now.bin + "/pg_waldump", "--path=" + environment_.home.their_path("data/pg_wal"),
+      {{now.bin + "/pg_waldump", "--path=" + environment_.home.child_path("data/pg_wal"),
         "--timeline=" + std::to_string(log.current().number), "--start=" + postgres::text_of(first),
         "--end=" + postgres::text_of(log.end), postgres::segment_name(log.current().number, first),
         postgres::segment_name(log.current().number, log.end - 1)},
@@ -280,7 +282,7 @@ inline Result<std::string> Commands::clone(const Status& now) const {
         "this node has the primary: name another node with --addr, or use seshat transfer-leader "
         "first"};
   }
-  environment_.ask_for_clone();
+  environment_.request_clone();
   return std::string(
       "this node begins to clone the database; `seshat sql status` shows when it is a replica "
       "again");

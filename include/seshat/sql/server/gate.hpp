@@ -38,7 +38,7 @@ class Gate {
   // Returns true if a reply is safe to send without waiting. Otherwise, call may_reply().
   [[nodiscard]] bool may_reply_now(sql::Term term) {
     const std::optional<std::uint64_t> count = early_commits_.count();
-    return count && *count <= logged_ && group_.has_lease(term);
+    return count && *count <= logged_early_commits_ && group_.has_lease(term);
   }
 
   // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
@@ -57,12 +57,12 @@ class Gate {
  private:
   [[nodiscard]] bool has_logged_all() {
     const std::optional<std::uint64_t> count = early_commits_.count();
-    if (!count || *count <= logged_) return count.has_value();
-    const std::lock_guard one_for_all(mutex_);
-    if (*count <= logged_) return true;
+    if (!count || *count <= logged_early_commits_) return count.has_value();
+    const std::lock_guard lock(mutex_);
+    if (*count <= logged_early_commits_) return true;
     const auto connection = postgres::Connection::open(home_, {});
     if (!connection || !(*connection)->await_log()) return false;
-    logged_ = *count;
+    logged_early_commits_ = *count;
     return true;
   }
 
@@ -70,7 +70,8 @@ class Gate {
   const postgres::Home& home_;
   postgres::EarlyCommits& early_commits_;
   std::mutex mutex_;
-  std::atomic<std::uint64_t> logged_{0};  // number of early commits known to be in the Raft log
+  std::atomic<std::uint64_t> logged_early_commits_{
+      0};  // number of early commits known to be in the Raft log
 };
 
 }  // namespace seshat::sql_server

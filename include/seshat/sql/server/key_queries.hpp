@@ -100,37 +100,39 @@ class KeyQueries {
 
  private:
   [[nodiscard]] static std::string ready() { return pgwire::Body().bytes("I").message('Z'); }
-  [[nodiscard]] static std::string complete(std::string_view tag) {
+  [[nodiscard]] static std::string command_complete(std::string_view tag) {
     return pgwire::Body().text(tag).message('C');
   }
-  [[nodiscard]] static std::string refusal(std::string_view error) {
+  [[nodiscard]] static std::string error_response(std::string_view error) {
     const std::string_view code = error.substr(0, error.find(' '));
-    const bool may_pass = code == "CLUSTERDOWN" || code == "NOQUORUM" || code == "LOADING";
+    const bool is_transient = code == "CLUSTERDOWN" || code == "NOQUORUM" || code == "LOADING";
     if (code == "ERR") error.remove_prefix(std::min(error.size(), code.size() + 1));
     return pgwire::error("ERROR",
-                         may_pass              ? "57P03"
+                         is_transient          ? "57P03"
                          : code == "WRONGTYPE" ? "42809"
                                                : "22023",
                          is_text(error) ? std::string(error) : as_bytea(error));
   }
 
   [[nodiscard]] std::string answer(std::string_view query) {
-    return environment_.announce ? answer_function(query) : answer_person(query);
+    return environment_.announce ? answer_function_query(query) : answer_user_query(query);
   }
 
   // Answers a READ or AT_COMMIT query of an SQL function. Any other query is acknowledged as a SET,
   // which dblink sends if the encoding of its database is not UTF-8.
-  [[nodiscard]] std::string answer_function(std::string_view query) {
+  [[nodiscard]] std::string answer_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
     const std::size_t head = is_read ? 2 : 6;
-    if (words.size() < head || (!is_read && words[0] != "AT_COMMIT")) return complete("SET");
+    if (words.size() < head || (!is_read && words[0] != "AT_COMMIT"))
+      return command_complete("SET");
     sql::KeyCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
-                            postgres::decoded(std::span(words).subspan(head))};
+                            postgres::decode_hex_words(std::span(words).subspan(head))};
     if (is_read) return run(std::move(command), false);
     const Result<raft::GroupId> shard = environment_.keys.check(command);
-    if (!shard) return refusal(shard.error().text);
-    if (environment_.keys.lacks_lua_for(command)) return refusal("scripts need Lua on every node");
+    if (!shard) return error_response(shard.error().text);
+    if (environment_.keys.lacks_lua_for(command))
+      return error_response("scripts need Lua on every node");
     using postgres::number_of;
     const Result<void> announced = environment_.announce(
         {number_of(words[1]), number_of(words[2]), number_of(words[3]), words[4] == "t"});
@@ -141,22 +143,22 @@ class KeyQueries {
     return table_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
   }
 
-  [[nodiscard]] std::string answer_person(std::string_view query) {
+  [[nodiscard]] std::string answer_user_query(std::string_view query) {
     std::string line(query.substr(0, query.find_last_not_of("; \t\r\n") + 1));
     std::ranges::replace(line, '\n', ' ');
     line += "\r\n";
     resp::RequestParser parser;
     const resp::Status status = parser.parse(line);
-    if (status == resp::Status::kError) return refusal(parser.error());
+    if (status == resp::Status::kError) return error_response(parser.error());
     if (status != resp::Status::kComplete) return pgwire::Body().message('I');
     const auto args = parser.args();
     if (args.size() != 2 || !equals_ignoring_case(args[0], "select")) {
       return run({database_, {args.begin(), args.end()}}, true);
     }
     const auto database = parse_number<std::uint32_t>(args[1]);
-    if (!database) return refusal("SELECT takes the number of a database; this is not SQL");
+    if (!database) return error_response("SELECT takes the number of a database; this is not SQL");
     database_ = *database;
-    return complete("OK");
+    return command_complete("OK");
   }
 
   [[nodiscard]] std::string run(sql::KeyCommand command, bool may_write) {
@@ -165,12 +167,13 @@ class KeyQueries {
     environment_.keys.run(std::move(command), may_write,
                           [promise](std::string reply) { promise->set_value(std::move(reply)); });
     while (future.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
-      if (environment_.is_ended) return refusal("CLUSTERDOWN this connection has ended");
+      if (environment_.is_ended) return error_response("CLUSTERDOWN this connection has ended");
     }
     resp::ReplyParser parser(resp::Limits::none());
-    if (parser.parse(future.get()) != resp::Status::kComplete) return refusal("there was no reply");
+    if (parser.parse(future.get()) != resp::Status::kComplete)
+      return error_response("there was no reply");
     const resp::Value& reply = parser.value();
-    return reply.kind == resp::Kind::kError ? refusal(reply.text) : table_of(reply);
+    return reply.kind == resp::Kind::kError ? error_response(reply.text) : table_of(reply);
   }
 
   [[nodiscard]] std::string table_of(const resp::Value& reply) const {
@@ -184,7 +187,7 @@ class KeyQueries {
         .number(0, 2);
     std::string out = column.message('T');
     const std::size_t rows = append_rows(reply, out);
-    return out + complete("SELECT " + std::to_string(rows));
+    return out + command_complete("SELECT " + std::to_string(rows));
   }
   // Appends a DataRow message to `out` for each scalar in `value`. Returns the number of rows.
   std::size_t append_rows(const resp::Value& value, std::string& out) const {

@@ -49,11 +49,11 @@ class Logins {
 
   // Returns whether any SQL user has a password. A user who has deleted its own still counts.
   [[nodiscard]] Result<bool> has_passwords(sql::Term term) {
-    if (has_passwords_in_ == term.value) return true;
+    if (term_with_passwords_ == term.value) return true;
     Result<bool> has =
         exists("pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
                std::string(postgres::kManagedRoles));
-    if (has && *has) has_passwords_in_ = term.value;
+    if (has && *has) term_with_passwords_ = term.value;
     return has;
   }
   [[nodiscard]] Result<bool> has_database(const std::string& name) {
@@ -61,7 +61,7 @@ class Logins {
   }
   // Returns the rights of the session whose backend process is `pid`.
   [[nodiscard]] Result<Rights> rights_of(std::uint64_t pid) {
-    const auto row = ask(
+    const auto row = query_row(
         R"sql(
       SELECT datid, datname = 'postgres' OR pg_get_userbyid(usesysid) = 'seshat_local' AND datdba = 10
         OR pg_has_role(usesysid, datdba, 'USAGE') OR pg_has_role(usesysid, to_regrole('seshat_operator'), 'USAGE')
@@ -104,7 +104,7 @@ class Logins {
 
   // Counts a connection of `user`. Returns false if there are too many. The spare connections are
   // only for managed users with fewer than two, so that one user can't take them all.
-  [[nodiscard]] bool enter(const std::string& user, bool is_managed) {
+  [[nodiscard]] bool acquire_connection(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
         is_managed && users_.count(user) < 2 ? postgres::kSpareConnections : 0;
@@ -112,7 +112,7 @@ class Logins {
     users_.insert(user);
     return true;
   }
-  void leave(const std::string& user) {
+  void release_connection(const std::string& user) {
     const std::lock_guard lock(users_mutex_);
     users_.erase(users_.find(user));
   }
@@ -133,13 +133,13 @@ class Logins {
   }
 
   [[nodiscard]] Result<bool> exists(const std::string& rows) {
-    const auto row = ask("SELECT EXISTS (SELECT FROM " + rows + ")");
+    const auto row = query_row("SELECT EXISTS (SELECT FROM " + rows + ")");
     if (!row) return row.error();
     return row->front() == "t";
   }
   // Runs a query, and returns its row. It reconnects and retries once, because the server may have
   // restarted since the last query.
-  [[nodiscard]] Result<postgres::Connection::Row> ask(const std::string& query) {
+  [[nodiscard]] Result<postgres::Connection::Row> query_row(const std::string& query) {
     const std::lock_guard lock(connection_mutex_);
     if (connection_) {
       if (auto row = connection_->row(query)) return row;
@@ -152,7 +152,8 @@ class Logins {
 
   const postgres::Home& home_;
   const std::uint64_t max_connections_;
-  std::atomic<std::uint64_t> has_passwords_in_{0};  // last term in which has_passwords() was true
+  std::atomic<std::uint64_t> term_with_passwords_{
+      0};  // last term in which has_passwords() was true
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex users_mutex_;

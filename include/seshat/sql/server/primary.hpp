@@ -24,7 +24,7 @@ class Primary {
  public:
   [[nodiscard]] static Result<std::shared_ptr<Primary>> start(
       const postgres::Outbox::Environment& environment, const Clock& clock) {
-    const auto control = postgres::open_control(environment.home);
+    const auto control = postgres::open_control_connection(environment.home);
     if (!control) return control.error();
     const Result<void> upgraded =
         postgres::upgrade_cluster(environment.home, **control, environment.database.major);
@@ -46,7 +46,7 @@ class Primary {
   // A function that returns why the named locale can't be used, or "" if it can.
   using LocaleCheck = std::function<std::string(const std::string&)>;
 
-  // Returns whether clients may connect to a database. A new one must pass accept_new() first.
+  // Returns whether clients may connect to a database. A new one must pass accept_new_databases() first.
   [[nodiscard]] bool is_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
     return accepted_.contains(oid);
@@ -54,16 +54,17 @@ class Primary {
   // Accepts the new databases that `condition` selects from pg_database. If another node lacks the
   // locale of one, it drops that database and fails. The check comes after CREATE DATABASE, because
   // PostgreSQL can't be configured to refuse a locale.
-  [[nodiscard]] Result<void> accept_new(const std::string& condition,
-                                        const LocaleCheck& why_unusable) {
-    const auto control = postgres::open_control(home_);
+  [[nodiscard]] Result<void> accept_new_databases(const std::string& condition,
+                                                  const LocaleCheck& why_locale_unusable) {
+    const auto control = postgres::open_control_connection(home_);
     if (!control) return control.error();
     const auto rows = (*control)->query(
         "SELECT oid, datname, datcollate, datctype FROM pg_database WHERE " + condition);
     if (!rows) return rows.error();
     for (const auto& row : *rows) {
       const postgres::Oid oid = postgres::number_of(row.at(0));
-      const std::string why = std::max(why_unusable(row.at(2)), why_unusable(row.at(3)));
+      const std::string why =
+          std::max(why_locale_unusable(row.at(2)), why_locale_unusable(row.at(3)));
       std::unique_lock lock(mutex_);
       if (why.empty() && !refused_.contains(oid)) accepted_.insert(oid);
       if (accepted_.contains(oid)) continue;

@@ -105,7 +105,7 @@ class Relay {
   }
 
  private:
-  using Awaited = postgres::Awaited;
+  using PipeEvent = postgres::PipeEvent;
   using Descriptor = asio::posix::stream_descriptor;
 
   // Copies bytes from one pipe to the other. The last call in each function may hand the object to
@@ -116,7 +116,7 @@ class Relay {
         : relay_(relay), from_(from), to_(to), check_(std::move(check)) {}
 
     void start(std::string_view bytes) { bytes.empty() ? read() : check(bytes); }
-    void check_slowly() {
+    void run_slow_check() {
       is_streaming_ = unsent_.size() >= kLargeBytes;
       check_.slow(unsent_) ? write() : relay_.end(*this);
     }
@@ -126,33 +126,34 @@ class Relay {
     void read() {
       is_streaming_ = false;
       const std::optional<std::string_view> bytes = from_.try_read();
-      if (!bytes) return from_.watch(Awaited::kBytes, *this);
+      if (!bytes) return from_.watch(PipeEvent::kReadable, *this);
       bytes->empty() ? relay_.end(*this) : check(*bytes);
     }
     void check(std::string_view bytes) {
       unsent_ = bytes;
-      check_.quick(bytes) ? write() : relay_.hold(*this);
+      check_.quick(bytes) ? write() : relay_.queue_slow_check(*this);
     }
     void write() {
       if (!to_.try_write(unsent_)) return relay_.end(*this);
-      unsent_.empty() ? from_.watch(Awaited::kBytes, *this) : to_.watch(Awaited::kRoom, *this);
+      unsent_.empty() ? from_.watch(PipeEvent::kReadable, *this)
+                      : to_.watch(PipeEvent::kWritable, *this);
     }
 
-    void pipe_is_ready(bool has_time) override {
+    void pipe_is_ready(bool may_run_inline) override {
       is_streaming_ = false;
-      has_time ? resume() : asio::post(relay_.loop_, [this] { resume(); });
+      may_run_inline ? resume() : asio::post(relay_.loop_, [this] { resume(); });
     }
-    void watch_socket(int number, Awaited what) override {
-      constexpr int kPatienceMs = 200;
-      pollfd socket{number, what == Awaited::kBytes ? short{POLLIN} : short{POLLOUT}, 0};
-      if (is_streaming_ && ::poll(&socket, 1, kPatienceMs) > 0) return resume();
+    void watch_socket(int number, PipeEvent what) override {
+      constexpr int kPollTimeoutMs = 200;
+      pollfd socket{number, what == PipeEvent::kReadable ? short{POLLIN} : short{POLLOUT}, 0};
+      if (is_streaming_ && ::poll(&socket, 1, kPollTimeoutMs) > 0) return resume();
       is_streaming_ = false;
       asio::dispatch(relay_.loop_, [this, number, what] {
         const auto [place, is_new] = relay_.sockets_.try_emplace(number, relay_.loop_);
         asio::error_code ignored;  // if assign() fails, async_wait() reports an error
         if (is_new) place->second.assign(number, ignored);
         place->second.async_wait(
-            what == Awaited::kBytes ? Descriptor::wait_read : Descriptor::wait_write,
+            what == PipeEvent::kReadable ? Descriptor::wait_read : Descriptor::wait_write,
             [this](const asio::error_code& error) { error ? relay_.end(*this) : resume(); });
       });
     }
@@ -166,9 +167,9 @@ class Relay {
     bool is_streaming_ = false;
   };
 
-  void hold(Direction& direction) {
+  void queue_slow_check(Direction& direction) {
     const std::lock_guard lock(mutex_);
-    held_.push_back(&direction);
+    awaiting_slow_check_.push_back(&direction);
     changed_.notify_one();
   }
   void end(const Direction& direction) {
@@ -179,12 +180,12 @@ class Relay {
   }
   void serve_until(const bool& has_ended) {
     for (std::unique_lock lock(mutex_);; lock.lock()) {
-      changed_.wait(lock, [&] { return has_ended || !held_.empty(); });
+      changed_.wait(lock, [&] { return has_ended || !awaiting_slow_check_.empty(); });
       if (has_ended) return;
-      Direction* direction = held_.front();
-      held_.pop_front();
+      Direction* direction = awaiting_slow_check_.front();
+      awaiting_slow_check_.pop_front();
       lock.unlock();
-      direction->check_slowly();
+      direction->run_slow_check();
     }
   }
 
@@ -198,7 +199,7 @@ class Relay {
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable changed_;
-  std::deque<Direction*> held_;
+  std::deque<Direction*> awaiting_slow_check_;
   bool have_requests_ended_ = false;
   bool have_replies_ended_ = false;
 };

@@ -64,7 +64,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   [[nodiscard]] Result<void> start() {
     if (Result<void> listening = sessions_.listen(); !listening) return listening;
     environment_.group.listen(this);
-    operators_.start(2, "seshat-sql-ask");
+    command_pool_.start(2, "seshat-sql-ask");
     thread_ = std::thread([this] { run(); });
     start_watchers();
     return {};
@@ -72,7 +72,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
 
   void administer(std::vector<std::string> words, std::function<void(std::string)> done) override {
     if (equals_ignoring_case(words.at(0), "status")) return done(commands_.run(words));
-    operators_.post(
+    command_pool_.post(
         [this, words = std::move(words), done = std::move(done)] { done(commands_.run(words)); });
   }
   [[nodiscard]] sql::Metrics metrics() const override;
@@ -82,10 +82,10 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
 
  private:
-  static constexpr std::chrono::milliseconds kShortestStep{4};
+  static constexpr std::chrono::milliseconds kMinStepInterval{4};
   // Pause between two steps of the keeper, so that WAL is written in batches.
-  static constexpr std::chrono::milliseconds kUsualStep{10};
-  static constexpr std::chrono::milliseconds kLongestStep{100};
+  static constexpr std::chrono::milliseconds kStepInterval{10};
+  static constexpr std::chrono::milliseconds kMaxStepInterval{100};
 
   // ---- sql::Group::Listener
   void view_changed() override {
@@ -102,8 +102,12 @@ class Service final : public SqlServer, private sql::Group::Listener {
     if (auto tunnel = tunnels_.receive(from, message)) {
       const std::string host =
           message.caller == Caller::kNode ? "" : "via a node: " + message.bytes;
-      sessions_.add(
-          {std::move(tunnel), Session::Entrance::kTunnel, message.caller, message.term, {}, host});
+      sessions_.add({std::move(tunnel),
+                     Session::EndpointKind::kTunnel,
+                     message.caller,
+                     message.term,
+                     {},
+                     host});
     }
   }
   bool received_early(NodeId from, const EncodedMessage& encoded) override {
@@ -118,7 +122,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
   void take_report(NodeId node, const std::optional<sql::Report>& report) {
     const std::lock_guard lock(mutex_);
-    report ? reports_.heard(node, *report, clock_.now_ms()) : reports_.disconnected(node);
+    report ? reports_.record_report(node, *report, clock_.now_ms()) : reports_.disconnected(node);
     has_changed_ = has_new_reports_ = true;
     changed_.notify_one();
   }
@@ -152,16 +156,16 @@ class Service final : public SqlServer, private sql::Group::Listener {
   postgres::Archive archive_{environment_.config.sql.archive_dir, environment_.group, logger_};
   std::atomic<bool> wants_clone_{false};
   std::atomic<bool> wants_restart_{false};
-  std::atomic<bool> prepares_stop_{false};
+  std::atomic<bool> is_preparing_stop_{false};
   std::uint64_t stop_at_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
   RelayLoops relay_loops_;
-  const Session::Environment for_sessions_{
+  const Session::Environment session_environment_{
       environment_.config, home_,       status_, tunnels_, gate_,
       environment_.keys,   clock_,      logins_, guard_,   logger_,
-      prepares_stop_,      relay_loops_};
-  Sessions sessions_{for_sessions_, environment_.tls};
+      is_preparing_stop_,  relay_loops_};
+  Sessions sessions_{session_environment_, environment_.tls};
   Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
-  WorkPool operators_;
+  WorkPool command_pool_;
 
   // Only the keeper's thread uses the members of this block.
   std::shared_ptr<Primary> primary_;
@@ -172,9 +176,9 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::uint64_t locales_at_ms_ = 0;
 
   std::mutex publish_mutex_;  // guards the members of this block
-  Status stepped_;            // status after the keeper's last step, with only this node's report
-  std::atomic<std::uint64_t> stepped_at_ms_{0};
-  sql::Report sent_;
+  Status last_step_status_;   // status after the keeper's last step, with only this node's report
+  std::atomic<std::uint64_t> last_step_ms_{0};
+  sql::Report sent_report_;
   std::uint64_t report_at_ms_ = 0;
   std::string logged_problem_;
   bool was_ready_ = false;
@@ -196,7 +200,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
 // Stops PostgreSQL first, which unblocks the sessions and commands that wait for it.
 inline Service::~Service() {
   environment_.group.listen(nullptr);
-  prepares_stop_ = true;
+  is_preparing_stop_ = true;
   status_.close();
   {
     const std::lock_guard lock(mutex_);
@@ -206,13 +210,13 @@ inline Service::~Service() {
   if (thread_.joinable()) thread_.join();
   sessions_.close();
   watchers_.clear();
-  operators_.stop();
+  command_pool_.stop();
 }
 
 inline bool Service::prepare_stop() {
   constexpr std::uint64_t kHandoverMs = 25'000;
-  if (!prepares_stop_.exchange(true)) {
-    const SharedStatus::Now now = status_.now();
+  if (!is_preparing_stop_.exchange(true)) {
+    const SharedStatus::Snapshot now = status_.now();
     const auto can_take_over = [&](NodeId voter) {
       return voter != now->view.self && now->report_of(voter).can_lead;
     };
@@ -226,22 +230,22 @@ inline bool Service::prepare_stop() {
 }
 
 inline void Service::start_watchers() {
-  watchers_.emplace_back().start("seshat-watchdog", kLongestStep, [this] {
-    if (stepped_at_ms_ != 0 && clock_.now_ms() > stepped_at_ms_ + 2 * kLongestStep.count())
+  watchers_.emplace_back().start("seshat-watchdog", kMaxStepInterval, [this] {
+    if (last_step_ms_ != 0 && clock_.now_ms() > last_step_ms_ + 2 * kMaxStepInterval.count())
       publish();
   });
   watchers_.emplace_back().start("seshat-probe", postgres::Probe::kInterval, [this] {
     if (const auto primary = status_.now()->primary) primary->probe.run();
   });
   watchers_.emplace_back().start("seshat-guard", postgres::Guard::kInterval, [this] {
-    const SharedStatus::Now now = status_.now();
+    const SharedStatus::Snapshot now = status_.now();
     if (now->own().state == sql::State::kReplica) {
-      if (has_replica_port()) guard_.follow_key_users();
+      if (has_replica_port()) guard_.enforce_key_access();
       if (sessions_.has_replica_clients()) guard_.protect_replay();
       guard_.run(false);
     }
-    if (now->primary && guard_.run(now->primary->probe.take_lacks_locks()))
-      now->primary->probe.excuse();
+    if (now->primary && guard_.run(now->primary->probe.take_lock_table_full()))
+      now->primary->probe.restart_timers();
   });
   if (environment_.config.sql.archive_dir.empty()) return;
   watchers_.emplace_back().start("seshat-archive", postgres::Archive::kInterval,
@@ -257,14 +261,14 @@ inline void Service::run() {
     has_changed_ = false;
     if (std::exchange(has_new_reports_, false)) {
       keeper.reports() = reports_;
-      keeper.reports().heard(keeper.view().self, keeper.report(), clock_.now_ms());
+      keeper.reports().record_report(keeper.view().self, keeper.report(), clock_.now_ms());
     }
     lock.unlock();
     step(keeper, server);
-    std::this_thread::sleep_for(keeper.is_busy() ? kShortestStep : kUsualStep);
+    std::this_thread::sleep_for(keeper.is_busy() ? kMinStepInterval : kStepInterval);
     lock.lock();
     if (!keeper.is_busy())
-      changed_.wait_for(lock, kLongestStep, [this] { return has_changed_ || is_stopping_; });
+      changed_.wait_for(lock, kMaxStepInterval, [this] { return has_changed_ || is_stopping_; });
   }
   lock.unlock();
   if (primary_) primary_->outbox.stop();
@@ -273,7 +277,7 @@ inline void Service::run() {
 // Runs one step of the keeper, starts or stops the Primary, and publishes the new status. A primary
 // serves only while its outbox runs, because the outbox must see every call of at_commit.
 inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
-  if (wants_clone_.exchange(false)) keeper.ask_for_clone();
+  if (wants_clone_.exchange(false)) keeper.request_clone();
   if (wants_restart_.exchange(false) && primary_)
     keeper.restart({"the primary has stopped serving"});
   keeper.set_archives_from(archive_.next_piece());
@@ -295,13 +299,13 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (server.installation()) describe_installation(report, *server.installation());
   {
     const std::lock_guard lock(publish_mutex_);
-    stepped_ = {view,
-                {{view.self, report}},
-                server.installation() ? server.installation()->bin : "",
-                keeper.failures(),
-                keeper.commits_wait(),
-                primary_};
-    stepped_at_ms_ = clock_.now_ms();
+    last_step_status_ = {view,
+                         {{view.self, report}},
+                         server.installation() ? server.installation()->bin : "",
+                         keeper.failures(),
+                         keeper.commits_wait(),
+                         primary_};
+    last_step_ms_ = clock_.now_ms();
   }
   publish();
   if (ended) ended->outbox.stop();
@@ -320,7 +324,7 @@ inline void Service::describe_installation(sql::Report& report,
     locales_at_ms_ = clock_.now_ms() + 10'000;
     locales_.clear();
     const auto add = [this](std::string_view name) {
-      locales_ += postgres::normal_locale(name) + " ";
+      locales_ += postgres::normalize_locale(name) + " ";
     };
     if (!postgres::run(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add}, false)) locales_.clear();
   }
@@ -338,12 +342,12 @@ inline void Service::publish() {
     const std::lock_guard reading(mutex_);
     return reports_;
   }();
-  Status now = stepped_;
+  Status now = last_step_status_;
   now.view = environment_.group.view();
   sql::Report& own = now.reports[now.view.self];
   if (!now.view.leads || own.primary_in != now.view.term) own.primary_in = {};
   replace_hung_server(now, reports, own);
-  own.can_lead = own.can_lead && !prepares_stop_;
+  own.can_lead = own.can_lead && !is_preparing_stop_;
   if (own.problem.empty()) own.problem = archive_.problem();
   if (own.problem.empty() && now.primary) own.problem = now.primary->outbox.problem();
   std::vector<NodeId> candidates;
@@ -355,14 +359,14 @@ inline void Service::publish() {
   sessions_.check(now);
   log_changes(own, now);
   status_.publish(now);
-  const auto essence = [](const sql::Report& report) {
+  const auto urgent_fields = [](const sql::Report& report) {
     return std::tie(report.state, report.problem, report.database, report.can_lead,
                     report.primary_in, report.admits_clients, report.replica_in, report.source_in,
                     report.is_current);
   };
-  if (now_ms < report_at_ms_ && essence(own) == essence(sent_)) return;
+  if (now_ms < report_at_ms_ && urgent_fields(own) == urgent_fields(sent_report_)) return;
   report_at_ms_ = now_ms + sql::Reports::kIntervalMs;
-  sent_ = own;
+  sent_report_ = own;
   for (const NodeId node : now.view.members) {
     if (node != now.view.self)
       environment_.group.send(node,
@@ -382,8 +386,8 @@ inline void Service::replace_hung_server(const Status& now, const sql::Reports& 
   const postgres::Probe::Failure failure =
       is_primary
           ? now.primary->probe.check(now.view.log.end)
-          : postgres::Probe::Failure{now_ms - stepped_at_ms_, "it or its disk does not answer"};
-  if (failure.for_ms < postgres::Probe::kPatienceMs) return;
+          : postgres::Probe::Failure{now_ms - last_step_ms_, "it or its disk does not answer"};
+  if (failure.duration_ms < postgres::Probe::kHangTimeoutMs) return;
   own.problem = "PostgreSQL does not serve: " + failure.reason;
   own.admits_clients = own.can_lead = own.is_current = false;
   const NodeId to = reports.successor(now.view, false, now_ms);
@@ -392,7 +396,7 @@ inline void Service::replace_hung_server(const Status& now, const sql::Reports& 
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
   // Let Raft check for a stalled disk, which a restart of PostgreSQL would not cure.
   if (!is_replaced) environment_.group.probe_disk();
-  if (is_primary && (is_replaced || failure.for_ms > kRestartMs)) wants_restart_ = true;
+  if (is_primary && (is_replaced || failure.duration_ms > kRestartMs)) wants_restart_ = true;
 }
 
 inline void Service::log_changes(const sql::Report& report, const Status& now) {
@@ -400,11 +404,11 @@ inline void Service::log_changes(const sql::Report& report, const Status& now) {
     logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
   }
   logged_problem_ = report.problem;
-  const bool is_step = report.state == sql::State::kWaiting ||
-                       report.state == sql::State::kStarting ||
-                       report.state == sql::State::kUnusable;
-  if (report.state != sent_.state) {
-    logger_.log(is_step ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
+  const bool is_transient = report.state == sql::State::kWaiting ||
+                            report.state == sql::State::kStarting ||
+                            report.state == sql::State::kUnusable;
+  if (report.state != sent_report_.state) {
+    logger_.log(is_transient ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
                 {{"state", name_of(report.state)}});
   }
   if (now.admits_clients() && !std::exchange(was_ready_, true)) {
@@ -413,7 +417,7 @@ inline void Service::log_changes(const sql::Report& report, const Status& now) {
 }
 
 inline sql::Metrics Service::metrics() const {
-  const SharedStatus::Now now = status_.now();
+  const SharedStatus::Snapshot now = status_.now();
   const sql::WalLog& log = now->view.log;
   const auto has_copy = [&](const sql::Report& report) {
     return report.database != 0 && report.database == log.database.token;
@@ -424,7 +428,7 @@ inline sql::Metrics Service::metrics() const {
   metrics.primary = now->admits_clients() ? now->view.leader.value : 0;
   // While SQL is being enabled node by node, the group has no term.
   if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own().is_current)) {
-    metrics.not_current =
+    metrics.not_current_reason =
         "this node has no current copy of the SQL database; see seshat sql status";
   }
   metrics.commits_wait = now->commits_wait;

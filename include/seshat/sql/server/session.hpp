@@ -54,16 +54,16 @@ namespace seshat::sql_server {
 class Session {
  public:
   using Pipe = postgres::Pipe;
-  enum class Entrance : std::uint8_t {
+  enum class EndpointKind : std::uint8_t {
     kPort,         // the TCP port sql.addr
     kReplicaPort,  // the TCP port sql.replica_addr
     kTunnel,
     kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
     kKeysSocket,     // the Unix socket by which SQL functions reach the keys
   };
-  struct Arrival {
+  struct NewConnection {
     std::shared_ptr<Pipe> client;
-    Entrance entrance = Entrance::kPort;
+    EndpointKind endpoint_kind = EndpointKind::kPort;
     Caller caller = Caller::kClient;
     Term term = {};                                // for a tunnel: the term in which it was opened
     std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
@@ -86,11 +86,11 @@ class Session {
     RelayLoops& relay_loops;
   };
 
-  Session(const Environment& environment, Arrival arrival)
+  Session(const Environment& environment, NewConnection connection)
       : environment_(environment),
-        arrival_(std::move(arrival)),
-        client_(arrival_.client),
-        caller_(arrival_.caller),
+        connection_(std::move(connection)),
+        client_(connection_.client),
+        caller_(connection_.caller),
         deadline_ms_(environment.clock.now_ms() + kFirstPacketMs) {}
 
   void run() {
@@ -101,8 +101,8 @@ class Session {
     abort();
   }
   // Stops counting this session towards sql.max_connections. Call it after run().
-  void leave() {
-    if (counted_user_) environment_.logins.leave(*counted_user_);
+  void release_connection() {
+    if (counted_user_) environment_.logins.release_connection(*counted_user_);
   }
 
   // Ends the session if its server has lost its role, or if the client has not logged in in time.
@@ -110,32 +110,33 @@ class Session {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
         (route_ == Route::kPrimary && (now.primary != primary_ || now.own().primary_in != term_)) ||
-        (route_ == Route::kSource && now.own().source_in != term_) ||
+        (route_ == Route::kCloneSource && now.own().source_in != term_) ||
         (route_ == Route::kTunnel && now.view.term > term_) ||
         (route_ == Route::kReplica && (now.view.leads || now.own().state != sql::State::kReplica));
     const bool has_lost_access =
         is_trusted_ && environment_.keys.access() == sql::Keys::Access::kRestricted;
     const bool must_stop = now.view.is_stopping && server_ != nullptr;
     if ((has_lost_role || has_lost_access || must_stop) && !is_ended_.exchange(true)) {
-      deadline_ms_ = environment_.clock.now_ms() + kLastWordsMs;
+      deadline_ms_ = environment_.clock.now_ms() + kFinalErrorTimeoutMs;
       server_->close();
     }
-    if (deadline_ms_ != 0 && environment_.clock.now_ms() > deadline_ms_) arrival_.client->close();
+    if (deadline_ms_ != 0 && environment_.clock.now_ms() > deadline_ms_)
+      connection_.client->close();
   }
   void abort() {
     const std::lock_guard lock(mutex_);
     is_ended_ = true;
     if (server_) server_->close();
-    arrival_.client->close();
+    connection_.client->close();
   }
 
   [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
   [[nodiscard]] bool is_replica_client() const {
-    return arrival_.entrance == Entrance::kReplicaPort && has_logged_in_;
+    return connection_.endpoint_kind == EndpointKind::kReplicaPort && has_logged_in_;
   }
 
  private:
-  enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kSource };
+  enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   enum class Reply : std::uint8_t {
     kOther,
     kReadOnlyError,
@@ -147,23 +148,23 @@ class Session {
     std::string_view code;
     std::string text;
   };
-  using Ending = std::optional<Refusal>;  // the fatal error to send to the client, if any
+  using MaybeError = std::optional<Refusal>;  // the fatal error to send to the client, if any
   using Kind = pgwire::FirstPacket::Kind;
 
   static constexpr std::uint64_t kFirstPacketMs = 10'000;
-  static constexpr std::uint64_t kLastWordsMs = 1'000;
+  static constexpr std::uint64_t kFinalErrorTimeoutMs = 1'000;
   static constexpr std::uint64_t kLoginMs = 60'000;
   static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // size limit of one login message
 
   // How long a new client waits for a server to become available, as during an election.
-  static constexpr std::chrono::milliseconds kElectionTime{3'000};
+  static constexpr std::chrono::milliseconds kServerWaitTimeout{3'000};
 
   [[nodiscard]] static Refusal lost_server() {
     return {"57P01",
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
-  [[nodiscard]] static Refusal not_now(const std::string& why) {
+  [[nodiscard]] static Refusal cannot_connect_now(const std::string& why) {
     return {"57P03", why + "; see `seshat sql status`"};
   }
   [[nodiscard]] KeyQueries key_queries(KeyQueries::Announce announce,
@@ -172,33 +173,34 @@ class Session {
     return KeyQueries(
         {environment_.keys, max_bytes, is_ended_, std::move(announce), std::move(is_allowed)});
   }
-  [[nodiscard]] bool is_at_port() const {
-    return arrival_.entrance == Entrance::kPort || arrival_.entrance == Entrance::kReplicaPort;
+  [[nodiscard]] bool is_tcp_client() const {
+    return connection_.endpoint_kind == EndpointKind::kPort ||
+           connection_.endpoint_kind == EndpointKind::kReplicaPort;
   }
   void set_deadline(std::uint64_t at_ms) {
     const std::lock_guard lock(mutex_);
     if (!is_ended_) deadline_ms_ = at_ms;
   }
-  [[nodiscard]] Result<void> accept_new(const std::string& condition) const {
-    return primary_->accept_new(condition,
-                                [now = environment_.status.now()](const std::string& locale) {
-                                  return now->why_unusable(locale);
-                                });
+  [[nodiscard]] Result<void> accept_new_databases(const std::string& condition) const {
+    return primary_->accept_new_databases(
+        condition, [now = environment_.status.now()](const std::string& locale) {
+          return now->why_locale_unusable(locale);
+        });
   }
 
-  [[nodiscard]] Ending serve();
-  [[nodiscard]] Ending read_first_packet();
-  [[nodiscard]] Ending connect();
-  [[nodiscard]] Ending admit();
-  [[nodiscard]] Ending cancel();
-  [[nodiscard]] Ending serve_functions();
-  [[nodiscard]] Ending serve_node();
-  [[nodiscard]] Ending serve_client();
-  [[nodiscard]] Ending pause_outbox();
-  [[nodiscard]] Ending log_in();
-  [[nodiscard]] Ending authorize();
-  [[nodiscard]] Ending change_to_stand_in(std::string& greeting);
-  [[nodiscard]] Ending relay();
+  [[nodiscard]] MaybeError serve();
+  [[nodiscard]] MaybeError read_first_packet();
+  [[nodiscard]] MaybeError connect();
+  [[nodiscard]] MaybeError admit();
+  [[nodiscard]] MaybeError cancel();
+  [[nodiscard]] MaybeError serve_functions();
+  [[nodiscard]] MaybeError serve_node();
+  [[nodiscard]] MaybeError serve_client();
+  [[nodiscard]] MaybeError pause_outbox();
+  [[nodiscard]] MaybeError log_in();
+  [[nodiscard]] MaybeError authorize();
+  [[nodiscard]] MaybeError change_to_stand_in(std::string& greeting);
+  [[nodiscard]] MaybeError relay();
   // These three functions decide whether bytes may be forwarded; see Relay::Check.
   [[nodiscard]] bool may_pass_request_now(std::string_view bytes);
   [[nodiscard]] bool may_pass_replies_now(std::string_view bytes);
@@ -206,11 +208,11 @@ class Session {
   [[nodiscard]] static Reply kind_of(const pgwire::Scanner& reply);
   [[nodiscard]] std::optional<std::string> complete_reply();
   void note_passed_replies() {
-    may_speak_ = replies_.is_between_messages() && replies_.type() != 'E';
+    may_send_error_ = replies_.is_between_messages() && replies_.type() != 'E';
   }
 
   const Environment& environment_;
-  const Arrival arrival_;
+  const NewConnection connection_;
   std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if it has asked for TLS
   Caller caller_;
   pgwire::FirstPacket packet_;
@@ -221,17 +223,18 @@ class Session {
   Logins::Rights rights_;
   std::optional<std::string> counted_user_;
   std::string last_request_bytes_;
-  std::optional<Refusal> last_words_;
+  std::optional<Refusal> final_error_;
   // The client has logged in at a TCP port without a password.
   std::atomic<bool> is_trusted_{false};
-  std::string received_;                 // bytes read from the client, but not processed yet
+  std::string received_;  // bytes read from the client, but not processed yet
   pgwire::Scanner replies_{512};
-  std::string with_notices_;  // the replies of the last read, with Seshat's notices inserted
+  std::string
+      replies_with_notices_;  // the replies of the last read, with Seshat's notices inserted
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
-  bool may_speak_ = true;
+  bool may_send_error_ = true;
   std::atomic<bool> has_logged_in_{false};
-  std::atomic<bool> has_said_goodbye_{false};
+  std::atomic<bool> has_sent_terminate_{false};
 
   std::mutex mutex_;  // guards writes to the members below
   std::atomic<bool> is_ended_{false};
@@ -246,12 +249,13 @@ class Session {
 // Bodies
 // =================================================================================================
 
-inline Session::Ending Session::serve() {
-  if (Ending ending = read_first_packet(); ending || packet_.kind == Kind::kIncomplete)
-    return ending;
+inline Session::MaybeError Session::serve() {
+  if (MaybeError fatal_error = read_first_packet();
+      fatal_error || packet_.kind == Kind::kIncomplete)
+    return fatal_error;
   set_deadline(caller_ == Caller::kNode ? 0 : environment_.clock.now_ms() + kLoginMs);
-  if (arrival_.entrance == Entrance::kKeysSocket) return serve_functions();
-  if (Ending ending = connect()) return ending;
+  if (connection_.endpoint_kind == EndpointKind::kKeysSocket) return serve_functions();
+  if (MaybeError fatal_error = connect()) return fatal_error;
   if (packet_.kind == Kind::kCancel) return cancel();
   pgwire::Parameters& parameters = packet_.parameters;
   if (parameters["database"].empty()) parameters["database"] = parameters["user"];
@@ -259,7 +263,7 @@ inline Session::Ending Session::serve() {
   return caller_ == Caller::kNode ? serve_node() : serve_client();
 }
 
-inline Session::Ending Session::serve_functions() {
+inline Session::MaybeError Session::serve_functions() {
   const auto announce = [this](const postgres::Outbox::Call& call) {
     const std::shared_ptr<Primary> primary = environment_.status.now()->primary;
     return primary ? primary->outbox.announce(call) : Error{"this node has no primary"};
@@ -268,7 +272,7 @@ inline Session::Ending Session::serve_functions() {
   return std::nullopt;
 }
 
-inline Session::Ending Session::serve_node() {
+inline Session::MaybeError Session::serve_node() {
   if (is_for_keys_ && primary_) return pause_outbox();
   if (!server_->write(pgwire::startup(packet_.parameters, packet_.version))) return lost_server();
   return relay();
@@ -276,31 +280,32 @@ inline Session::Ending Session::serve_node() {
 
 // Pauses the outbox for a backup, which requests that by connecting to the database `keys`. The
 // pause lasts until the backup sends its first query.
-inline Session::Ending Session::pause_outbox() {
+inline Session::MaybeError Session::pause_outbox() {
   const bool is_paused = primary_->outbox.pause();
   if (is_paused && client_->write(KeyQueries::greeting()) && !client_->read().empty() &&
       environment_.gate.may_reply(term_, is_ended_)) {
     (void)client_->write(pgwire::Body().bytes("I").message('Z'));
   }
   primary_->outbox.resume();
-  return is_paused ? Ending() : not_now("commands of at_commit are waiting for their shards");
+  return is_paused ? MaybeError()
+                   : cannot_connect_now("commands of at_commit are waiting for their shards");
 }
 
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
 // checks the password, and this node answers the queries.
-inline Session::Ending Session::serve_client() {
+inline Session::MaybeError Session::serve_client() {
   const std::string user = packet_.parameters["user"].substr(0, 63);
   const std::string database = packet_.parameters["database"].substr(0, 63);
-  Ending ending = route_ == Route::kTunnel ? std::nullopt : admit();
-  if (!ending) ending = log_in();
-  if (ending) login_error_ = ending->text;
-  const std::string address = arrival_.host + ":" + std::to_string(arrival_.port);
-  if (is_at_port() && !login_error_.empty()) {
+  MaybeError fatal_error = route_ == Route::kTunnel ? std::nullopt : admit();
+  if (!fatal_error) fatal_error = log_in();
+  if (fatal_error) login_error_ = fatal_error->text;
+  const std::string address = connection_.host + ":" + std::to_string(connection_.port);
+  if (is_tcp_client() && !login_error_.empty()) {
     environment_.logger.warn("refused an SQL client",
                              {{"address", address}, {"user", user}, {"reason", login_error_}});
   }
-  if (!has_logged_in_) return ending;
-  if (is_at_port()) {
+  if (!has_logged_in_) return fatal_error;
+  if (is_tcp_client()) {
     environment_.logger.info(
         "an SQL client has logged in",
         {{"address", address}, {"user", user}, {"database", database}, {"pid", pid_}});
@@ -317,15 +322,15 @@ inline Session::Ending Session::serve_client() {
 
 // Reads the startup or cancel packet into `packet_`. Before it, a client may ask for GSS and then
 // for TLS. Bytes that directly follow such a request are refused, because they are not encrypted.
-inline Session::Ending Session::read_first_packet() {
+inline Session::MaybeError Session::read_first_packet() {
   Refusal invalid{"08P01",
                   "this is not the first packet of a PostgreSQL client. This port is "
                   "for SQL; Redis clients use node.client_addr"};
   constexpr char kTlsHandshake = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
   for (int requests = 0;;) {
-    if (requests == 0 && !has_tls && arrival_.tls && received_.starts_with(kTlsHandshake)) {
-      client_ = std::make_shared<TlsPipe>(client_, arrival_.tls, std::exchange(received_, {}));
+    if (requests == 0 && !has_tls && connection_.tls && received_.starts_with(kTlsHandshake)) {
+      client_ = std::make_shared<TlsPipe>(client_, connection_.tls, std::exchange(received_, {}));
       has_tls = true;
     }
     packet_ = pgwire::first_packet(received_);
@@ -339,51 +344,57 @@ inline Session::Ending Session::read_first_packet() {
     received_.erase(0, packet_.size_bytes);
     if (packet_.kind != Kind::kTls && packet_.kind != Kind::kGss) break;
     if (!received_.empty() || has_tls || ++requests > 2) return invalid;
-    has_tls = packet_.kind == Kind::kTls && arrival_.tls != nullptr;
+    has_tls = packet_.kind == Kind::kTls && connection_.tls != nullptr;
     (void)client_->write(has_tls ? "S" : "N");
-    if (has_tls) client_ = std::make_shared<TlsPipe>(client_, arrival_.tls);
+    if (has_tls) client_ = std::make_shared<TlsPipe>(client_, connection_.tls);
   }
-  const bool needs_tls = is_at_port() && environment_.config.sql.tls == Config::SqlTls::kRequired;
+  const bool needs_tls =
+      is_tcp_client() && environment_.config.sql.tls == Config::SqlTls::kRequired;
   if (!needs_tls || has_tls || packet_.kind == Kind::kCancel) return std::nullopt;
   return Refusal{"28000",
                  "this node takes only connections with TLS (sql.tls): use sslmode=require"};
 }
 
-inline Session::Ending Session::connect() {
-  const bool reads_here = arrival_.entrance == Entrance::kReplicaPort;
-  const auto route_in = [&](const Status& now) {
-    const bool is_open =
-        caller_ == Caller::kNode ? now.has_primary() || now.has_source() : now.admits_clients();
-    const bool is_old = arrival_.entrance == Entrance::kTunnel && now.view.term != arrival_.term;
-    if (is_old || (is_at_port() && environment_.keys.access() == sql::Keys::Access::kUnknown))
+inline Session::MaybeError Session::connect() {
+  const bool is_replica_port = connection_.endpoint_kind == EndpointKind::kReplicaPort;
+  const auto choose_route = [&](const Status& now) {
+    const bool is_open = caller_ == Caller::kNode ? now.has_primary() || now.has_clone_source()
+                                                  : now.admits_clients();
+    const bool is_old =
+        connection_.endpoint_kind == EndpointKind::kTunnel && now.view.term != connection_.term;
+    if (is_old || (is_tcp_client() && environment_.keys.access() == sql::Keys::Access::kUnknown))
       return Route::kNone;
     if (is_open && now.view.leader == now.view.self)
-      return now.has_primary() ? Route::kPrimary : Route::kSource;
-    if (reads_here) {
+      return now.has_primary() ? Route::kPrimary : Route::kCloneSource;
+    if (is_replica_port) {
       const bool has_replica =
           now.own().state == sql::State::kReplica && now.view.log.is_established;
       return has_replica && !now.view.leads ? Route::kReplica : Route::kNone;
     }
-    return is_open && arrival_.entrance != Entrance::kTunnel ? Route::kTunnel : Route::kNone;
+    return is_open && connection_.endpoint_kind != EndpointKind::kTunnel ? Route::kTunnel
+                                                                         : Route::kNone;
   };
-  const auto is_stopping = [this] { return is_at_port() && environment_.is_stopping; };
-  const SharedStatus::Now now = environment_.status.await(kElectionTime, [&](const Status& status) {
-    const bool is_old = arrival_.entrance == Entrance::kTunnel && status.view.term > arrival_.term;
-    return route_in(status) != Route::kNone || is_old || is_stopping();
-  });
+  const auto is_stopping = [this] { return is_tcp_client() && environment_.is_stopping; };
+  const SharedStatus::Snapshot now =
+      environment_.status.await(kServerWaitTimeout, [&](const Status& status) {
+        const bool is_old = connection_.endpoint_kind == EndpointKind::kTunnel &&
+                            status.view.term > connection_.term;
+        return choose_route(status) != Route::kNone || is_old || is_stopping();
+      });
   if (is_stopping()) return Refusal{"57P03", "this node is stopping: connect to another one"};
-  const Route route = route_in(*now);
+  const Route route = choose_route(*now);
   if (route == Route::kNone) {
-    const std::string why = reads_here
+    const std::string why = is_replica_port
                                 ? "this node's server is " + std::string(name_of(now->own().state))
                                 : now->why_not_serving();
-    return not_now(why.empty() ? "this node is starting, or the primary has just changed" : why);
+    return cannot_connect_now(why.empty() ? "this node is starting, or the primary has just changed"
+                                          : why);
   }
-  if (is_at_port() && environment_.keys.access() != sql::Keys::Access::kOpen)
+  if (is_tcp_client() && environment_.keys.access() != sql::Keys::Access::kOpen)
     caller_ = Caller::kClient;
   std::shared_ptr<Pipe> server;
   if (route == Route::kTunnel) {
-    server = environment_.tunnels.open(now->view.leader, now->view.term, caller_, arrival_.host);
+    server = environment_.tunnels.open(now->view.leader, now->view.term, caller_, connection_.host);
   } else {
     auto socket = environment_.home.connect(postgres::Port::kServer);
     if (!socket) return Refusal{"57P03", socket.error().text};
@@ -394,14 +405,15 @@ inline Session::Ending Session::connect() {
   term_ = now->view.term;
   server_ = std::move(server);
   if (route == Route::kPrimary) primary_ = now->primary;
-  return is_ended_ ? Ending(not_now("this node is stopping, or has too many connections"))
-                   : std::nullopt;
+  return is_ended_
+             ? MaybeError(cannot_connect_now("this node is stopping, or has too many connections"))
+             : std::nullopt;
 }
 
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
 // may use any user name. Clients default to a database named after their user; if that does not
 // exist, such a local client gets kFirstDatabase.
-inline Session::Ending Session::admit() {
+inline Session::MaybeError Session::admit() {
   pgwire::Parameters& parameters = packet_.parameters;
   const std::string user = parameters["user"];
   if (user == postgres::kAdmin || user == postgres::kLocalUser) {
@@ -417,11 +429,11 @@ inline Session::Ending Session::admit() {
   // its client has left. The lower-case spelling is sent last, so it wins over any other.
   parameters["post_auth_delay"] = "0";
   if (is_for_keys_) parameters["database"] = "postgres";
-  if (arrival_.entrance == Entrance::kReplicaPort && route_ == Route::kPrimary) {
+  if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {
     parameters["default_transaction_read_only"] = "on";
   }
   const Result<bool> has_passwords = environment_.logins.has_passwords(term_);
-  if (!has_passwords) return not_now(has_passwords.error().text);
+  if (!has_passwords) return cannot_connect_now(has_passwords.error().text);
   if (*has_passwords) return std::nullopt;
   if (caller_ != Caller::kLocalClient) {
     return Refusal{"28000",
@@ -437,14 +449,14 @@ inline Session::Ending Session::admit() {
 }
 
 // Forwards a cancel request. There is no reply; the client waits until the connection is closed.
-inline Session::Ending Session::cancel() {
+inline Session::MaybeError Session::cancel() {
   if (server_->write(pgwire::cancel(packet_.cancel_key))) (void)server_->read();
   return std::nullopt;
 }
 
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
-inline Session::Ending Session::log_in() {
+inline Session::MaybeError Session::log_in() {
   const std::shared_ptr<Pipe> first_server = server_;
   postgres::Messages replies(*first_server, kMaxLoginBytes);
   postgres::Messages answers(*client_, kMaxLoginBytes, std::exchange(received_, {}));
@@ -456,14 +468,14 @@ inline Session::Ending Session::log_in() {
 
   bool has_password = false;
   while (replies.type() != 'Z') {
-    if (!replies.next()) return not_now("the primary is changing");
+    if (!replies.next()) return cannot_connect_now("the primary is changing");
     const std::uint64_t number = pgwire::Reader(replies.body()).number(4);
     if (replies.type() == 'K') pid_ = number;
     unsent += replies.bytes();
     if (replies.type() == 'E') {
       login_error_ = pgwire::field_of(replies.body(), 'M');
       if (pgwire::field_of(replies.body(), 'C') == "57P01")
-        return not_now("the primary is changing");
+        return cannot_connect_now("the primary is changing");
       (void)client_->write(unsent);
       return std::nullopt;
     }
@@ -478,15 +490,15 @@ inline Session::Ending Session::log_in() {
     if (!client_->write(std::exchange(unsent, {})) || !answers.next()) return std::nullopt;
     (void)server_->write(answers.bytes());
   }
-  if (Ending ending = authorize()) return ending;
+  if (MaybeError fatal_error = authorize()) return fatal_error;
   std::string_view rest = replies.unread();
   if (!rights_.stand_in.empty()) {
     unsent.resize(greeting_at);
     rest = {};
-    if (Ending ending = change_to_stand_in(unsent)) return ending;
+    if (MaybeError fatal_error = change_to_stand_in(unsent)) return fatal_error;
   }
   received_ = answers.unread();
-  is_trusted_ = is_at_port() && !has_password;
+  is_trusted_ = is_tcp_client() && !has_password;
   has_logged_in_ = true;
 
   if (!client_->write(unsent) || !may_pass_replies(rest) || !client_->write(rest))
@@ -496,14 +508,14 @@ inline Session::Ending Session::log_in() {
 
 // Reconnects an operator's session as the role `rights_.stand_in`, and appends the server's startup
 // messages to `greeting`. See sql/server/logins.hpp for the reason.
-inline Session::Ending Session::change_to_stand_in(std::string& greeting) {
+inline Session::MaybeError Session::change_to_stand_in(std::string& greeting) {
   const Result<void> prepared = environment_.logins.prepare_stand_in(rights_);
   const auto socket =
       prepared ? environment_.home.connect(postgres::Port::kServer) : prepared.error();
   if (!socket) return Refusal{"57P03", socket.error().text};
   {
     const std::lock_guard lock(mutex_);
-    if (is_ended_) return not_now("the primary is changing");
+    if (is_ended_) return cannot_connect_now("the primary is changing");
     server_ = *socket;
   }
   pgwire::Parameters parameters = packet_.parameters;
@@ -518,17 +530,17 @@ inline Session::Ending Session::change_to_stand_in(std::string& greeting) {
     if (type != 'R' && type != 'v') greeting += replies.bytes();
     if (type == 'Z') return std::nullopt;
   }
-  return not_now("the primary is changing");
+  return cannot_connect_now("the primary is changing");
 }
 
-inline Session::Ending Session::authorize() {
+inline Session::MaybeError Session::authorize() {
   // PostgreSQL truncates names to 63 bytes.
   const std::string user = packet_.parameters["user"].substr(0, 63);
   const Result<Logins::Rights> rights = route_ == Route::kTunnel
                                             ? Logins::Rights{.is_managed = true}
                                             : environment_.logins.rights_of(pid_);
-  if (!rights) return not_now(rights.error().text);
-  if (!environment_.logins.enter(user, rights->is_managed))
+  if (!rights) return cannot_connect_now(rights.error().text);
+  if (!environment_.logins.acquire_connection(user, rights->is_managed))
     return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
   counted_user_ = user;
   rights_ = *rights;
@@ -550,15 +562,15 @@ inline Session::Ending Session::authorize() {
   database_ = rights->database;
   Result<void> ready = primary_->outbox.scan(database_);
   if (ready && !primary_->is_accepted(database_))
-    ready = accept_new("oid = " + std::to_string(database_));
-  return ready ? Ending() : not_now(ready.error().text);
+    ready = accept_new_databases("oid = " + std::to_string(database_));
+  return ready ? MaybeError() : cannot_connect_now(ready.error().text);
 }
 
 // Returns whether request bytes may be forwarded at once. Until the outbox has scanned all
 // databases, none may be dropped or copied, so requests with the word "database" must wait. Such
 // statements can't run inside a function, so their text always passes through here.
 inline bool Session::may_pass_request_now(std::string_view bytes) {
-  has_said_goodbye_ = bytes.ends_with(pgwire::Body().message('X'));
+  has_sent_terminate_ = bytes.ends_with(pgwire::Body().message('X'));
   constexpr std::string_view kKeyword = "database";
   if (!primary_ || primary_->outbox.is_scanned()) return true;
   const std::string text = last_request_bytes_ + to_lower(bytes);
@@ -566,15 +578,15 @@ inline bool Session::may_pass_request_now(std::string_view bytes) {
   return text.find(kKeyword) == std::string::npos;
 }
 
-inline Session::Ending Session::relay() {
+inline Session::MaybeError Session::relay() {
   Relay relay(environment_.relay_loops.next(), *client_, *server_,
               {std::bind_front(&Session::may_pass_request_now, this),
                [this](std::string_view&) { return primary_->outbox.await_scan(); }},
               {std::bind_front(&Session::may_pass_replies_now, this),
                std::bind_front(&Session::may_pass_replies, this)});
   relay.run(received_, [this] {
-    if (may_speak_ && (is_ended_ || !has_said_goodbye_)) {
-      const Refusal last = last_words_.value_or(lost_server());
+    if (may_send_error_ && (is_ended_ || !has_sent_terminate_)) {
+      const Refusal last = final_error_.value_or(lost_server());
       (void)client_->write(pgwire::error("FATAL", last.code, last.text));
     }
     client_->finish();
@@ -602,7 +614,8 @@ inline bool Session::may_pass_replies_now(std::string_view bytes) {
   while (!bytes.empty()) {
     const Reply kind = replies.next(bytes) && database_ != 0 ? kind_of(replies) : Reply::kOther;
     if (kind == Reply::kOther) continue;
-    if (kind != Reply::kCommit || !primary_->outbox.is_settled(database_, pid_)) return false;
+    if (kind != Reply::kCommit || !primary_->outbox.has_nothing_to_await(database_, pid_))
+      return false;
   }
   if (primary_ && (is_ended_ || !environment_.gate.may_reply_now(term_))) return false;
   replies_ = std::move(replies);
@@ -624,10 +637,10 @@ inline std::optional<std::string> Session::complete_reply() {
   }
   if (kind == Reply::kNewDatabase) {
     const Result<void> accepted =
-        accept_new("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
-                   std::to_string(pid_) + ")), datdba, 'MEMBER')");
+        accept_new_databases("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
+                             std::to_string(pid_) + ")), datdba, 'MEMBER')");
     if (accepted) return "";
-    last_words_ = {"22023", accepted.error().text};
+    final_error_ = {"22023", accepted.error().text};
     return std::nullopt;
   }
   if (kind == Reply::kOther) return "";
@@ -639,8 +652,8 @@ inline std::optional<std::string> Session::complete_reply() {
 // Waits until reply bytes may be forwarded, and inserts notices into them. Returns false if they
 // must never be sent. A notice goes before its message, or after it if a part was already sent.
 inline bool Session::may_pass_replies(std::string_view& bytes) {
-  with_notices_.clear();
-  std::size_t copied = 0;  // how much of `bytes` was copied to `with_notices_`
+  replies_with_notices_.clear();
+  std::size_t copied = 0;  // how much of `bytes` was copied to `replies_with_notices_`
   for (std::string_view rest = bytes; !rest.empty();) {
     const bool begins_here = replies_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();
@@ -652,7 +665,7 @@ inline bool Session::may_pass_replies(std::string_view& bytes) {
     }
     if (notice->empty()) continue;
     const std::size_t place = begins_here ? begin : bytes.size() - rest.size();
-    with_notices_.append(bytes.substr(copied, place - copied)).append(*notice);
+    replies_with_notices_.append(bytes.substr(copied, place - copied)).append(*notice);
     copied = place;
   }
   Gate& gate = environment_.gate;
@@ -662,7 +675,7 @@ inline bool Session::may_pass_replies(std::string_view& bytes) {
     is_ended_ = true;
     return false;
   }
-  if (!with_notices_.empty()) bytes = with_notices_.append(bytes.substr(copied));
+  if (!replies_with_notices_.empty()) bytes = replies_with_notices_.append(bytes.substr(copied));
   note_passed_replies();
   return true;
 }

@@ -40,12 +40,12 @@ namespace seshat::sql_server {
 
 class Sessions {
  public:
-  using Entrance = Session::Entrance;
+  using EndpointKind = Session::EndpointKind;
 
   Sessions(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
       : environment_(environment), tls_(std::move(tls)) {
     const std::size_t files = file_shares(environment.config).sql;
-    max_outside_ =
+    max_external_ =
         std::min<std::size_t>(environment.config.sql.max_connections + postgres::kSpareConnections +
                                   postgres::kLoginConnections,
                               std::max<std::size_t>(files * 2 / 5, 4));
@@ -68,11 +68,11 @@ class Sessions {
 
   // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
   // connections do not count towards the limit.
-  void add(Session::Arrival arrival);
+  void add(Session::NewConnection connection);
   // Removes ended sessions, and calls Session::check() on the others. Call it for each new status.
   void check(const Status& now) {
     const std::lock_guard lock(mutex_);
-    forget_ended();
+    remove_ended_sessions();
     for (const auto& [id, running] : running_) running.session->check(now);
   }
   void set_tls(std::shared_ptr<const tls::Context> tls) {
@@ -80,7 +80,7 @@ class Sessions {
     tls_ = std::move(tls);
   }
   // Returns the number of client connections at the TCP ports and in tunnels.
-  [[nodiscard]] std::size_t count() const { return outside_; }
+  [[nodiscard]] std::size_t count() const { return external_count_; }
 
   [[nodiscard]] bool has_replica_clients() {
     const std::lock_guard lock(mutex_);
@@ -89,41 +89,42 @@ class Sessions {
   }
 
  private:
-  struct Running {
+  struct RunningSession {
     std::unique_ptr<Session> session;
-    bool is_outside = false;
+    bool is_external = false;
     std::atomic<bool> has_ended{false};
     std::thread thread;
   };
 
   // Listens on the TCP address `addr`. `key` is the name of its setting, for the error message.
   [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
-                                       Entrance entrance);
-  void take_client(Acceptors::Socket& socket, Entrance entrance);
+                                       EndpointKind endpoint_kind);
+  void accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind);
   void keep_alive(Acceptors::Socket& socket) const;
   // The next two functions require that `mutex_` is held.
-  void forget_ended();
+  void remove_ended_sessions();
   [[nodiscard]] bool make_room();
 
   [[nodiscard]] static std::string host_of(const Acceptors::Protocol::endpoint& address) {
     const std::string host = Acceptors::as_tcp(address).address().to_string();
     return host.starts_with("::ffff:") ? host.substr(7) : host;
   }
-  [[nodiscard]] static std::shared_ptr<postgres::Socket> released(Acceptors::Socket& socket) {
+  [[nodiscard]] static std::shared_ptr<postgres::Socket> release_to_pipe(
+      Acceptors::Socket& socket) {
     asio::error_code ignored;
     return std::make_shared<postgres::Socket>(postgres::FileHandle(socket.release(ignored)));
   }
 
   const Session::Environment& environment_;
-  std::size_t max_outside_ = 0;
+  std::size_t max_external_ = 0;
   Acceptors acceptors_;
   std::atomic<bool> is_closed_{false};
 
   std::mutex mutex_;  // guards writes to the members below
   std::shared_ptr<const tls::Context> tls_;
-  std::map<std::uint64_t, Running> running_;
+  std::map<std::uint64_t, RunningSession> running_;
   std::uint64_t next_id_ = 0;
-  std::atomic<std::size_t> outside_{0};
+  std::atomic<std::size_t> external_count_{0};
   UnauthenticatedConnections unauthenticated_;
 };
 
@@ -134,18 +135,19 @@ class Sessions {
 inline Result<void> Sessions::listen() {
   using postgres::Port;
   const Config::Sql& config = environment_.config.sql;
-  Result<void> listens = listen_on(config.addr, "sql.addr", Entrance::kPort);
+  Result<void> listens = listen_on(config.addr, "sql.addr", EndpointKind::kPort);
   if (listens && !config.replica_addr.empty()) {
-    listens = listen_on(config.replica_addr, "sql.replica_addr", Entrance::kReplicaPort);
+    listens = listen_on(config.replica_addr, "sql.replica_addr", EndpointKind::kReplicaPort);
   }
   if (!listens) return listens;
   for (const Port port : {Port::kPrimary, Port::kKeys}) {
     const std::string name = postgres::Home::socket(port);
     const std::string path = environment_.home.path(name);
-    const auto entrance = port == Port::kKeys ? Entrance::kKeysSocket : Entrance::kPrimarySocket;
+    const auto endpoint_kind =
+        port == Port::kKeys ? EndpointKind::kKeysSocket : EndpointKind::kPrimarySocket;
     const postgres::ActingAs owner = environment_.home.as_owner();
-    listens = acceptors_.listen_unix(path, [this, entrance](int, Acceptors::Socket& socket) {
-      add({released(socket), entrance, Caller::kNode});
+    listens = acceptors_.listen_unix(path, [this, endpoint_kind](int, Acceptors::Socket& socket) {
+      add({release_to_pipe(socket), endpoint_kind, Caller::kNode});
     });
     if (!listens) {
       return Error{"can't listen on " + path + " in node.data_dir: " + listens.error().text};
@@ -156,18 +158,20 @@ inline Result<void> Sessions::listen() {
 }
 
 inline Result<void> Sessions::listen_on(const std::string& addr, const std::string& key,
-                                        Entrance entrance) {
+                                        EndpointKind endpoint_kind) {
   const HostPort address = split_address(addr).value_or(HostPort{});
-  const Result<std::uint16_t> port = acceptors_.listen_tcp(
-      address.host, std::to_string(address.port),
-      [this, entrance](int, Acceptors::Socket& socket) { take_client(socket, entrance); });
+  const Result<std::uint16_t> port =
+      acceptors_.listen_tcp(address.host, std::to_string(address.port),
+                            [this, endpoint_kind](int, Acceptors::Socket& socket) {
+                              accept_client(socket, endpoint_kind);
+                            });
   if (port) return {};
   return Error{
       "can't listen on " + key + " " + addr + ": " + port.error().text +
       "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
 }
 
-inline void Sessions::take_client(Acceptors::Socket& socket, Entrance entrance) {
+inline void Sessions::accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind) {
   asio::error_code error;
   const std::string host = host_of(socket.remote_endpoint(error));
   if (error) return;  // the client has disconnected
@@ -175,10 +179,10 @@ inline void Sessions::take_client(Acceptors::Socket& socket, Entrance entrance) 
   socket.set_option(asio::ip::tcp::no_delay(true), error);
   keep_alive(socket);
   const std::uint16_t port = Acceptors::as_tcp(socket.remote_endpoint(error)).port();
-  const bool is_here = host == own || (is_loopback_host(host) && is_loopback_host(own));
-  add({released(socket),
-       entrance,
-       is_here ? Caller::kLocalClient : Caller::kClient,
+  const bool is_local = host == own || (is_loopback_host(host) && is_loopback_host(own));
+  add({release_to_pipe(socket),
+       endpoint_kind,
+       is_local ? Caller::kLocalClient : Caller::kClient,
        {},
        {},
        host,
@@ -211,9 +215,9 @@ inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
 }
 
 // Refusing a connection does not block, because the error fits in a new socket's send buffer.
-inline void Sessions::add(Session::Arrival arrival) {
-  const std::string host = arrival.host;
-  const std::shared_ptr<postgres::Pipe> client = arrival.client;
+inline void Sessions::add(Session::NewConnection connection) {
+  const std::string host = connection.host;
+  const std::shared_ptr<postgres::Pipe> client = connection.client;
   const auto refuse = [&] {
     (void)client->write(
         is_closed_ ? pgwire::error("FATAL", "57P03", "this node is stopping")
@@ -222,36 +226,37 @@ inline void Sessions::add(Session::Arrival arrival) {
     client->close();
   };
   const std::lock_guard lock(mutex_);
-  const bool is_outside = !host.empty();
-  if (is_closed_ || (is_outside && !make_room())) return refuse();
-  if (environment_.config.has_sql_tls() && is_outside && arrival.entrance != Entrance::kTunnel)
-    arrival.tls = tls_;
+  const bool is_external = !host.empty();
+  if (is_closed_ || (is_external && !make_room())) return refuse();
+  if (environment_.config.has_sql_tls() && is_external &&
+      connection.endpoint_kind != EndpointKind::kTunnel)
+    connection.tls = tls_;
   const std::uint64_t id = next_id_++;
-  Running& running = running_[id];
-  running.session = std::make_unique<Session>(environment_, std::move(arrival));
+  RunningSession& running = running_[id];
+  running.session = std::make_unique<Session>(environment_, std::move(connection));
   try {
     running.thread = std::thread([&running] {
       name_this_thread("seshat-sql");
       running.session->run();
-      running.session->leave();
+      running.session->release_connection();
       running.has_ended = true;
     });
   } catch (const std::system_error&) {
     running_.erase(id);
     return refuse();
   }
-  running.is_outside = is_outside;
-  if (is_outside) ++outside_;
-  if (is_outside) unauthenticated_.add(id, host);
+  running.is_external = is_external;
+  if (is_external) ++external_count_;
+  if (is_external) unauthenticated_.add(id, host);
 }
 
-inline void Sessions::forget_ended() {
+inline void Sessions::remove_ended_sessions() {
   for (auto at = running_.begin(); at != running_.end();) {
-    Running& running = at->second;
+    RunningSession& running = at->second;
     const bool has_ended = running.has_ended;
     if (has_ended || running.session->has_logged_in()) unauthenticated_.remove(at->first);
     if (has_ended) running.thread.join();
-    if (has_ended && running.is_outside) --outside_;
+    if (has_ended && running.is_external) --external_count_;
     at = has_ended ? running_.erase(at) : std::next(at);
   }
 }
@@ -259,10 +264,10 @@ inline void Sessions::forget_ended() {
 // Returns whether another client may connect. At the limit, it aborts a session that has not logged
 // in. An aborted session may take a moment to end, so the limit can be exceeded by up to 64.
 inline bool Sessions::make_room() {
-  if (outside_ >= max_outside_) forget_ended();
-  if (outside_ < max_outside_) return true;
+  if (external_count_ >= max_external_) remove_ended_sessions();
+  if (external_count_ < max_external_) return true;
   const std::optional<UnauthenticatedConnections::Id> oldest = unauthenticated_.next_to_close();
-  if (!oldest || outside_ >= max_outside_ + 64) return false;
+  if (!oldest || external_count_ >= max_external_ + 64) return false;
   unauthenticated_.remove(*oldest);
   running_.at(*oldest).session->abort();
   return true;

@@ -37,9 +37,9 @@ struct Status {
   std::shared_ptr<Primary> primary = {};  // null unless this node runs the primary
 
   [[nodiscard]] const sql::Report& report_of(NodeId node) const {
-    static const sql::Report kSilent;
+    static const sql::Report kNoReport;
     const auto found = reports.find(node);
-    return found == reports.end() ? kSilent : found->second;
+    return found == reports.end() ? kNoReport : found->second;
   }
   [[nodiscard]] const sql::Report& own() const { return report_of(view.self); }
   [[nodiscard]] bool has_primary() const {
@@ -50,14 +50,14 @@ struct Status {
   }
 
   // Returns whether the leader's server is a replica that other nodes may clone.
-  [[nodiscard]] bool has_source() const {
+  [[nodiscard]] bool has_clone_source() const {
     return view.term != Term{} && report_of(view.leader).source_in == view.term;
   }
 
   // Returns an error message if a node lacks `locale`, or "" if all nodes that report locales have
   // it.
-  [[nodiscard]] std::string why_unusable(const std::string& locale) const {
-    const std::string name = postgres::normal_locale(locale);
+  [[nodiscard]] std::string why_locale_unusable(const std::string& locale) const {
+    const std::string name = postgres::normalize_locale(locale);
     for (const auto& [node, report] : reports) {
       if (name == "c.utf8" || report.locales.empty() ||
           std::ranges::count(split(report.locales, " "), name) != 0)
@@ -87,7 +87,7 @@ struct Status {
 
 class SharedStatus {
  public:
-  using Now = std::shared_ptr<const Status>;
+  using Snapshot = std::shared_ptr<const Status>;
 
   void publish(Status status) {
     auto next = std::make_shared<const Status>(std::move(status));
@@ -95,15 +95,15 @@ class SharedStatus {
     now_ = std::move(next);
     changed_.notify_all();
   }
-  [[nodiscard]] Now now() const {
+  [[nodiscard]] Snapshot now() const {
     const std::lock_guard lock(mutex_);
     return now_;
   }
-  // Waits up to `time` until the status satisfies `is_right`, and returns the latest status.
-  template <class IsRight>
-  [[nodiscard]] Now await(std::chrono::milliseconds time, IsRight is_right) const {
+  // Waits up to `time` until the status satisfies `predicate`, and returns the latest status.
+  template <class Predicate>
+  [[nodiscard]] Snapshot await(std::chrono::milliseconds time, Predicate predicate) const {
     std::unique_lock lock(mutex_);
-    changed_.wait_for(lock, time, [&] { return is_closed_ || is_right(*now_); });
+    changed_.wait_for(lock, time, [&] { return is_closed_ || predicate(*now_); });
     return now_;
   }
   // Makes all current and future calls of await() return at once.
@@ -116,7 +116,7 @@ class SharedStatus {
  private:
   mutable std::mutex mutex_;
   mutable std::condition_variable changed_;
-  Now now_ = std::make_shared<const Status>();
+  Snapshot now_ = std::make_shared<const Status>();
   bool is_closed_ = false;
 };
 

@@ -20,10 +20,10 @@ namespace seshat::sql_server {
 
 class TlsPipe final : public postgres::Pipe {
  public:
-  // Wraps the pipe `sealed` in TLS. `received` has the bytes that were already read from it.
-  TlsPipe(std::shared_ptr<Pipe> sealed, std::shared_ptr<const tls::Context> context,
+  // Wraps the pipe `transport` in TLS. `received` has the bytes that were already read from it.
+  TlsPipe(std::shared_ptr<Pipe> transport, std::shared_ptr<const tls::Context> context,
           std::string received = {})
-      : sealed_(std::move(sealed)),
+      : transport_(std::move(transport)),
         context_(std::move(context)),
         session_(*context_),
         received_(std::move(received)) {}
@@ -32,21 +32,21 @@ class TlsPipe final : public postgres::Pipe {
     std::size_t end = 0;
     while (end == 0 && !session_.has_ended()) {
       const std::string first = std::exchange(received_, {});
-      const std::string_view bytes = first.empty() ? sealed_->read() : first;
+      const std::string_view bytes = first.empty() ? transport_->read() : first;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = session_.is_established();
       (void)session_.open(bytes, plain_, end);
-      if (!was_established && !sealed_->write(std::exchange(session_.output(), {}))) break;
+      if (!was_established && !transport_->write(std::exchange(session_.output(), {}))) break;
     }
     return {plain_.data(), end};
   }
   [[nodiscard]] bool write(std::string_view bytes) override {
-    std::string sealed(bytes);
+    std::string encrypted(bytes);
     std::unique_lock lock(mutex_);
-    if (!session_.is_established() || !session_.seal(sealed)) return false;
+    if (!session_.is_established() || !session_.seal(encrypted)) return false;
     lock.unlock();
-    return sealed_->write(sealed);
+    return transport_->write(encrypted);
   }
   // Sends TLS close_notify, and ends writing. Without that alert, clients report a broken
   // connection.
@@ -55,13 +55,13 @@ class TlsPipe final : public postgres::Pipe {
     session_.close();
     const std::string last = std::exchange(session_.output(), {});
     lock.unlock();
-    if (sealed_->write(last)) sealed_->finish();
+    if (transport_->write(last)) transport_->finish();
   }
-  void close() override { sealed_->close(); }
+  void close() override { transport_->close(); }
 
   [[nodiscard]] std::optional<std::string_view> try_read() override {
     if (has_ended()) return "";
-    const std::optional<std::string_view> bytes = sealed_->try_read();
+    const std::optional<std::string_view> bytes = transport_->try_read();
     if (!bytes || bytes->empty()) return bytes;
     std::size_t end = 0;
     const std::lock_guard lock(mutex_);
@@ -76,13 +76,13 @@ class TlsPipe final : public postgres::Pipe {
       if (!session_.seal(records_.assign(bytes))) return false;
       unsent_ = records_;
     }
-    if (!sealed_->try_write(unsent_)) return false;
+    if (!transport_->try_write(unsent_)) return false;
     if (unsent_.empty()) bytes = {};
     return true;
   }
-  void watch(postgres::Awaited what, postgres::PipeWatcher& watcher) override {
-    if (what == postgres::Awaited::kBytes && has_ended()) return watcher.pipe_is_ready(false);
-    sealed_->watch(what, watcher);
+  void watch(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
+    if (what == postgres::PipeEvent::kReadable && has_ended()) return watcher.pipe_is_ready(false);
+    transport_->watch(what, watcher);
   }
 
  private:
@@ -91,7 +91,7 @@ class TlsPipe final : public postgres::Pipe {
     return session_.has_ended();
   }
 
-  const std::shared_ptr<Pipe> sealed_;
+  const std::shared_ptr<Pipe> transport_;
   const std::shared_ptr<const tls::Context> context_;
   std::mutex mutex_;  // guards session_
   tls::Session session_;

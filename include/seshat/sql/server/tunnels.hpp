@@ -56,10 +56,10 @@ class Tunnel final : public postgres::Pipe {
  public:
   static constexpr std::size_t kWindowBytes = 256 << 10;
   static constexpr std::uint64_t kPingMs = 1'000;
-  static constexpr std::uint64_t kSilenceMs = 10'000;
+  static constexpr std::uint64_t kPeerTimeoutMs = 10'000;
 
   Tunnel(sql::Group& group, NodeId peer, std::uint64_t id, const Clock& clock)
-      : group_(group), peer_(peer), id_(id), clock_(clock), heard_at_ms_(clock.now_ms()) {}
+      : group_(group), peer_(peer), id_(id), clock_(clock), received_at_ms_(clock.now_ms()) {}
 
   void open(Term term, Caller caller, const std::string& host) {
     const std::lock_guard lock(mutex_);
@@ -93,10 +93,10 @@ class Tunnel final : public postgres::Pipe {
   [[nodiscard]] std::optional<std::string_view> try_read() override {
     const std::lock_guard lock(mutex_);
     if (!is_readable()) return std::nullopt;
-    taken_ = std::exchange(received_, {});
-    read_bytes_ += taken_.size();
+    last_read_ = std::exchange(received_, {});
+    read_bytes_ += last_read_.size();
     if (read_bytes_ - reported_bytes_ >= kPartBytes) send({Message::Kind::kData});
-    return taken_;
+    return last_read_;
   }
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     const std::lock_guard lock(mutex_);
@@ -108,15 +108,15 @@ class Tunnel final : public postgres::Pipe {
     }
     return !is_closed_;
   }
-  void watch(postgres::Awaited what, postgres::PipeWatcher& watcher) override {
+  void watch(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
     const std::lock_guard lock(mutex_);
-    (what == postgres::Awaited::kBytes ? reader_ : writer_) = &watcher;
+    (what == postgres::PipeEvent::kReadable ? reader_ : writer_) = &watcher;
     notify();
   }
 
   void receive(const Message& message) {
     const std::lock_guard lock(mutex_);
-    if (!follows(message) || message.kind == Message::Kind::kClose) return end();
+    if (!can_accept(message) || message.kind == Message::Kind::kClose) return end();
     take(message);
   }
   // Accepts `message` if it is the next in sequence and has data, and returns whether it did. The
@@ -124,7 +124,7 @@ class Tunnel final : public postgres::Pipe {
   [[nodiscard]] bool receive_early(const Message& message) {
     constexpr std::size_t kSmallBytes = 8 << 10;
     std::unique_lock lock(mutex_);
-    if (!follows(message) || message.kind != Message::Kind::kData || message.bytes.empty())
+    if (!can_accept(message) || message.kind != Message::Kind::kData || message.bytes.empty())
       return false;
     postgres::PipeWatcher* reader = std::exchange(reader_, nullptr);
     take(message);
@@ -137,7 +137,7 @@ class Tunnel final : public postgres::Pipe {
   [[nodiscard]] bool tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
-    if (now_ms - heard_at_ms_ > kSilenceMs) end();
+    if (now_ms - received_at_ms_ > kPeerTimeoutMs) end();
     if (now_ms - sent_at_ms_ >= kPingMs) send({Message::Kind::kData});
     return !is_closed_;
   }
@@ -152,13 +152,13 @@ class Tunnel final : public postgres::Pipe {
   [[nodiscard]] bool is_writable() const {
     return is_closed_ || written_bytes_ + kPartBytes - peer_read_bytes_ <= kWindowBytes;
   }
-  [[nodiscard]] bool follows(const Message& message) const {
-    return !is_closed_ && message.number == expected_ &&
+  [[nodiscard]] bool can_accept(const Message& message) const {
+    return !is_closed_ && message.number == next_receive_number_ &&
            received_.size() + message.bytes.size() <= kWindowBytes;
   }
   void take(const Message& message) {
-    ++expected_;
-    heard_at_ms_ = clock_.now_ms();
+    ++next_receive_number_;
+    received_at_ms_ = clock_.now_ms();
     if (message.kind == Message::Kind::kData) received_ += message.bytes;
     peer_read_bytes_ = message.read_bytes;
     is_finished_ = is_finished_ || message.kind == Message::Kind::kFinish;
@@ -172,7 +172,7 @@ class Tunnel final : public postgres::Pipe {
   void send(Message message) {
     if (is_closed_) return;
     message.tunnel = id_;
-    message.number = next_++;
+    message.number = next_send_number_++;
     message.read_bytes = reported_bytes_ = read_bytes_;
     sent_at_ms_ = clock_.now_ms();
     group_.send(peer_, {MessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
@@ -187,20 +187,20 @@ class Tunnel final : public postgres::Pipe {
   const NodeId peer_;
   const std::uint64_t id_;
   const Clock& clock_;
-  std::string taken_;  // the bytes that the last read returned; only the reader uses them
+  std::string last_read_;  // the bytes that the last read returned; only the reader uses them
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable changed_;
   postgres::PipeWatcher* reader_ = nullptr;
   postgres::PipeWatcher* writer_ = nullptr;
   std::string received_;
-  std::uint64_t next_ = 0;
-  std::uint64_t expected_ = 0;
+  std::uint64_t next_send_number_ = 0;
+  std::uint64_t next_receive_number_ = 0;
   std::uint64_t read_bytes_ = 0;
   std::uint64_t reported_bytes_ = 0;
   std::uint64_t written_bytes_ = 0;
   std::uint64_t peer_read_bytes_ = 0;
-  std::uint64_t heard_at_ms_;
+  std::uint64_t received_at_ms_;
   std::uint64_t sent_at_ms_ = 0;
   bool is_finished_ = false;
   bool is_closed_ = false;

@@ -53,7 +53,7 @@ class Users {
     return primary_.query("SELECT rolname, " + std::string(kKind) + R"sql(,
       pg_has_role(oid, 'seshat_keys', 'USAGE'), NOT rolcanlogin,
       (SELECT count(*) FROM pg_stat_activity WHERE r.oid::int8 = )sql" +
-                          postgres::login_role() + R"sql(),
+                          postgres::login_role_sql() + R"sql(),
       (SELECT string_agg(DISTINCT g.rolname, ',') FROM pg_auth_members JOIN pg_authid g ON g.oid = roleid
        WHERE member = r.oid AND NOT admin_option AND g.rolname !~ '^seshat_'),
       (SELECT string_agg(datname, ',' ORDER BY datname) FROM pg_database WHERE datdba = r.oid
@@ -79,7 +79,8 @@ class Users {
   [[nodiscard]] static std::string quoted(const std::string& name) {
     return postgres::in_quotes(name, '"');
   }
-  [[nodiscard]] static Result<std::string> said(const Result<void>& done, std::string text) {
+  [[nodiscard]] static Result<std::string> text_or_error(const Result<void>& done,
+                                                         std::string text) {
     if (!done) return done.error();
     return text;
   }
@@ -112,7 +113,7 @@ class Users {
   }
   // Returns an SQL list such as "(1, 2)" with the oids of a user, of the roles that it has created,
   // and of their stand-in roles.
-  [[nodiscard]] Result<std::string> family_of(const std::string& name);
+  [[nodiscard]] Result<std::string> dependent_roles_of(const std::string& name);
   // Revokes `role` from the user `name`, and ends that user's sessions.
   [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
   // Returns a hint for the reply if the user is locked, as it is after an interrupted revoke().
@@ -121,7 +122,7 @@ class Users {
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
     return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
-  [[nodiscard]] Result<void> disown_keys_role();
+  [[nodiscard]] Result<void> reassign_keys_role_objects();
   [[nodiscard]] Result<void> lock_out(const std::string& name);
   // Runs `statement` in the database `postgres`, and then in each one that the query `oids`
   // selects.
@@ -193,9 +194,9 @@ inline Result<std::string> Users::set_owner(const std::string& name, const std::
       "; ALTER ROLE " + role + " LOGIN CREATEDB" + (major_ >= 16 ? " CREATEROLE" : "");
   Result<void> done = set_password(*is_new ? creation : "", name, password);
   if (done && owner->empty()) done = primary_.run("CREATE DATABASE " + role + " OWNER " + role);
-  return said(done, *is_new
-                        ? "created the user " + name + ", who owns the database of the same name"
-                        : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
+  return text_or_error(
+      done, *is_new ? "created the user " + name + ", who owns the database of the same name"
+                    : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
 }
 
 // A reader gets a grant for each object, because the role pg_read_all_data would also expose the
@@ -208,8 +209,8 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
   if (!owner) return owner;
   if (owner->empty() || *owner == postgres::kAdmin)
     return Error{"no user has a database " + database + "; see seshat sql users"};
-  const auto inside = open_(database);
-  if (!inside) return inside.error();
+  const auto connection = open_(database);
+  if (!connection) return connection.error();
   const std::string role = quoted(name);
   Result<void> done =
       set_password(*is_new ? "CREATE ROLE " + role + " LOGIN IN ROLE seshat_readers; ALTER ROLE " +
@@ -217,8 +218,9 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
                            : "",
                    name, password);
   if (!done) return done.error();
-  done = run_each(**inside, "BEGIN; SELECT format('%s TO %I', what, " + postgres::in_quotes(name) +
-                                R"sql() FROM (
+  done =
+      run_each(**connection, "BEGIN; SELECT format('%s TO %I', what, " + postgres::in_quotes(name) +
+                                 R"sql() FROM (
       SELECT format('GRANT CONNECT ON DATABASE %I', current_database())
       UNION ALL SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT %s', datdba::regrole, later)
         FROM pg_database, unnest('{USAGE ON SCHEMAS,SELECT ON TABLES,SELECT ON SEQUENCES}'::text[]) AS later
@@ -227,8 +229,8 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
       UNION ALL SELECT format('GRANT SELECT ON %s', oid::regclass) FROM pg_class
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relpersistence <> 't'
           AND relowner NOT IN (10, 'seshat_owner'::regrole)) AS grants(what))sql");
-  if (done) done = (*inside)->run("COMMIT");
-  return said(done, name + " may read the database " + database);
+  if (done) done = (*connection)->run("COMMIT");
+  return text_or_error(done, name + " may read the database " + database);
 }
 
 // An operator's search_path is set to pg_catalog for nodes of Seshat 1.0. They have no stand-in
@@ -240,8 +242,8 @@ inline Result<std::string> Users::set_operator(const std::string& name,
   const std::string creation = "CREATE ROLE " + quoted(name) +
                                " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
                                quoted(name) + " SET search_path = pg_catalog";
-  return said(set_password(*is_new ? creation : "", name, password),
-              name + " may act as the owner of any database, and see and end any query");
+  return text_or_error(set_password(*is_new ? creation : "", name, password),
+                       name + " may act as the owner of any database, and see and end any query");
 }
 
 // Grants or revokes the role seshat_keys. It gives access to all keys, regardless of the users and
@@ -253,8 +255,8 @@ inline Result<std::string> Users::allow_keys(const std::string& name, bool is_al
     return Error{name + " was not made by `seshat sql user`; see seshat sql users"};
   }
   if (is_allowed)
-    return said(primary_.run("GRANT seshat_keys TO " + quoted(name)),
-                name + " may read and change all keys");
+    return text_or_error(primary_.run("GRANT seshat_keys TO " + quoted(name)),
+                         name + " may read and change all keys");
   if (Result<void> revoked = revoke("seshat_keys", name); !revoked) return revoked.error();
   Result<std::string> groups = value_of(
       "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
@@ -269,40 +271,41 @@ inline Result<std::string> Users::add_group(const std::string& name) {
   const Result<bool> is_new = check(name, "it needs no password", "group");
   if (!is_new) return is_new.error();
   if (!*is_new) return "the group " + name + " exists already";
-  return said(
+  return text_or_error(
       primary_.run("CREATE ROLE " + quoted(name) + " IN ROLE seshat_groups ADMIN seshat_operator"),
       "created the group " + name);
 }
 
 inline Result<std::string> Users::set_member(const std::string& name, const std::string& group,
                                              bool is_member) {
-  const Result<std::string> own = kind_of(name);
-  const Result<std::string> theirs = kind_of(group);
-  if (!own || !theirs) return own ? theirs : own;
-  if (*own != "user" && *own != "reader" && *own != "group")
+  const Result<std::string> member_kind = kind_of(name);
+  const Result<std::string> group_kind = kind_of(group);
+  if (!member_kind || !group_kind) return member_kind ? group_kind : member_kind;
+  if (*member_kind != "user" && *member_kind != "reader" && *member_kind != "group")
     return Error{"there is no user, reader or group " + name + "; see seshat sql users"};
-  if (*theirs != "user" && *theirs != "group")
+  if (*group_kind != "user" && *group_kind != "group")
     return Error{group +
                  " is no group or user, so it can't have members: see seshat sql users, and name "
                  "the member first"};
   if (!is_member) {
     const Result<void> revoked = revoke(group, name);
-    return said(revoked, name + " is no member of " + group + lock_note(name) +
-                             (*theirs == "user" ? "; functions that it has made as " + group +
-                                                      " keep those rights"
-                                                : ""));
+    return text_or_error(revoked, name + " is no member of " + group + lock_note(name) +
+                                      (*group_kind == "user" ? "; functions that it has made as " +
+                                                                   group + " keep those rights"
+                                                             : ""));
   }
-  if (*own == "group" && *theirs == "user")
+  if (*member_kind == "group" && *group_kind == "user")
     return Error{name + " is a group, and " + group + " is a user: name the member first"};
-  return said(primary_.run("GRANT " + quoted(group) + " TO " + quoted(name)),
-              name + " has the rights of " + group);
+  return text_or_error(primary_.run("GRANT " + quoted(group) + " TO " + quoted(name)),
+                       name + " has the rights of " + group);
 }
 
 // REVOKE alone is not enough: a session keeps a role after SET ROLE, and a function keeps the
 // rights of its owner. So this also ends the sessions, and reassigns what seshat_keys owns. The
 // user is locked during both steps, because a session or a function could recreate the other.
 inline Result<void> Users::revoke(const std::string& role, const std::string& name) {
-  if (const Result<std::string> family = family_of(name); !family) return family.error();
+  if (const Result<std::string> role_oids = dependent_roles_of(name); !role_oids)
+    return role_oids.error();
   const std::string grants =
       " FROM pg_auth_members WHERE roleid = " + oid_of(role) + " AND member = " + oid_of(name);
   const auto state = primary_.row(
@@ -329,7 +332,7 @@ inline Result<void> Users::revoke(const std::string& role, const std::string& na
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
         "pg_has_role(usesysid, " +
         oid_of(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + oid_of(role) + ", 'MEMBER')");
-  if (done) done = disown_keys_role();
+  if (done) done = reassign_keys_role_objects();
   if (!locks) return done;
   if (done) done = primary_.run("ALTER ROLE " + quoted(name) + " LOGIN");
   return done ? done
@@ -337,7 +340,7 @@ inline Result<void> Users::revoke(const std::string& role, const std::string& na
                       name};
 }
 
-inline Result<void> Users::disown_keys_role() {
+inline Result<void> Users::reassign_keys_role_objects() {
   const std::string oids = "SELECT dbid " + std::string(kOwnedByKeysRole);
   const Result<void> done =
       run_in_databases(oids, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
@@ -359,9 +362,9 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
                  : primary_.run("ALTER DATABASE " + quoted(row[0]) + " ALLOW_CONNECTIONS " + how);
     };
     Result<void> done = allow("true");
-    const auto inside = done ? open_(row[0]) : done.error();
+    const auto connection = done ? open_(row[0]) : done.error();
     if (done) done = allow("false");
-    if (done) done = inside ? (*inside)->run(statement) : inside.error();
+    if (done) done = connection ? (*connection)->run(statement) : connection.error();
     if (!done) return done;
   }
   return {};
@@ -369,7 +372,7 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
 
 // The query recognizes a role's creator by its ADMIN option from the superuser (oid 10). At first,
 // only the creator has that option.
-inline Result<std::string> Users::family_of(const std::string& name) {
+inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
   Result<std::string> oids = value_of(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
       "pg_authid WHERE rolname = " +
@@ -385,13 +388,15 @@ inline Result<std::string> Users::family_of(const std::string& name) {
 }
 
 inline Result<std::string> Users::lock(const std::string& name, bool is_locked) {
-  if (Result<std::string> family = family_of(name); !family) return family;
+  if (Result<std::string> role_oids = dependent_roles_of(name); !role_oids) return role_oids;
   Result<std::string> kind = kind_of(name);
   if (!kind) return kind;
   if (*kind == "group") return Error{name + " is a group, which can't log in: name its members"};
   if (is_locked)
-    return said(lock_out(name), name + " can't log in any more, and its sessions have ended");
-  return said(primary_.run("ALTER ROLE " + quoted(name) + " LOGIN"), name + " may log in again");
+    return text_or_error(lock_out(name),
+                         name + " can't log in any more, and its sessions have ended");
+  return text_or_error(primary_.run("ALTER ROLE " + quoted(name) + " LOGIN"),
+                       name + " may log in again");
 }
 
 // Forbids a user to log in, and ends its sessions. The sessions end first, because one could make
@@ -417,12 +422,12 @@ inline Result<void> Users::lock_out(const std::string& name) {
 // The user's objects are dropped, not reassigned: its functions would run with the rights of their
 // new owner.
 inline Result<std::string> Users::remove(const std::string& name, bool drops_data) {
-  Result<std::string> family = family_of(name);
-  if (!family) return family;
+  Result<std::string> role_oids = dependent_roles_of(name);
+  if (!role_oids) return role_oids;
   Result<std::string> owned =
-      value_of("string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *family +
+      value_of("string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
                " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " +
-               *family + ")");
+               *role_oids + ")");
   if (!owned) return owned;
   if (!owned->empty() && !drops_data) {
     return Error{name + " owns data in " + *owned +
@@ -431,25 +436,25 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
   Result<std::string> members = value_of(
       "string_agg(member::regrole::text, ', ') FROM pg_auth_members WHERE NOT admin_option AND "
       "member <> 'seshat_operator'::regrole AND roleid = " +
-      oid_of(name) + " AND member NOT IN " + *family);
+      oid_of(name) + " AND member NOT IN " + *role_oids);
   if (!members) return members;
   if (!members->empty() && !drops_data)
     return Error{name + " has the members " + *members +
                  ": --force takes its rights from them; nothing was done"};
   if (Result<void> locked = lock_out(name); !locked) return locked.error();
-  if (family = family_of(name); !family) return family;
+  if (role_oids = dependent_roles_of(name); !role_oids) return role_oids;
   Result<void> done = run_each(primary_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
                                "DATABASE %I IS_TEMPLATE false', 'DROP DATABASE %I']) AS step "
                                "WHERE (datistemplate OR step ~ '^DROP') AND datdba IN " +
-                                   *family + " ORDER BY step");
+                                   *role_oids + " ORDER BY step");
   const auto roles =
-      value_of("string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *family);
+      value_of("string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *role_oids);
   if (!roles) return roles.error();
   if (done)
-    done = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *family,
+    done = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *role_oids,
                             "DROP OWNED BY " + *roles);
-  if (done) done = disown_keys_role();
+  if (done) done = reassign_keys_role_objects();
   if (done) done = primary_.run("DROP ROLE " + *roles);
   if (!done) return Error{name + " is locked, but not removed: " + done.error().text};
   return "removed " + *roles + (owned->empty() ? "" : ", and its data in " + *owned);
