@@ -139,7 +139,7 @@ TEST_CASE("bytes travel from the client to the event loop and back", "[io_thread
   CHECK(received(peer, 4) == "pong");
 }
 
-TEST_CASE("tasks start with hand_over(), and in their order", "[io_threads]") {
+TEST_CASE("tasks start with submit_tasks(), and in their order", "[io_threads]") {
   Caller caller;
   Tcp::socket peer(caller.io);
   const ClientPtr client = caller.accept(peer);
