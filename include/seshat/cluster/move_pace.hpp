@@ -27,11 +27,10 @@ struct ClientActivity {
 
 class MovePace {
  public:
-  // Counts a log entry that the move has written, so that it is not taken for client traffic.
-  void count_step(std::uint64_t size_bytes) {
-    ++steps_;
-    unpaced_bytes_ += size_bytes;
-  }
+  // Counts bytes that the move has sent, for a fixed rate.
+  void count_bytes(std::uint64_t size_bytes) { unpaced_bytes_ += size_bytes; }
+  // Counts an entry of the move that this node applies, so that it is not taken for client traffic.
+  void count_step() { ++steps_; }
 
   // Returns whether the move must wait before it reads more rows. `mb_per_sec` is a fixed rate, or
   // 0 to adapt to the clients. activity() must return the current ClientActivity.
@@ -43,7 +42,7 @@ class MovePace {
 
     const Period ended = end_period(now_ms, activity());
     (is_paused_ ? pauses_ : work_).add(ended);
-    is_paused_ = !is_paused_ && (work_.is_busy() || pauses_.is_busy());
+    is_paused_ = !is_paused_ && (work_.has_clients() || pauses_.has_clients());
     period_end_ms_ = now_ms + (is_paused_ ? pause_ms(ended.ms) : kWorkMs);
     return is_paused_;
   }
@@ -65,7 +64,7 @@ class MovePace {
                latency_us / 2 + next.latency_us};
     }
     [[nodiscard]] double requests_per_second() const { return 1000 * requests / std::max(ms, 1.0); }
-    [[nodiscard]] bool is_busy() const { return requests_per_second() >= 100; }
+    [[nodiscard]] bool has_clients() const { return requests_per_second() >= 10; }
     // Returns the mean latency, with a millisecond for the network and the client itself.
     [[nodiscard]] double round_trip_us() const {
       return 1000 + latency_us / std::max(replies, 1.0);
@@ -87,8 +86,10 @@ class MovePace {
   // compares request rates as well as latencies, because a node can't time the clients of other
   // nodes, or requests that wait in a socket.
   [[nodiscard]] double client_speed() const {
-    return std::min(pauses_.round_trip_us() / work_.round_trip_us(),
-                    work_.requests_per_second() / std::max(pauses_.requests_per_second(), 1.0));
+    constexpr double kNoise = 50;  // requests a second; short periods can't measure lower rates
+    return std::min(
+        pauses_.round_trip_us() / work_.round_trip_us(),
+        (work_.requests_per_second() + kNoise) / (pauses_.requests_per_second() + kNoise));
   }
 
   // Returns how long to pause so that clients keep kClientShare of their speed. The pause is never
@@ -116,8 +117,7 @@ class MovePace {
   // State for adaptive pacing
   Period work_;
   Period pauses_;
-  std::optional<ClientActivity>
-      activity_at_period_begin_;  // the counters when the current period began
+  std::optional<ClientActivity> activity_at_period_begin_;
   std::optional<std::uint64_t> period_begin_ms_;
   std::uint64_t period_end_ms_ = 0;
   std::uint64_t steps_ = 0;

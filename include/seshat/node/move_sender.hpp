@@ -105,6 +105,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     shard_ = shard;
     step_awaits_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     step_ = protobuf::encode<proto::MoveStep>(step);
+    pace_.count_bytes(step_.size());
     propose();
   }
   // Removes as many of `rows` as fit into one log entry, and returns them encoded.
@@ -129,10 +130,9 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           });
         });
   }
-  // Returns whether the rate limit delays reading the next batch of rows.
-  [[nodiscard]] bool must_pause() {
-    return pace_.must_pause(now_ms(), host_.mb_per_sec(),
-                            [this] { return host_.client_activity(); });
+  // Returns whether the next window of rows must wait. `mb_per_sec` is a fixed rate, or 0.
+  [[nodiscard]] bool must_pause(std::uint64_t mb_per_sec) {
+    return pace_.must_pause(now_ms(), mb_per_sec, [this] { return host_.client_activity(); });
   }
 
   ReplicatedStore& store_;
@@ -144,7 +144,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
  private:
   void propose() {
     constexpr std::uint64_t kRetryDelayMs = 50;
-    pace_.count_step(step_.size());
+    if (store_.replica_number(shard_) != 0) pace_.count_step();
     is_busy_ = true;
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
       self->is_busy_ = false;
@@ -236,7 +236,7 @@ class MoveSender final : public MoveTask {
     if (!code_.has_all()) return read_code();
     if (!scanner_.has_all_values() || !scanner_.has_all_pages()) {
       if (is_closed) return set_closed(false);
-      if (!must_pause()) return read_window();
+      if (!must_pause(host_.mb_per_sec())) return read_window();
       has_taken_changes_ = backlog == 0;
     } else if (is_closed) {
       raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),

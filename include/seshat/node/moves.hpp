@@ -134,7 +134,7 @@ class MovePurger final : public MoveTask {
       return send(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_)});
     if (is_unreadable_) return stop();
     if (scanner_.has_all()) return send(shard_, {.kind = Kind::kPurged});
-    if (must_pause()) return;
+    if (must_pause(0)) return;  // it sends only keys, so a fixed rate would hardly slow it down
     read(shard_, scanner_.has_begun() ? DiskRead::kLive : DiskRead::kScan,
          [this](const OrderedMap& map) {
            return scanner_.read(map, kWindowPieces * piece_bytes_, rows_);

@@ -18,7 +18,8 @@ std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
     const ClientActivity& more = pauses ? in_pause : in_work;
     total = {total.requests + more.requests + 1, total.replies + more.replies,
              total.latency_us + more.latency_us};
-    pace.count_step((100 << 20) / 1000);  // in a pause, it copies the changes of clients
+    pace.count_step();
+    pace.count_bytes((100 << 20) / 1000);  // in a pause, it copies the changes of clients
     if (!pauses) ++worked_ms;
   }
   return (worked_ms + 300) / 600;
@@ -32,7 +33,7 @@ TEST_CASE("a move pauses for longer the more it delays clients", "[shards]") {
 }
 
 TEST_CASE("a move also pauses for clients that its node can't time", "[shards]") {
-  CHECK(percent_of_work({5}, {10}) == 40);
+  CHECK(percent_of_work({50}, {100}) == 40);
 }
 
 TEST_CASE("a move with a fixed rate ignores the clients", "[shards]") {
