@@ -183,18 +183,18 @@ class SnapshotExchange final : public SnapshotSender {
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether large entries have grown the log beyond early_compaction_bytes() within a second of
-  // its last compaction. Compacting it now, and not a few seconds later, lets RocksDB drop these
+  // Returns whether early_compaction_bytes() of large entries have become removable within a second of
+  // the log's last compaction. Compacting it now, and not a few seconds later, lets RocksDB drop these
   // entries from memory instead of writing them to disk again.
-  [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log) const {
+  [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log, Index compactable) const {
     const auto cut_at_ms = cut_at_ms_.find(group);
     return cut_at_ms != cut_at_ms_.end() &&
            environment_.clock.now_ms() < cut_at_ms->second + 1000 &&
            log.last_index < log.first_index + options_.snapshot_interval_entries &&
-           log.size_bytes > early_compaction_bytes();
+           environment_.store.log_size_until(group, compactable) > early_compaction_bytes();
   }
   [[nodiscard]] std::uint64_t early_compaction_bytes() const {
-    return options_.snapshot_interval_bytes / 12;
+    return options_.snapshot_interval_bytes / 20;
   }
   // Returns the size above which a group's log is compacted. While all logs together exceed the
   // limit, the limit is divided equally among the data groups.
@@ -391,9 +391,9 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
                                                  std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = environment_.store.log_stats(group);
-  if (fills_quickly(group, log)) share_bytes = std::min(share_bytes, early_compaction_bytes());
   const Index cut = std::max(requested_cut_index_[group], log.first_index - 1);
   Index to = replica.raft().compactable_index();
+  if (fills_quickly(group, log, to)) share_bytes = std::min(share_bytes, early_compaction_bytes());
   const std::uint64_t max_bytes = max_log_size_bytes(group);
   const bool too_long = log.size_bytes > max_bytes;
   if (too_long) to = std::max(to, environment_.store.cut_point(group, max_bytes));
