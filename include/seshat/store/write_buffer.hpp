@@ -74,9 +74,10 @@ class StoreBuffer {
     for (RowTable::Row& row : changes) {
       bool was_inserted = false;
       const RowTable::Row& stored = active_.replace(row, &was_inserted);
-      size_bytes += stored.size_bytes() + (was_inserted ? RowTable::kRowOverheadBytes : 0);
-      if (!was_inserted)
-        size_bytes -= row.size_bytes();  // after the swap, `row` has the old contents
+      size_bytes += RowTable::rounded_size(stored.size_bytes()) +
+                    (was_inserted ? RowTable::kRowOverheadBytes : 0);
+      // After the swap, `row` has the old contents.
+      if (!was_inserted) size_bytes -= RowTable::rounded_size(row.size_bytes());
     }
     active_bytes_ = size_bytes;
     changes.clear();

@@ -123,7 +123,7 @@ TEST_CASE("the size of a buffer follows what it holds", "[store][buffer]") {
   CHECK(buffer.size_bytes() == large);
   auto shorter = changes({{"a", "z"}});
   buffer.merge(shorter, Index{100});
-  CHECK(buffer.size_bytes() == large - 999);
+  CHECK(buffer.size_bytes() == large - RowTable::rounded_size(1001) + 2);
 }
 
 TEST_CASE("the memory of what was written serves what follows, until writes pause or get few",
