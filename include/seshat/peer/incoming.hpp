@@ -92,10 +92,6 @@ class IncomingStream : public AcceptedStream {
   std::uint64_t wrote_at_ms_ = 0;
 };
 
-// =================================================================================================
-// Bodies
-// =================================================================================================
-
 }  // namespace seshat::peer_detail
 
 #endif  // SESHAT_PEER_INCOMING_HPP

@@ -80,7 +80,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     progress_.sent_bytes += size_bytes;
   }
   void report_end(Result<Index> result);
-  void on_stream_lost(const SnapshotStream& stream, const std::string& reason, bool is_permanent);
+  void on_stream_lost(const SnapshotStream& stream, const std::string& reason);
   // Reads the next rows on a disk thread, if the window and the rate limit allow it.
   void read_more();
 
@@ -162,7 +162,7 @@ class SnapshotStream final : public DialedStream, public Dialed {
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override {
     const std::string& reason = status.error_message();
-    report_end(reason.empty() ? "it ended the stream" : reason, false);
+    report_end(reason.empty() ? "it ended the stream" : reason);
     core_->forget<Dialed>(core_->outgoing, this);
   }
   void write_next();
@@ -190,7 +190,7 @@ class SnapshotStream final : public DialedStream, public Dialed {
     if (idle) release();
   }
   // Reports the end of this attempt to the transfer, which may then retry. Later calls do nothing.
-  void report_end(const std::string& reason, bool is_permanent) {
+  void report_end(const std::string& reason) {
     std::string first;
     {
       const std::lock_guard lock(mutex_);
@@ -198,7 +198,7 @@ class SnapshotStream final : public DialedStream, public Dialed {
       first = reason_.empty() ? reason : reason_;
       queue_.clear();
     }
-    transfer_->on_stream_lost(*this, first, is_permanent);
+    transfer_->on_stream_lost(*this, first);
   }
   [[nodiscard]] std::size_t parts_per_read() const {
     return splits_rows_ ? kSnapshotChunkSizeBytes / kPartSizeBytes : 1;
@@ -322,7 +322,7 @@ inline void OutgoingSnapshot::note_resume_key(const std::string& after_key) {
 }
 
 inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
-                                             const std::string& reason, bool is_permanent) {
+                                             const std::string& reason) {
   {
     const std::lock_guard lock(mutex_);
     if (stream_.get() != &stream) return;
@@ -333,7 +333,6 @@ inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
     last_failure_ = reason;
     stream_ = nullptr;
   }
-  if (is_permanent) give_up(reason);
 }
 
 inline void OutgoingSnapshot::report_end(Result<Index> result) {
@@ -385,7 +384,7 @@ inline void SnapshotStream::tick() {
       queue_.push_back({0, "", kFnv1aStart, false});
     }
   }
-  if (overdue) return report_end("it broke", false);
+  if (overdue) return report_end("it broke");
   broken != nullptr ? abort_call(broken) : write_next();
 }
 
