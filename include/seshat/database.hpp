@@ -106,7 +106,7 @@ class Database {
   class Batch {
    public:
     // Adds a write of `value` to `key`, and returns this batch. The key expires after
-    // `expires_after`, which must not be negative; 0 means never. write() checks the sizes.
+    // `expires_after`; 0 means never. write() checks the sizes and the time.
     Batch& set(std::string_view key, std::string_view value,
                std::chrono::milliseconds expires_after = {});
     // Adds the removal of `key`, and returns this batch.
@@ -115,6 +115,7 @@ class Database {
    private:
     friend class Database;
     std::string requests_;  // the batch's commands, encoded in RESP
+    bool has_invalid_expiry_ = false;
   };
 
   template <class T>
@@ -333,6 +334,9 @@ class Scan : public std::enable_shared_from_this<Scan> {
 
 inline Database::Batch& Database::Batch::set(std::string_view key, std::string_view value,
                                              std::chrono::milliseconds expires_after) {
+  // EXEC would skip such a SET, and execute the other commands.
+  if (expires_after.count() < 0 || expires_after > std::chrono::milliseconds::max() / 2)
+    has_invalid_expiry_ = true;
   requests_ += database_detail::set_request(key, value, expires_after);
   return *this;
 }
@@ -372,6 +376,11 @@ inline void Database::set(std::string_view key, std::string_view value,
 }
 
 inline void Database::write(const Batch& batch, Callback<void> done) {
+  if (batch.has_invalid_expiry_) {
+    return done(
+        DatabaseError{DatabaseError::Reason::kRefused,
+                      "an expiry time of the batch is negative or too large; nothing was done"});
+  }
   execute(
       database_detail::request({"MULTI"}) + batch.requests_ + database_detail::request({"EXEC"}),
       std::move(done), [](resp::Value&) { return Result<void>(); });

@@ -84,6 +84,9 @@ TEST_CASE("a batch is written as a whole or not at all", "[database][waits]") {
   CHECK(db.write(batch));
   CHECK(value_of(db.scan("")) == Database::Rows{{"one", "1"}, {"two", "2"}});
 
+  for (const auto time : {std::chrono::milliseconds(-1), std::chrono::milliseconds::max()})
+    CHECK(reason_of(db.write(Database::Batch().remove("one").set("two", "x", time))) ==
+          Reason::kRefused);
   batch.set("three", "3").set(std::string(10'000, 'k'), "its key is too long");
   CHECK(reason_of(db.write(batch)) == Reason::kRefused);
   CHECK(value_of(db.scan("")) == Database::Rows{{"one", "1"}, {"two", "2"}});
