@@ -88,6 +88,7 @@ class CollectionReader {
   // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
   template <ValueType kType>
   [[nodiscard]] Contents<kType>* open(std::string_view key);
+  [[nodiscard]] ClusterVersion cluster_version() const { return call_.cluster_version; }
   // Returns the type of `key`, or nullopt if it is absent or can't be read.
   [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
     StoredValue value;

@@ -112,10 +112,12 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
   const bool is_set = type == ValueType::kSet;
   Collection* contents = is_set ? in.open<ValueType::kSet>(key) : in.open<ValueType::kList>(key);
   if (contents == nullptr) return elements;
-  contents->visit(0, contents->size(), Direction::kForward, [&](const Element& element) {
-    elements.emplace_back(is_set ? element.key : element.value);
-    return in.keep(elements.back().size() + 2 * kElementBytes);
-  });
+  const bool is_backward = is_descending && in.cluster_version() >= ClusterVersion::k1_1;
+  contents->visit(0, contents->size(), is_backward ? Direction::kBackward : Direction::kForward,
+                  [&](const Element& element) {
+                    elements.emplace_back(is_set ? element.key : element.value);
+                    return in.keep(elements.back().size() + 2 * kElementBytes);
+                  });
   return elements;
 }
 

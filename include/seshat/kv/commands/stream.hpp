@@ -284,8 +284,11 @@ class TrimParser {
       addition.creates_stream = false;
       ++at;
     } else {
-      addition.has_sequence = !args[at].ends_with("-*");
       const std::string_view id = args[at];
+      // 1.0 takes 5-3-* for 5-*.
+      const bool is_strict =
+          !call.checking() && call.keys->cluster_version() >= ClusterVersion::k1_1;
+      addition.has_sequence = !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
       addition.id = stream_arguments::id(call.reply,
                                          addition.has_sequence ? id : id.substr(0, id.size() - 2));
       if (!addition.id) return std::nullopt;
