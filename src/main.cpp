@@ -1,10 +1,18 @@
 // The program `seshat`: reads its settings, starts a server, and runs it until SIGTERM or SIGINT.
 // With a subcommand (cli.hpp), it asks a running node instead. `seshat join` starts a node.
 //
+//   load_server_settings()   seshat.toml, the environment and flags           config.hpp
+//   open_server()            Server: serves Redis clients                     server.hpp, resp.hpp
+//                              └─ Node: connects the parts below              node.hpp
+//                                   ├─ Raft: orders the writes of each group  raft.hpp
+//                                   ├─ commands: apply them to the keys       kv.hpp
+//                                   ├─ Store: logs and data, in RocksDB       store.hpp
+//                                   └─ peers: other nodes, over gRPC          peer.hpp
+//   run()                    the event loop
+//
 // Exit codes of a node: 0 it was stopped; 1 it could not start, or its storage failed; 2 a setting
 // is invalid. Exit codes of subcommands: cli::ExitCode. Both use 5 if --help or other output cannot
 // be written.
-#include <csignal>
 #include <cstdint>
 #include <cstdio>
 #include <cstdlib>
@@ -16,6 +24,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/log_queue.hpp"
 #include "seshat/base/process.hpp"
+#include "seshat/base/signals.hpp"
 #include "seshat/cli.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
@@ -25,12 +34,7 @@
 #include "seshat/tls.hpp"
 #include "seshat/version.hpp"
 
-#if __has_include(<unistd.h>)
-#include <unistd.h>
-#endif
-#ifndef _WIN32
 extern char** environ;  // NOLINT(readability-redundant-declaration): glibc alone declares it
-#endif
 
 namespace {
 
@@ -56,19 +60,10 @@ int check_config(const seshat::CommandLine& line) {
   return 0;
 }
 
-// Process 1 of a container gets only signals for which it has a handler. This handler does what the
-// system does for other processes. A node replaces it as soon as it can stop in an orderly way.
-void end_process_1_on(int signal) {
-  struct sigaction action{};
-  if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
-  if (action.sa_handler != SIG_DFL) return;
-  action.sa_handler = [](int received) { _exit(128 + received); };
-  sigaction(signal, &action, nullptr);
-}
-
 // With this much memory, malloc may keep freed memory in several heaps.
 constexpr std::uint64_t kPlentyMb = 2048;
 
+// Opens the log and the server, and serves clients. Returns the exit code.
 int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload) {
   const seshat::CommandLine& line = settings.line;
   if (line.config.storage.memory_mb < kPlentyMb) seshat::share_malloc_heaps();
@@ -92,37 +87,12 @@ int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload
   return 0;
 }
 
-// The program that reads our output may end, and a terminal may refuse output of background processes. The
-// node must keep running in both cases.
-void ignore_lost_output() {
-  seshat::reserve_standard_fds();
-  std::signal(SIGPIPE, SIG_IGN);  // NOLINT(cert-err33-c): both can be ignored
-  std::signal(SIGTTOU, SIG_IGN);  // NOLINT(cert-err33-c)
-}
-
-// Loading the libraries takes some 15 ms, in which no code of this program runs. So containers start
-// it with these signals blocked, and one that has arrived by now is delivered here.
-void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environment*/) {
-  sigset_t signals{};
-  sigemptyset(&signals);
-  for (const int signal : {SIGTERM, SIGINT, SIGQUIT}) {
-    end_process_1_on(signal);
-    sigaddset(&signals, signal);
-  }
-  pthread_sigmask(SIG_UNBLOCK, &signals, nullptr);
-}
-
-// glibc calls this before the constructors of the libraries.
-#ifdef __GLIBC__
-[[gnu::used, gnu::section(".preinit_array")]] constexpr auto kBeforeLibraries =
-    &handle_early_signals;
-#endif
-
 bool all_was_printed() {
   std::cout.flush();
   return std::fflush(stdout) == 0 && std::ferror(stdout) == 0 && std::cout.good();
 }
 
+// Does what the command line asks for. Returns the exit code.
 int run(int argc, char** argv) {
   const seshat::Environment environment = seshat::environment_of(environ);
   seshat::Arguments arguments(argv + (argc > 0 ? 1 : 0), argv + argc);
@@ -130,7 +100,7 @@ int run(int argc, char** argv) {
           seshat::cli::run(arguments, environment, std::cout, std::cerr)) {
     return *exit_code;
   }
-  std::signal(SIGHUP, SIG_IGN);  // NOLINT(cert-err33-c): until the server handles it
+  seshat::ignore_early_reloads();
   const seshat::ReloadSettings load = [&] {
     return seshat::load_server_settings(arguments, environment);
   };
@@ -157,12 +127,17 @@ int run(int argc, char** argv) {
   return serve(settings, load);
 }
 
+// glibc calls this before the constructors of the libraries.
+#ifdef __GLIBC__
+[[gnu::used, gnu::section(".preinit_array")]] constexpr auto kBeforeLibraries =
+    &seshat::handle_early_signals;
+#endif
+
 }  // namespace
 
 int main(int argc, char** argv) {
-  handle_early_signals(argc, argv, environ);
-  end_process_1_on(SIGHUP);  // for subcommands
-  ignore_lost_output();
+  seshat::prepare_signals();
+  seshat::reserve_standard_fds();
   const int exit_code = run(argc, argv);
   return exit_code == 0 && !all_was_printed() ? seshat::cli::kOutputLost : exit_code;
 }

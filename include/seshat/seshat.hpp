@@ -10,6 +10,7 @@
 // 1. These need only the standard library (tls.hpp: OpenSSL), and can be copied into any project.
 //    base/ contains general tools.
 #include "seshat/base/log_queue.hpp"  // writes log lines on its own thread
+#include "seshat/base/signals.hpp"    // prepares a program for signals
 #include "seshat/pgwire.hpp"          // messages of the PostgreSQL protocol
 #include "seshat/raft.hpp"            // the Raft consensus algorithm as a state machine without I/O
 #include "seshat/resp.hpp"            // the Redis protocol: parsers and a writer
