@@ -9,6 +9,7 @@
 
 #include "seshat/format/snapshot_rows.hpp"
 #include "support/catch.hpp"
+#include "support/command_replica.hpp"
 #include "support/skips.hpp"
 
 namespace seshat::golden_log_test {
@@ -83,6 +84,17 @@ TEST_CASE("each entry of a release has the same rows, digest, steps and reply", 
          << "\nSuch a change must depend on the cluster version; see docs/adding-a-command.md");
   }
   CHECK(replica);
+}
+
+TEST_CASE("corrections of SORT and XADD wait for the cluster's version", "[kv][version]") {
+  tests::CommandReplica replica;
+  const bool is_old = GENERATE(true, false);
+  replica.state.cluster_version = is_old ? ClusterVersion::k1_0 : ClusterVersion::k1_1;
+  replica.run("RPUSH list a b");
+  replica.run("SORT list BY nosort DESC STORE sorted");
+  CHECK(replica.run("LPOS sorted a") == (is_old ? ":0" : ":1"));
+  replica.run("XADD stream 5-3-* a 1");
+  CHECK(replica.run("XLEN stream") == (is_old ? ":1" : ":0"));
 }
 
 TEST_CASE("each command is in the log of a release, or names a later version", "[kv][version]") {

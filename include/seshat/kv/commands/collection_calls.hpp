@@ -447,6 +447,7 @@ bool read_during_write(WriteCall& call, Read read) {
   const ReadTimes times{call.keys->expired_by_ms(), call.keys->expired_by_ms()};
   ReadCall reading{call.keys->batch(), call.args, 0, scratch, times};
   reading.first_key = kNoKey;
+  reading.cluster_version = call.keys->cluster_version();
   reading.database = call.keys->database();
   reading.number = call.keys->database_number();
   reading.budget = call.keys->rows().budget();
