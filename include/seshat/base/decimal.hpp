@@ -103,8 +103,9 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
       if (power.starts_with('+')) power.remove_prefix(1);
       std::from_chars(power.data(), power.data() + power.size(), exponent);
     }
-    const std::optional<Units> units =
-        std::abs(exponent) > 400 ? std::optional<Units>(0) : to_units(rest.substr(0, e), exponent);
+    const std::optional<Units> units = exponent < -400 || exponent > 400
+                                           ? std::optional<Units>(0)
+                                           : to_units(rest.substr(0, e), exponent);
     decimal.is_exact_ = units.has_value();
     decimal.units_ = units.value_or(0);
   }
