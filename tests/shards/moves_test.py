@@ -105,6 +105,18 @@ def test_all_types_move_there_and_back(start_cluster):
     same(contents(Client(ready(cluster))), before[0])
 
 
+def test_an_operator_sets_the_rate_of_a_move(start_cluster):
+    node = start_cluster(1, 1).await_writer()
+    client = Client(node, 3)
+    for number in range(70):  # more than three windows of a megabyte
+        client("SET", number, "x" * 50_000)
+    client("CONFIG", "SET", "cluster.move_mb_per_sec", 1)
+    began = time.monotonic()
+    administer(node, "move", "--database", 3, "--to", "new", "--force")
+    assert time.monotonic() - began > 2.5
+    same(client("DBSIZE"), 70)
+
+
 def test_pipelines_and_scans_see_nothing_of_moves(start_cluster):
     cluster = start_cluster(1)
     ready(cluster)
