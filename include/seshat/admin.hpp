@@ -3,7 +3,7 @@
 // that shows the cluster at work.
 //
 //   event loop                                   the endpoint's thread
-//     record_loop_activity() ────── time ─────────────────────────> /live
+//     record_loop_activity() ── time ───────────────> /live
 //     publish() <──── request_metrics() ───────────── /metrics, /health, /ready
 //         └────────── ServerMetrics ────────────────> the answer, or 503 if none comes in time
 //     events()  <──── listen() ────────────────────── /events

@@ -2129,7 +2129,7 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 //   leader                                     member
 //   match_index is 90      ── heartbeat ──>    its log ends at 40
 //   shows_forgetting()     <── refusal ──
-//   restart_replication()           ── catch_up_index ──>  begin_catch_up(): it does not vote
+//   restart_replication()  ── catch_up_index ──>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
 // The member's replies still count for leases and for check quorum. They promise only that it will

@@ -230,7 +230,7 @@ inline void Requests::execute(Request request) {
     return store_.read(pending.group, last_write, false, pending);
   }
   Operation operation;
-  operation.layout = store_.routing().layout();
+  operation.routing_epoch = store_.routing().routing_epoch();
   const bool sets = asked.action == ClientAction::kSet;
   operation.type = sets ? OperationType::kSet : OperationType::kDelete;
   operation.arguments = {asked.key};

@@ -83,9 +83,9 @@ class ShardStore final : public FakeStore, public NodeClock {
                Operation{OperationType::kMoveStep, 0, {protobuf::encode<proto::MoveStep>(step)}});
   }
   // Returns the number in the key, or -1 if the shard does not serve it now.
-  int number(std::uint64_t group, std::string_view key, std::uint64_t layout = 0) {
+  int number(std::uint64_t group, std::string_view key, std::uint64_t routing_epoch = 0) {
     Operation operation = command_of({"incrby", key, "0"});
-    operation.layout = layout;
+    operation.routing_epoch = routing_epoch;
     const Outcome outcome = run(group, operation);
     return outcome.kind == Outcome::Kind::kRetry ? -1 : std::stoi(outcome.reply.substr(1));
   }
@@ -128,7 +128,7 @@ class ShardStore final : public FakeStore, public NodeClock {
   void abandon(GroupId id) {
     ShardMap map = routing_.map();
     std::ranges::find(map.shards, id, &GroupInfo::id)->is_abandoned = true;
-    ++map.layout;
+    ++map.routing_epoch;
     routing_ = RoutingTable(map);
   }
 

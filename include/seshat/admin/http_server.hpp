@@ -65,7 +65,7 @@ namespace seshat {
 //
 //   open() ──> MHD_Response ── read() ──> browser
 //                                │ ^
-//     suspended: has read all    v │ serve(): there are new events, or a comment after kKeepaliveInterval
+//     suspended: has read all    v │ serve(): new events, or a comment after kKeepaliveInterval
 //
 // The events are server-sent events
 // (https://html.spec.whatwg.org/multipage/server-sent-events.html). A browser that reads nothing

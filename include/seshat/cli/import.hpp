@@ -2,7 +2,7 @@
 // seshat/cli/import.hpp - `seshat import`: copies the keys of a running Redis or Seshat.
 //
 //   RunningServerKeys (cli/import/running_keys.hpp) ──┬──> a running cluster
-//                                               └──> a new data directory
+//                                                     └──> a new data directory
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
 // It first looks at all keys. If Seshat lacks the type of one, nothing is written. All values but

@@ -227,7 +227,7 @@ class EventWriter final : public RaftListener {
   }
   void report_peers(ReportedGroup& reported, const raft::Raft& raft);
   // Writes an event if a snapshot transfer to `peer` has begun or failed. `peer` is the follower's
-  // state after this step; `known.peers` has its state before the step.
+  // state after this step; `reported.peers` has its state before the step.
   void report_snapshot_transfer(const ReportedGroup& reported, const Peer& peer) {
     const auto before = std::ranges::find(reported.peers, peer.id, &Peer::id);
     const bool needed = before != reported.peers.end() && before->needs_snapshot;

@@ -193,7 +193,7 @@ inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   if (!has_moved) return;
   set_keys(map, move.to, keys_of(map, move.to) + move.keys, epoch);
   set_keys(map, move.from, keys_of(map, move.from) - move.keys, epoch);
-  map.layout = epoch;
+  map.routing_epoch = epoch;
   plan.moved_units += static_cast<std::uint32_t>(move.keys.units().count());
   KeySet& left = plan.targets.front().keys;
   left = left - move.keys;
@@ -302,7 +302,7 @@ inline void advance(ShardMap& map, const LeaderView& view) {
       map.move = move;
     }
   }
-  if (key_scope_of(map) != rules) map.layout = map.rules_since = view.epoch;
+  if (key_scope_of(map) != rules) map.routing_epoch = map.rules_since = view.epoch;
 }
 
 }  // namespace seshat::move_plans

@@ -7,10 +7,10 @@
 //   ask() ── kCountRequest ──> LocalSubscribers::answer() ── kCountReply ──> done(answers)
 //
 //   node 2 has no subscribers, but
-//   many messages arrive:             kPause   ──> node 1 sends it no more messages
+//   many messages arrive:                  kPause   ──> node 1 sends it no more messages
 //   then one of its clients wants to
-//   subscribe: try_resume_all_peers()? no      kResume  ──> node 1 sends messages again
-//   try_resume_all_peers()? yes: it may        <── kResumed
+//   subscribe: try_resume_all_peers()? no  kResume  ──> node 1 sends messages again
+//   try_resume_all_peers()? yes: it may    <── kResumed
 //
 // Guarantees: A node receives the messages of another one in order, each at most once. When
 // try_resume_all_peers() was true, it receives all that are published from then on, except those that are

@@ -274,8 +274,8 @@ struct Operation {
   KeyScope scope = {};
   bool is_monitored = false;  // the client's node needs the scripts' calls for MONITOR
   // The next four fields are 0 in a cluster that has always had one shard (kv/shards/guard.hpp).
-  std::uint64_t layout = 0;    // ShardMap::layout of the map that routed the operation
-  std::uint32_t pipeline = 0;  // identifies the client's connection; 0: none
+  std::uint64_t routing_epoch = 0;  // ShardMap::routing_epoch of the map that routed the operation
+  std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
   // If set, the operation runs only if no entry of its `pipeline` was refused since this index.
   Index ordered_since = {};
   bool awaits_locks = false;            // may wait for locks on the leader (node/lock_queue.hpp)
@@ -396,9 +396,9 @@ struct ShardMap {
   std::uint64_t epoch = 0;  // the map's version: the index of the log entry that recorded it
   std::vector<GroupInfo> other_groups = {};
   std::vector<std::uint64_t> fenced = {};  // incarnations of lost nodes, which all others refuse
-  // The epochs of the last change to key ownership or key scope (`layout`), and to the key scope
+  // The epochs of the last change to key ownership or key scope (`routing_epoch`), and to the key scope
   // alone (`rules_since`). The key scope says which keys a script may combine; see key_scope_of().
-  std::uint64_t layout = 0;
+  std::uint64_t routing_epoch = 0;
   std::uint64_t rules_since = 0;
   std::optional<MovePlan> plan = {};
   std::optional<Move> move = {};

@@ -146,7 +146,7 @@ class RoutingTable {
 
   [[nodiscard]] const ShardMap& map() const { return map_; }
   [[nodiscard]] bool is_known() const { return is_known_; }
-  [[nodiscard]] std::uint64_t layout() const { return map_.layout; }
+  [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
   // Returns whether group 1 has all keys, so that the cluster behaves like one Redis server.
   [[nodiscard]] bool has_one_owner() const { return rules_ == KeyScope::Kind::kAll; }
   // Returns the group with this id, or null if the map has none.

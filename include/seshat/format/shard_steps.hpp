@@ -47,15 +47,16 @@ struct MoveStep {
 
   Kind kind = Kind::kSend;
   std::uint64_t move = 0;
-  std::uint64_t token = 0;            // a random id of the sender's process
-  std::uint64_t sequence = 0;         // the step's number among those sent to this shard
-  KeySet keys = {};                   // kSend, kClose, kReceive, kComplete: the keys that move
-  std::uint64_t layout = 0;           // kSend: ShardMap::rules_since; kFinish: ShardMap::layout
-  GroupId target = {};                // kReceive, and since 1.1 kFinish: the target shard
-  bool is_new_shard = false;          // kReceive: the target takes the source's Lua functions
-  std::string rows = {};              // kRows, kPurge: encoded rows (kv/shards/moved_rows.hpp)
-  std::uint64_t time_ms = 0;          // kComplete: the clock of the source shard
-  bool has_moved = false;             // kFinish: whether the move succeeded
+  std::uint64_t token = 0;     // a random id of the sender's process
+  std::uint64_t sequence = 0;  // the step's number among those sent to this shard
+  KeySet keys = {};            // kSend, kClose, kReceive, kComplete: the keys that move
+  std::uint64_t routing_epoch =
+      0;                      // kSend: ShardMap::rules_since; kFinish: ShardMap::routing_epoch
+  GroupId target = {};        // kReceive, and since 1.1 kFinish: the target shard
+  bool is_new_shard = false;  // kReceive: the target takes the source's Lua functions
+  std::string rows = {};      // kRows, kPurge: encoded rows (kv/shards/moved_rows.hpp)
+  std::uint64_t time_ms = 0;  // kComplete: the clock of the source shard
+  bool has_moved = false;     // kFinish: whether the move succeeded
   std::vector<KeyCount> counts = {};  // kFinish on the source: key counts from the target
 };
 

@@ -689,9 +689,9 @@ inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operatio
     const auto key = in.take(1);
     if (in.failed()) return Error{"an expired key has no database"};
     if (!keys.select_number(number) || keys.is_read_only()) continue;
-    constexpr std::uint64_t kAnyLayout = ~std::uint64_t{0};
+    constexpr std::uint64_t kAnyRoutingEpoch = ~std::uint64_t{0};
     if (guard_->version != 0 && guard_->check({{lock_of(keys.database(), key[0])}, false, true},
-                                              kAnyLayout) != Guard::Verdict::kFree) {
+                                              kAnyRoutingEpoch) != Guard::Verdict::kFree) {
       keys.postpone_expiry(key[0]);
       continue;
     }

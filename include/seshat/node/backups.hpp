@@ -447,15 +447,15 @@ class Backups final : public BackupSource {
     };
     ++starting_backups_;
     environment_.coordinator->hold_writes(
-        hold,
-        waiters_.add([=, this, layout = environment_.routing.layout()](const Outcome* outcome) {
+        hold, waiters_.add([=, this, routing_epoch = environment_.routing.routing_epoch()](
+                               const Outcome* outcome) {
           --starting_backups_;
           if (outcome == nullptr)
             return begun(
                 Error{"CLUSTERDOWN a shard has no leader, or does not answer; see seshat shards"});
           if (outcome->kind != Outcome::Kind::kOk)
             return begun(Error{std::string(kInconsistentFreezeError)});
-          layout == environment_.routing.layout()
+          routing_epoch == environment_.routing.routing_epoch()
               ? begin(groups, frozen, hold)
               : frozen(Error{std::string(kInconsistentFreezeError)});
         }));

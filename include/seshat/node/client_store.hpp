@@ -333,7 +333,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     std::function<void()> work;
   };
   [[nodiscard]] Version version_of(GroupId group) const {
-    return {routing().layout(), guard(group).current()->version, placement().leader(group),
+    return {routing().routing_epoch(), guard(group).current()->version, placement().leader(group),
             awaits_leader(group)};
   }
 

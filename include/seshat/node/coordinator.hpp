@@ -77,7 +77,7 @@ class Coordinator {
   // `waited_ms`. Calls the waiter as Replica::propose does.
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kUnrankedMs = 100;
-    if (operation.layout != store_.routing().layout())
+    if (operation.routing_epoch != store_.routing().routing_epoch())
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     const auto attempt = std::make_shared<Attempt>(next_id(), operation, store_.routing(), waiter);
     const auto& parts = attempt->split_operation.parts();
@@ -101,7 +101,7 @@ class Coordinator {
   void hold_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
-                            .layout = store_.routing().layout()};
+                            .routing_epoch = store_.routing().routing_epoch()};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
     for (const GroupId shard : store_.routing().shards()) attempt->split_operation.parts()[shard];
     lock_whole_shards(attempt, UINT32_MAX);  // the longest wait gives the highest lock priority

@@ -25,7 +25,7 @@
 
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/kv/shards/footprints.hpp"
+#include "seshat/kv/shards/read_write_sets.hpp"
 
 namespace seshat {
 
@@ -45,10 +45,10 @@ class LockQueue {
   // operation was queued or refused.
   Index propose(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> closing = move_step_of(operation);
-    QueuedOperation next{closing ? footprint_of(closing->keys) : footprint_of(operation),
+    QueuedOperation next{closing ? read_write_set_of(closing->keys) : read_write_set_of(operation),
                          commit_step_of(operation),
                          closing.has_value(),
-                         operation.layout,
+                         operation.routing_epoch,
                          &waiter,
                          clock_.now_ms() + kMaxWaitMs};
     const Guard::Verdict verdict = check(next, waiting_.end());
@@ -86,10 +86,10 @@ class LockQueue {
   static constexpr std::uint64_t kMaxWaitMs = 500;
 
   struct QueuedOperation {
-    Footprint used;
+    ReadWriteSet used;
     std::optional<CommitStep> step;
     bool is_closing;
-    std::uint64_t layout;
+    std::uint64_t routing_epoch;
     Waiter* waiter;
     std::uint64_t until_ms;
     std::string operation = {};
@@ -106,15 +106,16 @@ class LockQueue {
   // (kMoved). A kPrepare does not overtake operations before `place` that wait for the same locks.
   [[nodiscard]] Guard::Verdict check(QueuedOperation& next, Queue::iterator place) const {
     const Guard& guard = *guard_.current();
-    const Guard::Verdict verdict =
-        next.is_closing ? Guard::Verdict::kFree : guard.check_ownership(next.used, next.layout);
+    const Guard::Verdict verdict = next.is_closing
+                                       ? Guard::Verdict::kFree
+                                       : guard.check_ownership(next.used, next.routing_epoch);
     next.is_locked = false;
     // A step sent to all shards must not wait for a move: it would keep the move's target locked.
     if (verdict == Guard::Verdict::kWait && next.step && next.step->is_broadcast)
       return Guard::Verdict::kMoved;
     if (verdict != Guard::Verdict::kFree) return verdict;
     bool gives_up = false;
-    const auto check_conflict = [&](const Footprint& used, const CommitStep* other) {
+    const auto check_conflict = [&](const ReadWriteSet& used, const CommitStep* other) {
       if (!used.conflicts_with(next.used) || (other != nullptr && is_finishing(other->id))) return;
       next.is_locked = true;
       gives_up = gives_up || (other != nullptr && next.step && outranks(*other, *next.step));

@@ -221,9 +221,9 @@ class MoveSender final : public MoveTask {
                                   .target = plan_.to,
                                   .is_new_shard = is_new_shard_});
     if (sequences_[plan_.from] == 0)
-      return send_next(
-          plan_.from,
-          {.kind = Kind::kSend, .keys = plan_.keys, .layout = store_.routing().map().rules_since});
+      return send_next(plan_.from, {.kind = Kind::kSend,
+                                    .keys = plan_.keys,
+                                    .routing_epoch = store_.routing().map().rules_since});
     if (keys_state_ == KeysState::kComplete) return end(MoveReport::State::kComplete, {});
     if (!has_caught_up()) return;
     const bool is_closed = keys_state_ == KeysState::kClosed;

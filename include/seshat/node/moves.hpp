@@ -31,7 +31,7 @@ class MoveFinisher final : public MoveTask {
   MoveFinisher(const Environment& environment, const ShardMap& map, bool is_substitute)
       : MoveTask(environment, map.move->number),
         step_{.kind = Kind::kFinish,
-              .layout = map.layout,
+              .routing_epoch = map.routing_epoch,
               .has_moved = map.move->decision == Move::Decision::kMoved},
         shards_{map.move->from, map.move->to},
         is_substitute_(is_substitute) {
@@ -102,8 +102,9 @@ class MoveReleaser final : public MoveTask {
   void give_up_all_keys() {
     const auto state = detail::read_state(store_.cached(shard_), kDataStateKey);
     if (!state) return;
-    MoveStep step{
-        .kind = Kind::kFinish, .layout = store_.routing().map().layout, .has_moved = true};
+    MoveStep step{.kind = Kind::kFinish,
+                  .routing_epoch = store_.routing().map().routing_epoch,
+                  .has_moved = true};
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
       const DatabaseState had = counts_of(*state, database);
       if (had.key_count != 0) step.counts.push_back({database, had.key_count, had.expiring_count});

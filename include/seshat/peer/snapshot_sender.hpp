@@ -3,9 +3,9 @@
 //
 //   OutgoingSnapshot: the transfer            SnapshotStream: one attempt
 //         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
-//                                               <─ kContinue after_key ─────────
+//                                               <─ kContinue after_key ─────
 //         read_more() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow MB
-//                                               <─ kContinue received_chunk ────   unacknowledged
+//                                               <─ kContinue received_chunk ─  unacknowledged
 //         done <─────────────────────────────   <─ kInstalled, kRefused ────
 //
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues

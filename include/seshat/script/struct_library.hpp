@@ -60,7 +60,7 @@ class Format {
   [[nodiscard]] bool is_integer() const { return kIntegers.find(option_) != kIntegers.npos; }
 
   // Applies an option that has no value: byte order or alignment. Raises an error if it is unknown.
-  void set_layout() {
+  void set_routing_epoch() {
     if (option_ == '<' || option_ == '>') {
       is_little_endian_ = option_ == '<';
     } else if (option_ == '!') {
@@ -163,7 +163,7 @@ inline int pack(lua_State* lua) {
     } else if (format.option() == 'c' || format.option() == 's') {
       pack_text(lua, format, ++index, out);
     } else {
-      format.set_layout();
+      format.set_routing_epoch();
     }
   }
   return out.push();
@@ -222,7 +222,7 @@ inline int unpack(lua_State* lua) {
     } else if (format.option() == 'c' || format.option() == 's') {
       size = unpack_text(lua, format, rest, results);
     } else if (format.option() != 'x') {
-      format.set_layout();
+      format.set_routing_epoch();
     }
     position += size;
   }
@@ -240,7 +240,7 @@ inline int size(lua_State* lua) {
     if (option == 'c' && format.size() == 0) {
       luaL_argerror(lua, 1, "option 'c0' has no fixed size");
     }
-    if (format.size() == 0 && !format.is_integer()) format.set_layout();
+    if (format.size() == 0 && !format.is_integer()) format.set_routing_epoch();
     position += format.size();
   }
   lua_pushnumber(lua, static_cast<double>(position));

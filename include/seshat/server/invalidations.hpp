@@ -56,7 +56,7 @@ class Invalidations {
     if (tracked_.clients().empty()) {
       tracked_.forget_writers();
       tracked_.forget_all();
-      map_epoch_ = store.routing().layout();
+      map_epoch_ = store.routing().routing_epoch();
       tracked_.uncacheable.clear();
       if (tracked_.awaits_reports) return;
       for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
@@ -64,8 +64,8 @@ class Invalidations {
     }
     // Keys may have moved to a shard that has not reported its changes so far.
     const auto reports = [&](GroupId shard) { return store.reports().report_changed_keys(shard); };
-    if (map_epoch_ != store.routing().layout() && std::ranges::all_of(shards, reports)) {
-      map_epoch_ = store.routing().layout();
+    if (map_epoch_ != store.routing().routing_epoch() && std::ranges::all_of(shards, reports)) {
+      map_epoch_ = store.routing().routing_epoch();
       invalidate_all();
     }
     for (const GroupId shard : shards)

@@ -135,8 +135,8 @@ class RedisServer final : public Server,
   // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
   // that waited for it continue.
   void note_election() {
-    if (routing().is_known() && map_epoch_ != routing().layout())
-      clients_->use_map(live_, !std::exchange(map_epoch_, routing().layout()));
+    if (routing().is_known() && map_epoch_ != routing().routing_epoch())
+      clients_->use_map(live_, !std::exchange(map_epoch_, routing().routing_epoch()));
     const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }

@@ -416,8 +416,8 @@ class Requests {
   // delay_later_requests(), and after a change of the shard map, when a new route could let it overtake
   // them.
   [[nodiscard]] bool must_drain() {
-    if (replies.empty()) map_epoch_ = routing.layout();
-    return delaying_requests_ != 0 || map_epoch_ != routing.layout();
+    if (replies.empty()) map_epoch_ = routing.routing_epoch();
+    return delaying_requests_ != 0 || map_epoch_ != routing.routing_epoch();
   }
   // Returns whether no earlier request is in flight.
   [[nodiscard]] bool is_first(const Request& request) const {
@@ -689,7 +689,8 @@ inline bool Requests::enqueue(Request& request, WaitReason reason) {
                                        : now_ms + kLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
-  const bool would_fail_again = request.runs_alone() && request.route.layout == routing.layout();
+  const bool would_fail_again =
+      request.runs_alone() && request.route.routing_epoch == routing.routing_epoch();
   request.wait_ = {reason, since_ms, deadline_ms};
   request.set_state(Request::State::kQueued);
   queue_[request.sequence_number()] = &request;

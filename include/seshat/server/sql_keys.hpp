@@ -142,7 +142,7 @@ class SqlKeys final : public sql::Keys {
       for (const Row& row : batch.rows) {
         const std::vector<std::string_view> args(row.command.words.begin(),
                                                  row.command.words.end());
-        const Result<GroupId> allowed = routing_.layout() == 0
+        const Result<GroupId> allowed = routing_.routing_epoch() == 0
                                             ? batch.shard
                                             : check(row.command);  // the rules may have changed
         if (allowed)
@@ -177,7 +177,7 @@ class SqlKeys final : public sql::Keys {
           routing_.is_sharded(0) ? KeyScope::Kind::kEachSlot : routing_.scope_of(0);
     }
     operation.max_value_size_bytes = limits_.max_value_size_bytes;
-    operation.layout = routing_.layout();
+    operation.routing_epoch = routing_.routing_epoch();
     operation.awaits_locks = !routing_.has_one_owner();
     operation.arguments.assign(arguments.begin(), arguments.end());
     (void)store_.propose(

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
-//   ACL SETUSER ──> every node: UserChanges (kv/users.hpp) ──> Users::apply()  ─┐
-//   client.acl_file of this node ──> read_acl_file() ──────────> Users::set_acl_file_users()   ─┴─> find()
+//   ACL SETUSER ──> every node: UserChanges (kv/users.hpp) ──> Users::apply() ────────┐
+//   client.acl_file of this node ──> read_acl_file() ──> Users::set_acl_file_users() ─┴─> find()
 //
 // Users of client.acl_file exist on this node alone. They take precedence over users of the cluster
 // with the same name, and commands can't change them. So an administrator whom the rules of the

@@ -8,7 +8,8 @@
 // hash lookup. Readers and the writer of RocksDB add rows. A row that was read before a concurrent
 // write is not added, because it may be out of date:
 //
-//   version() ── read from RocksDB ── add_read_row(version)     on_rows_written(): new version, then new rows
+//   version() ── read from RocksDB ── add_read_row(version)
+//   on_rows_written(): new version, then new rows
 //
 // Threads: any.
 // Memory:  about limit_bytes. Rows larger than an eighth of a shard's share are not cached.

@@ -119,7 +119,8 @@ class RowTable {
     return row;
   }
   // Swaps `row` into the table without copying, and returns the stored row. `row` receives the old
-  // row with that key, if any, so its memory can be reused. Sets `*made` to whether the key is new.
+  // row with that key, if any, so its memory can be reused. Sets `*was_inserted` to whether the
+  // key is new.
   Row& replace(Row& row, bool* was_inserted = nullptr) {
     bool is_new = false;
     Row& stored = find_or_add_row(hash_of(row.key()), row.key(), is_new);

@@ -23,7 +23,7 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
   if (value.type == ValueType::kString) return text.append(value.data);
   const RecordMap rows(records);
   if (value.type == ValueType::kPagedString)
-    return text + collections::String(rows, value.data, true).read_all();
+    return text + collections::String(rows, value.data, true).read_first(UINT64_MAX);
   const auto add = [&](std::string_view data, collections::Order order) {
     collections::Collection collection(rows, data, order);
     (void)collection.visit(0, collection.size(), collections::Direction::kForward,
@@ -58,7 +58,7 @@ inline void audit_move(const KeySet& keys, const Records& source, const Records&
   GuardWriter guard;
   must(guard.restore(RecordMap(source)) && guard->ownership->is_closed, "move",
        "the source still serves the keys");
-  must(!guard->is_locked(footprint_of(keys)), "move", "a key is locked");
+  must(!guard->is_locked(read_write_set_of(keys)), "move", "a key is locked");
   must(state_of(kFirstDataGroup, target).time_ms >= closed_at_ms, "move",
        "the time of the keys goes back");
   const auto had = contents_of(keys, source);

@@ -116,7 +116,7 @@ class Mover {
           const Operation operation{.type = OperationType::kOutbox,
                                     .arguments = {"sql", number, "1", "0", "2", "INCR", kCounter},
                                     .max_value_size_bytes = 100,
-                                    .layout = store.routing().layout()};
+                                    .routing_epoch = store.routing().routing_epoch()};
           (void)store.propose(
               store.routing().shard_of(0, slot_of(kCounter)), operation,
               waiters_.add([=, this](const Outcome* outcome) {

@@ -22,9 +22,9 @@ TEST_CASE("a row of the outbox is executed once, also after a restart", "[outbox
 TEST_CASE("a leader that repeats a batch learns its errors", "[outbox]") {
   Mark mark;
   REQUIRE(mark.advance(5, 10));
-  mark.note("+OK\r\n");
+  mark.record_reply("+OK\r\n");
   REQUIRE(mark.advance(5, 11));
-  mark.note("-WRONGTYPE not a list\r\n");
+  mark.record_reply("-WRONGTYPE not a list\r\n");
   CHECK(errors_by_id(Mark(mark.row()).errors_of(5)) ==
         std::map<std::uint64_t, std::string>{{11, "WRONGTYPE not a list"}});
   REQUIRE(mark.advance(6, 12));

@@ -69,8 +69,9 @@ TEST_CASE_METHOD(Moving, "MoveSender copies every write, also if answers are los
   });
   REQUIRE(state() == State::kComplete);
   store[3].refuses_outcomes = false;
-  store.run(3,
-            MoveStep{.kind = MoveStep::Kind::kFinish, .move = 7, .layout = 8, .has_moved = true});
+  store.run(
+      3,
+      MoveStep{.kind = MoveStep::Kind::kFinish, .move = 7, .routing_epoch = 8, .has_moved = true});
   CHECK(store.number(2, "b") == -1);
   CHECK(store.number(3, "b", 8) == written);
   for (int i = 0; i < 100; ++i) CHECK(store.number(3, "{b}" + std::to_string(i), 8) == 1);

@@ -24,9 +24,9 @@ using seshat::tests::MemoryStore;
 
 class Host final : public ConnectionHost {
  public:
-  explicit Host(const kv::Limits& limits, RoutingTable layout = RoutingTable())
+  explicit Host(const kv::Limits& limits, RoutingTable routing_epoch = RoutingTable())
       : kv_limits(limits) {
-    db.shards = layout;
+    db.shards = routing_epoch;
   }
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
@@ -48,8 +48,8 @@ struct Client {
   Client() : Client(session_of(7)) {}
   explicit Client(Session session, const kv::Limits& limits = {})
       : host(limits), connection(host, resp::Limits{}, std::move(session)) {}
-  explicit Client(RoutingTable layout)
-      : host({}, layout), connection(host, resp::Limits{}, session_of(7)) {}
+  explicit Client(RoutingTable routing_epoch)
+      : host({}, routing_epoch), connection(host, resp::Limits{}, session_of(7)) {}
   static Session session_of(std::uint64_t id) {
     Session session;
     session.id = id;

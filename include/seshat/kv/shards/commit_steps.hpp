@@ -86,12 +86,12 @@ struct CommitSteps {
     }
     const auto part = read_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged();
-    if (keys.is_read_only() && !step->is_broadcast && footprint_of(operation).writes)
+    if (keys.is_read_only() && !step->is_broadcast && read_write_set_of(operation).writes)
       return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::Importing{}};
     if (!check_conditions(*step, *part)) return Outcome{Outcome::Kind::kNone};
     // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
-        !footprint_of(operation).writes)
+        !read_write_set_of(operation).writes)
       state.removals_since = keys.index();
     if (step->kind == CommitStep::Kind::kCommit) return commit(*step, operation, *part);
     if (!has_scripts(operation.type)) return prepare(*step, operation, *part);
@@ -150,7 +150,7 @@ struct CommitSteps {
   [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
                                         const TransactionRecord& part) {
     if (guard->prepared.size() >= kMaxPrepared) return Outcome{Outcome::Kind::kRetry};
-    raft::require(guard->prepared.empty() || !guard->is_locked(footprint_of(operation)),
+    raft::require(guard->prepared.empty() || !guard->is_locked(read_write_set_of(operation)),
                   "a transaction is prepared on locked keys");
     TrialBatch rows(keys.unlimited_rows());
     MachineState trial_state = state;

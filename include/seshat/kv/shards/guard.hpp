@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/guard.hpp - which keys a shard may use now: those that it owns, unless they are locked.
 //
-//   a log entry, or a read ──> its Footprint ──> Guard ──┬─> kFree:  it runs
+//   a log entry, or a read ──> its ReadWriteSet ──> Guard ──┬─> kFree:  it runs
 //                                                        ├─> kWait:  locked, or closed for a move
 //                                                        └─> kMoved: it must be routed again
 //
@@ -11,7 +11,7 @@
 //   7b  stamp origin   TransactionRow: a prepared transaction, or a decision
 //   7c                 Guard::aborted_until and refused_at, 8 bytes each
 //
-// Cost:    while admits_all_keys(), nobody computes a footprint.
+// Cost:    while admits_all_keys(), nobody computes a ReadWriteSet.
 // Threads: a Guard does not change once it is shared. See SharedGuard for the rest.
 #ifndef SESHAT_KV_SHARDS_GUARD_HPP
 #define SESHAT_KV_SHARDS_GUARD_HPP
@@ -50,8 +50,8 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
          (lookup == Lookup::kFound && protobuf::decode<proto::Ownership>(row, ownership));
 }
 
-// The keys that a request uses (kv/shards/footprints.hpp). Keys with the same hash share a lock.
-struct Footprint {
+// The keys that a request uses (kv/shards/read_write_sets.hpp). Keys with the same hash share a lock.
+struct ReadWriteSet {
   struct Key {
     KeyUnit unit;
     std::uint32_t hash = 0;  // 0: all keys of the slot or database `unit`
@@ -67,7 +67,7 @@ struct Footprint {
   [[nodiscard]] bool is_one_key() const {
     return !has_all && keys.size() == 1 && keys[0].hash != 0;
   }
-  [[nodiscard]] bool conflicts_with(const Footprint& other) const {
+  [[nodiscard]] bool conflicts_with(const ReadWriteSet& other) const {
     if (empty() || other.empty() || (!writes && !other.writes)) return false;
     if (has_all || other.has_all) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
@@ -83,7 +83,7 @@ struct Footprint {
 struct OpenTransaction {
   CommitStep step;
   Index index;
-  Footprint locks;
+  ReadWriteSet locks;
 };
 
 struct Guard {
@@ -100,33 +100,35 @@ struct Guard {
   std::array<Index, kPipelines> refused_at{};
   std::uint64_t version = 0;  // counts the changes of the guard since the process started
 
-  // Returns whether every request routed by the map epoch `layout` may run, whatever its keys.
-  [[nodiscard]] bool admits_all_keys(std::uint64_t layout) const {
-    return version == 0 || (prepared.empty() && !ownership->is_closed &&
-                            ownership->role != Ownership::Role::kReceiving &&
-                            layout >= std::max(ownership->changed_in, ownership->rules_since));
+  // Returns whether every request routed by the map epoch `routing_epoch` may run, whatever its keys.
+  [[nodiscard]] bool admits_all_keys(std::uint64_t routing_epoch) const {
+    return version == 0 ||
+           (prepared.empty() && !ownership->is_closed &&
+            ownership->role != Ownership::Role::kReceiving &&
+            routing_epoch >= std::max(ownership->changed_in, ownership->rules_since));
   }
-  [[nodiscard]] Verdict check_ownership(const Footprint& used, std::uint64_t layout) const {
+  [[nodiscard]] Verdict check_ownership(const ReadWriteSet& used,
+                                        std::uint64_t routing_epoch) const {
     const Ownership& own = *ownership;
     if (used.empty()) return Verdict::kFree;
-    if (layout < own.rules_since || (used.has_all && layout < own.changed_in))
+    if (routing_epoch < own.rules_since || (used.has_all && routing_epoch < own.changed_in))
       return Verdict::kMoved;
     if (used.has_all && own.is_closed) return Verdict::kWait;
-    for (const Footprint::Key key : used.keys) {
+    for (const ReadWriteSet::Key key : used.keys) {
       if (own.is_closed && own.keys.has(key.unit)) return Verdict::kWait;
       if (own.absent.has(key.unit)) return Verdict::kMoved;
     }
     return Verdict::kFree;
   }
   // Returns whether `used` conflicts with a transaction prepared at or before the index `last`.
-  [[nodiscard]] bool is_locked(const Footprint& used, Index last = kAllLocks) const {
+  [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kAllLocks) const {
     return std::ranges::any_of(prepared, [&](const auto& each) {
       return each->index <= last && each->locks.conflicts_with(used);
     });
   }
-  [[nodiscard]] Verdict check(const Footprint& used, std::uint64_t layout,
+  [[nodiscard]] Verdict check(const ReadWriteSet& used, std::uint64_t routing_epoch,
                               Index last = kAllLocks) const {
-    const Verdict verdict = check_ownership(used, layout);
+    const Verdict verdict = check_ownership(used, routing_epoch);
     return verdict == Verdict::kFree && is_locked(used, last) ? Verdict::kWait : verdict;
   }
   [[nodiscard]] Index newest_lock() const {
@@ -157,16 +159,16 @@ class SharedGuard {
   [[nodiscard]] bool has_moved_since(const Guard& guard) const {
     return last_move_version_ > guard.version;
   }
-  [[nodiscard]] bool was_locked_since(const Guard& guard, const Footprint& used) const {
-    return std::ranges::any_of(used.keys, [&](Footprint::Key key) {
+  [[nodiscard]] bool was_locked_since(const Guard& guard, const ReadWriteSet& used) const {
+    return std::ranges::any_of(used.keys, [&](ReadWriteSet::Key key) {
       return last_lock_versions_[key.unit % last_lock_versions_.size()] > guard.version;
     });
   }
 
   // ---- Applying
   void announce_move(std::uint64_t version) { last_move_version_ = last_change_version_ = version; }
-  void announce_locks(const Footprint& locks, std::uint64_t version) {
-    for (const Footprint::Key key : locks.keys)
+  void announce_locks(const ReadWriteSet& locks, std::uint64_t version) {
+    for (const ReadWriteSet::Key key : locks.keys)
       last_lock_versions_[key.unit % last_lock_versions_.size()] = version;
     last_change_version_ = version;
   }

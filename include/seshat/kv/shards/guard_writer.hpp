@@ -11,7 +11,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/kv/shards/footprints.hpp"
+#include "seshat/kv/shards/read_write_sets.hpp"
 
 namespace seshat {
 
@@ -52,8 +52,9 @@ class GuardWriter {
     const bool would_overtake = operation.ordered_since != Index{} &&
                                 guard_->refused_at[pipeline] >= operation.ordered_since;
     if (would_overtake) return false;
-    if (guard_->admits_all_keys(operation.layout) ||
-        guard_->check(footprint_of(operation), operation.layout) == Guard::Verdict::kFree)
+    if (guard_->admits_all_keys(operation.routing_epoch) ||
+        guard_->check(read_write_set_of(operation), operation.routing_epoch) ==
+            Guard::Verdict::kFree)
       return true;
     if (operation.pipeline == 0) return false;
     mutable_guard().refused_at[pipeline] = index;
@@ -73,7 +74,7 @@ class GuardWriter {
             Batch& rows) {
     rows.put(transaction_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
                                            index, time_ms, codec::encode(operation)}));
-    const Footprint& locks = add(mutable_guard(), step, operation, index).locks;
+    const ReadWriteSet& locks = add(mutable_guard(), step, operation, index).locks;
     if (locks.writes) shared_.announce_locks(locks, version_);
   }
   void close(std::span<const TransactionId> ids, Batch& rows) {
@@ -108,7 +109,7 @@ class GuardWriter {
     Guard::Transactions& list =
         step.kind == CommitStep::Kind::kPrepare ? guard.prepared : guard.committed;
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
-        OpenTransaction{step, index, footprint_of(operation)}));
+        OpenTransaction{step, index, read_write_set_of(operation)}));
   }
   void write_refusals(Batch& rows) const {
     std::string row;

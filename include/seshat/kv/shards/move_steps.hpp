@@ -72,12 +72,12 @@ class MoveSteps {
       return kFailed;
     if (step.sequence <= ownership_.sequence) return kDone;
     if (step.sequence != ownership_.sequence + 1) return kFailed;  // a recovery has lost entries
-    if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(ownership_.keys)))
+    if (step.kind == Kind::kClose && guard_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
     // Wait until a prepared FLUSHALL has finished here. Otherwise it would delete moved keys that
     // were written after the source shard ran it.
     if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
-        guard_->is_locked({footprint_of(ownership_.keys).keys}))
+        guard_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
@@ -96,7 +96,7 @@ class MoveSteps {
     ownership_.numbers = numbers();
     ownership_.counts.clear();
     ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
-    ownership_.rules_since = std::max(ownership_.rules_since, step.layout);
+    ownership_.rules_since = std::max(ownership_.rules_since, step.routing_epoch);
     if (step.kind == Kind::kSend) return kDone;
     ownership_.absent = ownership_.absent + step.keys;
     ownership_.id_tag = step.target.value;
@@ -214,7 +214,7 @@ class MoveSteps {
   void change_owner(const MoveStep& step, bool is_source) {
     ownership_.absent =
         is_source ? ownership_.absent + ownership_.keys : ownership_.absent - ownership_.keys;
-    ownership_.changed_in = step.layout;
+    ownership_.changed_in = step.routing_epoch;
     if (is_source) ownership_.counts = step.counts;
     if (step.target != GroupId{} && is_source) {
       ownership_.role = Role::kKeeping;

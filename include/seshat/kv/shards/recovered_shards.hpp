@@ -6,7 +6,7 @@
 // another.
 //
 //   1. add()                   applies the whole log of a shard, in memory
-//   2. resolve_transactions()   commits what any shard knows as committed, and aborts the rest
+//   2. resolve_transactions()  commits what any shard knows as committed, and aborts the rest
 //   3. assign_keys()           gives each slot and database to the shard with its newest complete copy
 //
 // Threads: one owner; it blocks on the disk.
@@ -146,7 +146,7 @@ inline void RecoveredShards::record_commit_step(GroupId id, const Operation& ope
   transaction.shards.insert(step->others.begin(), step->others.end());
   std::vector<std::string>& keys = transaction.parts[id];
   const auto part = read_transaction(Args(operation.arguments).subspan(1));
-  if (!part || !footprint_of(operation).writes) return;
+  if (!part || !read_write_set_of(operation).writes) return;
   for (const auto& command : part->commands) {
     const std::vector<std::string_view> named = kv::keys_of(command.args);
     if (keys.empty() && !named.empty()) keys.emplace_back(named.front());
@@ -291,7 +291,7 @@ inline Result<void> RecoveredShards::assign_keys() {
       std::ranges::any_of(shards_, [](const auto& each) { return each.second.own.move != 0; });
   if (has_moves) {
     map_.founding_shards = founding_shards(map_);
-    map_.layout = map_.rules_since = map_.epoch;
+    map_.routing_epoch = map_.rules_since = map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
     if (Result<void> done = has_moves ? rewrite_ownership(id, shard, lost) : Result<void>(); !done)

@@ -17,7 +17,7 @@
 
 #include "seshat/base/random.hpp"
 #include "seshat/format/shard_map.hpp"
-#include "seshat/kv/shards/footprints.hpp"
+#include "seshat/kv/shards/read_write_sets.hpp"
 
 namespace seshat {
 

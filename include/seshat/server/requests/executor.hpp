@@ -325,7 +325,7 @@ class Executor {
     request.route = {
         .group = kFirstDataGroup,
         .is_forwarded = !requests_.routing.has_one_owner() || requests_.session.is_forwarded,
-        .layout = requests_.routing.layout()};
+        .routing_epoch = requests_.routing.routing_epoch()};
     request.propose(std::move(operation));
   }
   void run_backup(const Command& command, admin_commands::BackupStep step) {

@@ -168,7 +168,7 @@ inline void MultiShardRequest::begin(Args words, Request* replaced) {
 }
 
 inline void MultiShardRequest::run() {
-  route = {.group = kSystemGroup, .is_forwarded = true, .layout = routing().layout()};
+  route = {.group = kSystemGroup, .is_forwarded = true, .routing_epoch = routing().routing_epoch()};
   parts_.clear();
   first_round_replies_.clear();
   if (const auto shard = shard_without_master()) {
@@ -203,7 +203,7 @@ inline void MultiShardRequest::run_parts() {
     if (is_versioned()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_part(each);
     run_part_(is_versioned() ? versioned_read::kCommand : *command, words,
-              {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.layout});
+              {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
   }
   count_finished_part();
 }

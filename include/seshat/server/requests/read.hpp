@@ -54,7 +54,7 @@ struct RemoteRead {
   std::string permissions;  // the user's ACL rules; set only for scripts
   bool may_wait = false;
   bool has_waited = false;
-  std::uint64_t layout = 0;
+  std::uint64_t routing_epoch = 0;
   bool tracks_keys = false;
 };
 // The leader's answer to a RemoteRead. If `reply` is empty, a blocking read has found nothing, and
@@ -95,7 +95,7 @@ inline void read_through_log(Request& request) {
       .arguments = write_transaction({}, {{request.route.database, &request.args}}, numbers),
       .max_transaction_size_bytes =
           std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
-      .layout = request.route.layout,
+      .routing_epoch = request.route.routing_epoch,
       .awaits_locks = true};
   request.route.is_forwarded = true;
   if (request.route.groups != 0)
@@ -221,7 +221,7 @@ class ReadRequest : public Request {
   // asynchronously or has ended.
   [[nodiscard]] bool pass_guard();
   void wait_for_guard();
-  [[nodiscard]] bool read_closed_keys(const Footprint& used);
+  [[nodiscard]] bool read_closed_keys(const ReadWriteSet& used);
   [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
@@ -299,7 +299,7 @@ inline int first_key_of(const Command& command) {
 // Returns whether the read needs an atomic view of several keys. Other reads can ignore a
 // transaction that locks a key after they began, and count as earlier. An atomic read can't,
 // because another of its keys may show a write that followed the transaction.
-inline bool needs_atomic_view(const Command& command, const Footprint& used) {
+inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.is_one_key() && !used.has_all && command.kind != CommandKind::kWatch &&
          command.waits == nullptr && &command != &versioned_read::kCommand;
 }
@@ -309,7 +309,7 @@ inline bool needs_atomic_view(const Command& command, const Footprint& used) {
 inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
                         Args args, const Route& route) {
   if (shared.has_moved_since(guard)) return true;
-  const Footprint used = footprint_of(command, args, route.database, route.scope);
+  const ReadWriteSet used = read_write_set_of(command, args, route.database, route.scope);
   return needs_atomic_view(command, used) && shared.was_locked_since(guard, used);
 }
 
@@ -394,9 +394,9 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   const std::uint64_t version = numbers.version();
   const std::uint32_t number = numbers.number(route.database);
   const Guard& guard = *guard_->current();
-  if (!guard.admits_all_keys(route.layout) &&
-      guard.check(footprint_of(command, args, route.database, route.scope), route.layout,
-                  last_lock) != Guard::Verdict::kFree)
+  if (!guard.admits_all_keys(route.routing_epoch) &&
+      guard.check(read_write_set_of(command, args, route.database, route.scope),
+                  route.routing_epoch, last_lock) != Guard::Verdict::kFree)
     return Lookup::kGuarded;
   // Update the access times of the keys. In a script, each called command does this itself.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
@@ -446,7 +446,7 @@ inline bool Reads::are_absent(const Route& route, const std::vector<std::string>
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
   const Guard& guard = *guard_->current();
-  if (!guard.admits_all_keys(route.layout)) return false;
+  if (!guard.admits_all_keys(route.routing_epoch)) return false;
   StoredValue value;
   for (const std::string& key : keys) {
     const Lookup lookup =
@@ -527,15 +527,15 @@ inline bool ReadRequest::pass_guard() {
     wait_for(WaitReason::kEarlierRequest);
     return false;
   }
-  if (guard_->admits_all_keys(route.layout)) return true;
-  const Footprint used =
-      footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
-                   route.database, route.scope);
+  if (guard_->admits_all_keys(route.routing_epoch)) return true;
+  const ReadWriteSet used =
+      read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
+                        route.database, route.scope);
   if (guard_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
     last_lock_ = guard_->newest_lock();
-  const Guard::Verdict verdict = guard_->check(used, route.layout, last_lock_);
+  const Guard::Verdict verdict = guard_->check(used, route.routing_epoch, last_lock_);
   if (verdict == Guard::Verdict::kFree) return true;
-  if (verdict == Guard::Verdict::kMoved || route.layout < requests.routing.layout()) {
+  if (verdict == Guard::Verdict::kMoved || route.routing_epoch < requests.routing.routing_epoch()) {
     failed(Refusal::kRetry);
   } else if (!read_closed_keys(used)) {
     wait_for_guard();
@@ -549,13 +549,13 @@ inline bool ReadRequest::pass_guard() {
 // XREAD must resolve $ at once, or it would miss entries. Closed keys are identical in both shards
 // until the target shard serves them. To check that it does not yet, this repeats a step of the
 // move, which the target accepts only until then.
-inline bool ReadRequest::read_closed_keys(const Footprint& used) {
+inline bool ReadRequest::read_closed_keys(const ReadWriteSet& used) {
   const Ownership& own = *guard_->ownership;
-  const auto is_moving = [&](Footprint::Key key) { return own.keys.has(key.unit); };
+  const auto is_moving = [&](ReadWriteSet::Key key) { return own.keys.has(key.unit); };
   if (!may_wait() || has_waited() || !own.is_closed || !std::ranges::all_of(used.keys, is_moving))
     return false;
   const bool is_target = own.role == Ownership::Role::kReceiving;
-  if (is_target ? route.layout > own.move : undecided_move_ == own.move) {
+  if (is_target ? route.routing_epoch > own.move : undecided_move_ == own.move) {
     read_from_disk();
     return true;
   }
@@ -575,9 +575,9 @@ inline void ReadRequest::wait_for_guard() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
   if (guard_wait_count_++ == 0) guard_deadline_ms_ = now_ms + kMaxWaitMs;
-  const Footprint used =
-      footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
-                   route.database, route.scope);
+  const ReadWriteSet used =
+      read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
+                        route.database, route.scope);
   const bool is_logged = guard_wait_count_ > 1 && read_detail::needs_atomic_view(*command, used) &&
                          (command->flags & (kNoMulti | kScripting)) == 0 &&
                          command->kind != CommandKind::kScan;
@@ -717,7 +717,7 @@ inline void ReadRequest::read_remotely() {
   std::string body = protobuf::encode<proto::RemoteRead>(RemoteRead{
       std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
       route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
-      may_wait(), has_waited(), route.layout, script_tracking.has_value()});
+      may_wait(), has_waited(), route.routing_epoch, script_tracking.has_value()});
   pending_operation_ = PendingOperation::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write(route.group),
                                       std::move(body), *this);

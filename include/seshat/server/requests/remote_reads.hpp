@@ -46,8 +46,8 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     const std::uint64_t id = ++last_id_;
     Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
     auto& request = client.requests.add<ServedRead>(command, 0, 0, client);
-    request.route = {group, client.read.slot,  client.read.database, client.read.scope,
-                     true,  client.read.layout};
+    request.route = {group, client.read.slot,         client.read.database, client.read.scope,
+                     true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
     if (client.read.tracks_keys) request.script_tracking = 0;
     request.readable();

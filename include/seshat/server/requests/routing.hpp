@@ -39,9 +39,9 @@ struct Route {
   Slot slot = 0;               // slot of the first key
   std::uint32_t database = 0;  // database that was selected when the request arrived
   KeyScope scope = {};
-  bool is_forwarded = false;  // forward to the leader, regardless of client.on_follower
-  std::uint64_t layout = 0;   // RoutingTable::layout() when the route was chosen
-  std::uint64_t groups = 0;   // bitmask of the shards, if the keys are in several
+  bool is_forwarded = false;        // forward to the leader, regardless of client.on_follower
+  std::uint64_t routing_epoch = 0;  // RoutingTable::routing_epoch() when the route was chosen
+  std::uint64_t groups = 0;         // bitmask of the shards, if the keys are in several
 
   template <class Test>
   [[nodiscard]] bool any_group(Test test) const {
@@ -76,7 +76,7 @@ class Router {
     if (!command.is_write() || command.reach == Reach::kCode || command.has(kAdmin) ||
         store.cluster_version() < ClusterVersion::k1_1)
       return std::nullopt;
-    Route to{kFirstDataGroup, 0, 0, {KeyScope::Kind::kNone}, true, store.routing().layout()};
+    Route to{kFirstDataGroup, 0, 0, {KeyScope::Kind::kNone}, true, store.routing().routing_epoch()};
     for (const GroupId group : store.routing().data_groups())
       to.groups |= std::uint64_t{1} << group.value;
     return to;
@@ -129,7 +129,7 @@ class Router {
              database_,
              {routing_.scope_of(database_)},
              session_.is_forwarded,
-             routing_.layout()};
+             routing_.routing_epoch()};
     if (to.scope.kind == Kind::kAll) return to;
     // Requests for a moving slot are forwarded. Nodes learn of a move at different times, so they
     // would redirect the client to each other.

@@ -47,7 +47,7 @@ class LoggedRequest : public Request {
     Requests& all = requests;
     const GroupId group = route.group;
 
-    if ((route.layout != 0 || !all.routing.has_one_owner()) && !order_in_pipeline(operation))
+    if ((route.routing_epoch != 0 || !all.routing.has_one_owner()) && !order_in_pipeline(operation))
       return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
     save_for_retry(operation);
     if (route.groups != 0)
@@ -105,7 +105,7 @@ class LoggedRequest : public Request {
     if (requests.is_disconnected) return requests.finish(*this);
     set_retry_operation({});
     if (operation.type == OperationType::kUsers) {
-      route.layout = requests.routing.layout();
+      route.routing_epoch = requests.routing.routing_epoch();
       return propose(std::move(operation));
     }
     Router router(requests.routing, requests.session, route.database);
@@ -159,7 +159,7 @@ class LoggedRequest : public Request {
     if (operation.type == OperationType::kUsers) return true;
     const bool is_first = part != nullptr || requests.is_first(*this);
     if (requests.has_queued_before(*this) || (route.groups != 0 && !is_first)) return false;
-    operation.layout = route.layout;
+    operation.routing_epoch = route.routing_epoch;
     operation.awaits_locks = runs_alone() || part != nullptr;
     operation.ordered_since = is_first ? Index{} : requests.refused_at[route.group] + 1;
     operation.pipeline =

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/footprints.hpp - which keys a command or a log entry uses, for kv/shards/guard.hpp.
+// seshat/kv/shards/read_write_sets.hpp - which keys a command or a log entry uses, for kv/shards/guard.hpp.
 //
 // Threads: any.
-#ifndef SESHAT_KV_SHARDS_FOOTPRINTS_HPP
-#define SESHAT_KV_SHARDS_FOOTPRINTS_HPP
+#ifndef SESHAT_KV_SHARDS_READ_WRITE_SETS_HPP
+#define SESHAT_KV_SHARDS_READ_WRITE_SETS_HPP
 
 #include <algorithm>
 #include <cstdint>
@@ -27,20 +27,20 @@ namespace seshat {
   return keys.empty() ? KeyScope{Kind::kNone} : KeyScope{Kind::kSlot, slot_of(keys[0])};
 }
 
-[[nodiscard]] inline Footprint::Key lock_of(std::uint32_t database, std::string_view key) {
+[[nodiscard]] inline ReadWriteSet::Key lock_of(std::uint32_t database, std::string_view key) {
   return {unit_of(database, slot_of(key)), static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
 }
 
-namespace footprint_detail {
+namespace read_write_set_detail {
 
-inline void add_database(Footprint& used, std::uint32_t database) {
+inline void add_database(ReadWriteSet& used, std::uint32_t database) {
   database == 0 ? void(used.has_all = true) : used.keys.push_back({unit_of(database, 0)});
 }
 
 // Adds the keys of a command to `used`. For a script, adds its whole scope, because a script may
 // use keys that it does not declare.
-inline void add_command(Footprint& used, const Command& command, Args args, std::uint32_t database,
-                        KeyScope scope) {
+inline void add_command(ReadWriteSet& used, const Command& command, Args args,
+                        std::uint32_t database, KeyScope scope) {
   used.writes = used.writes || command.is_write();
   if (command.has(kScripting) && command.reach == Reach::kKeys) {
     scope = scope_of(scope, database, args);
@@ -57,19 +57,19 @@ inline void add_command(Footprint& used, const Command& command, Args args, std:
     add_database(used, database);
 }
 
-inline void add_command(Footprint& used, Args args, std::uint32_t database, KeyScope scope) {
+inline void add_command(ReadWriteSet& used, Args args, std::uint32_t database, KeyScope scope) {
   const Command* command = args.empty() ? nullptr : kv::find(args);
   if (command != nullptr && arity_fits(*command, args.size()))
     add_command(used, *command, args, database, scope);
 }
 
-inline void add_transaction(Footprint& used, Args arguments, KeyScope scope) {
+inline void add_transaction(ReadWriteSet& used, Args arguments, KeyScope scope) {
   const TransactionRecord record = read_transaction(arguments).value_or(TransactionRecord{});
   for (const auto& [key, token] : record.watched) used.keys.push_back(lock_of(token.database, key));
   for (const auto& [database, args] : record.commands) add_command(used, args, database, scope);
 }
 
-inline void add_outbox(Footprint& used, const Operation& operation) {
+inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
   const outbox::Record record = outbox::read_record(operation.arguments).value_or(outbox::Record{});
   used.writes = true;
   for (const auto& [id, database, args] : record.rows) {
@@ -78,26 +78,26 @@ inline void add_outbox(Footprint& used, const Operation& operation) {
   }
 }
 
-}  // namespace footprint_detail
+}  // namespace read_write_set_detail
 
-[[nodiscard]] inline Footprint footprint_of(const Command& command, Args args,
-                                            std::uint32_t database, KeyScope scope) {
-  Footprint used;
-  footprint_detail::add_command(used, command, args, database, scope);
+[[nodiscard]] inline ReadWriteSet read_write_set_of(const Command& command, Args args,
+                                                    std::uint32_t database, KeyScope scope) {
+  ReadWriteSet used;
+  read_write_set_detail::add_command(used, command, args, database, scope);
   std::ranges::sort(used.keys);
   return used;
 }
 
-[[nodiscard]] inline Footprint footprint_of(const KeySet& keys) {
-  Footprint used{.writes = true};
+[[nodiscard]] inline ReadWriteSet read_write_set_of(const KeySet& keys) {
+  ReadWriteSet used{.writes = true};
   keys.for_each([&](KeyUnit unit) { used.keys.push_back({unit}); });
   return used;
 }
 
 // Returns the keys that an operation uses. The result is empty for the steps of moves and for the
 // removal of expired keys, which check the guard themselves.
-[[nodiscard]] inline Footprint footprint_of(const Operation& operation) {
-  Footprint used;
+[[nodiscard]] inline ReadWriteSet read_write_set_of(const Operation& operation) {
+  ReadWriteSet used;
   const Args args = operation.arguments;
   if (args.empty()) return used;
   switch (operation.type) {
@@ -108,19 +108,19 @@ inline void add_outbox(Footprint& used, const Operation& operation) {
       for (const std::string_view key : args) used.keys.push_back(lock_of(0, key));
       break;
     case OperationType::kCommand:
-      footprint_detail::add_command(used, args, operation.database, operation.scope);
+      read_write_set_detail::add_command(used, args, operation.database, operation.scope);
       break;
     case OperationType::kTransaction:
     case OperationType::kScripts:
-      footprint_detail::add_transaction(used, args, operation.scope);
+      read_write_set_detail::add_transaction(used, args, operation.scope);
       break;
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
-      footprint_detail::add_outbox(used, operation);
+      read_write_set_detail::add_outbox(used, operation);
       break;
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
-      footprint_detail::add_transaction(used, args.subspan(1), operation.scope);
+      read_write_set_detail::add_transaction(used, args.subspan(1), operation.scope);
       // An empty transaction locks the whole shard, for a backup; see CommitStep::home.
       used.has_all = used.has_all || args.size() == 2;
       break;
@@ -133,4 +133,4 @@ inline void add_outbox(Footprint& used, const Operation& operation) {
 
 }  // namespace seshat
 
-#endif  // SESHAT_KV_SHARDS_FOOTPRINTS_HPP
+#endif  // SESHAT_KV_SHARDS_READ_WRITE_SETS_HPP
