@@ -41,24 +41,25 @@ class HttpEndpoint {
     int listener = -1;  // a listening socket; the endpoint closes it
     HttpAccess access;
     HttpsFiles tls;
-    // Makes the event loop call publish() soon. Called on the endpoint's thread.
+    // Callback that asks the event loop to call publish() soon. It runs on the HTTP thread.
     std::function<void()> request_metrics;
-    // Tells the event loop to start (true) or stop (false) writing to events(). Called on the
-    // endpoint's thread.
+    // Callback that tells the event loop to start (true) or stop (false) writing to events(). It
+    // runs on the HTTP thread.
     std::function<void(bool)> listen = [](bool) {};
     // Time limit of a connection, from accept to close. Event streams are exempt.
     std::chrono::milliseconds max_time{10'000};
-    std::size_t max_connections = 256;  // at least 4
+    std::size_t max_connections = 256;  // limit on open connections; must be at least 4
   };
 
   virtual ~HttpEndpoint() = default;
 
   // ---- Any thread may call these functions. None of them waits for a client.
+  // Passes fresh metrics to the endpoint, which answers the requests that wait for them.
   virtual void publish(std::shared_ptr<const ServerMetrics> metrics) = 0;
   // Records that the event loop ran at `now_ms` (BootClock), so that /live can detect a hang.
   virtual void record_loop_activity(std::uint64_t now_ms) = 0;
-  // Sets the password. A new, non-empty one closes all event streams, so that their readers must
-  // authenticate again.
+  // Sets the password that HTTP clients must send. Changing it to a non-empty password closes all
+  // event streams, so that browsers must authenticate again.
   virtual void set_password(std::string password) = 0;
   // Sets the HTTP addresses of all nodes. Web pages served by them may read this node's events.
   virtual void set_members(std::vector<std::string> addresses) = 0;
@@ -69,7 +70,8 @@ class HttpEndpoint {
 
   // Maximum age of cached metrics that may still be served.
   static constexpr std::uint64_t kMaxMetricsAgeMs = 100;
-  // How long a client waits for the event loop. Kubernetes gives probes one second.
+  // How long an HTTP request waits for metrics from the event loop. This is below Kubernetes' probe
+  // timeout of one second.
   static constexpr std::uint64_t kMetricsTimeoutMs = 800;
 };
 

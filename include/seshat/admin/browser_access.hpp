@@ -35,14 +35,15 @@
 
 namespace seshat {
 
+// Issues and verifies the short-lived tokens with which browsers open event streams.
 class AccessTokens {
  public:
   // Maximum clock skew between the node that issues a token and the node that checks it.
   static constexpr std::uint64_t kMaxClockSkewSecs = 10;
 
   // Returns a token that is valid for kTokenLifetimeSecs, or an empty string if GnuTLS can't sign.
-  // `password` must not be empty. If it has changed, the signing key is derived again, which takes
-  // some tens of milliseconds.
+  // `password` must not be empty. The first call with a new password takes tens of milliseconds,
+  // because it derives the signing key.
   [[nodiscard]] std::string issue(const std::string& password, std::uint64_t now_secs);
   [[nodiscard]] bool accepts(std::string_view token, const std::string& password,
                              std::uint64_t now_secs);
@@ -110,10 +111,11 @@ inline std::string AccessTokens::signature(std::string_view expiry) const {
 
 // ---- Content-Security-Policy --------------------------------------------------------------------
 
-// The policy lets the web page at / run its own scripts, which the browser recognizes by their
-// hashes, and read the event streams of all nodes. It may load nothing else. So injected text can't
-// run as a script or send data out of the cluster. Exception: if a node has an IPv6 address, the
-// page may connect to every host, because a policy can't name IPv6 addresses.
+// The Content-Security-Policy lets the web page at / run its own scripts, which the browser
+// recognizes by their hashes, and read the event streams of all nodes. The page may load nothing
+// else, so injected text can't run as a script or send data out of the cluster. Exception: if a
+// node has an IPv6 address, the page may connect to every host, because a policy can't name IPv6
+// addresses.
 
 namespace admin_detail {
 
@@ -130,7 +132,8 @@ inline std::string sha256_base64(std::string_view text) {
 
 }  // namespace admin_detail
 
-// Returns the script-src sources: " 'sha256-...'" for each <script> without attributes in `page`.
+// Returns the hashes of the inline scripts in `page`, formatted for the script-src directive: "
+// 'sha256-...'" for each <script> tag without attributes.
 [[nodiscard]] inline std::string script_hashes(std::string_view page) {
   constexpr std::string_view kBegin = "<script>";
   std::string hashes;

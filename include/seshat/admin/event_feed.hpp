@@ -43,8 +43,8 @@ class EventFeed {
     constexpr std::string_view kEnd = "\n\n";
     const std::lock_guard lock(mutex_);
     const std::uint64_t number = next_event_++;
-    // Once an event is dropped, so are all others until the next take(). This keeps the event
-    // numbers in a batch contiguous.
+    // Drop the event if the buffer is full. All later events are dropped too until the next take(),
+    // which keeps the event numbers in a batch contiguous.
     arriving_bytes_ += kBegin.size() + line.size() + kEnd.size();
     if (arriving_bytes_ > kMaxBatchBytes) return;
     if (arriving_.empty()) arriving_.push_back({{}, number, number});
@@ -52,7 +52,8 @@ class EventFeed {
     arriving_.back().end_event = number + 1;
   }
 
-  // Marks the start of an overview: events that describe the whole state. New streams begin there.
+  // Marks the start of an overview, a series of events that describe the whole current state. A new
+  // stream starts reading at the latest overview.
   void begin_overview() {
     const std::lock_guard lock(mutex_);
     if (arriving_bytes_ > kMaxBatchBytes) return;
@@ -72,7 +73,7 @@ class EventFeed {
     return !arrived.empty();
   }
 
-  // Adds an empty SSE comment, which keeps idle connections alive.
+  // Adds an empty comment line of the server-sent events protocol, to keep idle connections alive.
   void add_keepalive() { add({":\n\n", end_event_, end_event_}); }
 
   void clear() {
@@ -86,20 +87,21 @@ class EventFeed {
     std::string text;               // server-sent events: "data: {...}\n\n"
     std::uint64_t first_event = 0;  // sequence number of the first event
     std::uint64_t end_event = 0;    // sequence number of the last event, plus 1
-    bool is_overview = false;
+    bool is_overview = false;  // the batch begins with events that describe the whole state
   };
 
  public:
-  // How far a stream has read.
+  // The read position of one event stream in the feed.
   class Cursor {
     friend class EventFeed;
-    std::shared_ptr<const Batch> batch_;  // the batch being read; null before the first
+    std::shared_ptr<const Batch> batch_;  // the batch being read; null in a new cursor
     std::size_t offset_ = 0;              // read position in the text of `batch_`
     std::uint64_t next_batch_ = 0;
     std::uint64_t next_event_ = 0;
   };
 
-  // Returns the start of a new stream: the latest overview, or the end if that was discarded.
+  // Returns the cursor for a new stream. It points at the latest overview (a description of the
+  // whole state), or at the end of the feed if that overview was already discarded.
   [[nodiscard]] Cursor begin() const {
     Cursor cursor;
     cursor.next_batch_ = overview_batch_ >= first_batch_ ? overview_batch_ : end();
@@ -130,6 +132,8 @@ class EventFeed {
     ++first_batch_;
   }
 
+  // Moves `cursor` to the next batch, or to a notice about missed events. Returns false at the end
+  // of the feed.
   [[nodiscard]] bool advance(Cursor& cursor) const {
     std::uint64_t next = cursor.next_batch_;
     if (next < first_batch_)
@@ -161,11 +165,13 @@ class EventFeed {
   std::size_t arriving_bytes_ = 0;
   std::uint64_t next_event_ = 0;
 
-  // Used only by the reader's thread
+  // Only the reader's thread uses the members below.
   std::deque<std::shared_ptr<const Batch>> batches_;
   std::uint64_t first_batch_ = 0;     // sequence number of the oldest batch in `batches_`
-  std::uint64_t overview_batch_ = 0;  // number of the latest overview batch; may be discarded
-  std::uint64_t end_event_ = 0;       // `end_event` of the newest batch
+  // Sequence number of the latest batch that describes the whole state. That batch may already have
+  // been removed from `batches_`.
+  std::uint64_t overview_batch_ = 0;
+  std::uint64_t end_event_ = 0;       // sequence number after the last event in `batches_`
 };
 
 }  // namespace seshat

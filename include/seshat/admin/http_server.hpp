@@ -76,7 +76,8 @@ class EventStreams {
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // `listen` is called to start (true) or stop (false) the writing of events to feed().
+  // Creates an empty set of streams. It calls listen(true) when it needs events to be written to
+  // feed(), and listen(false) when it no longer does.
   explicit EventStreams(std::function<void(bool)> listen) : listen_(std::move(listen)) {}
   EventStreams(const EventStreams&) = delete;
   EventStreams& operator=(const EventStreams&) = delete;
@@ -85,9 +86,9 @@ class EventStreams {
 
   [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
-  // Opens a stream and returns its endless response, or null if libmicrohttpd is out of memory.
-  // `deadline` is when the browser will be disconnected. Each read postpones it, so the variable must
-  // live as long as the connection.
+  // Opens an event stream and returns its endless response, or null if libmicrohttpd is out of
+  // memory. `deadline` is when the browser will be disconnected. The stream postpones `deadline` on
+  // each read, so that variable must live as long as the connection.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& deadline) {
     if (!std::exchange(is_listening_, true)) {
@@ -166,7 +167,7 @@ class EventStreams {
   // Copies the next bytes of a stream to `out`, or suspends the connection if there are none.
   // libmicrohttpd calls this when it can send more.
   static ssize_t read(void* stream, std::uint64_t /*position*/, char* out, std::size_t size) {
-    constexpr std::string_view kPreamble = "retry: 1000\n\n";  // ms until a browser connects again
+    constexpr std::string_view kPreamble = "retry: 1000\n\n";  // browsers reconnect after 1 s
     auto& self = *static_cast<Stream*>(stream);
     self.deadline = Clock::now() + kMaxStallMs;
     if (!std::exchange(self.has_sent_preamble, true)) {
@@ -280,7 +281,7 @@ class HttpServer final : public HttpEndpoint {
     MHD_Connection* connection;
     MHD_socket socket;
     Clock::time_point deadline;                           // when the client is disconnected
-    std::optional<Clock::time_point> waiting_since = {};  // when it began to wait for metrics
+    std::optional<Clock::time_point> waiting_since = {};  // set if the request had to wait
   };
   struct ResponseDeleter {
     void operator()(MHD_Response* response) const { MHD_destroy_response(response); }
@@ -322,8 +323,8 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // Restarts the daemon with the files from set_tls(), if there are any. They were validated
-  // before; if the restart fails anyway, the endpoint stops.
+  // Restarts libmicrohttpd if set_tls() has supplied new TLS files. The caller of set_tls() has
+  // validated the files. If the restart fails anyway, the endpoint stops.
   void use_new_tls() {
     {
       const std::lock_guard lock(mutex_);
@@ -359,8 +360,8 @@ class HttpServer final : public HttpEndpoint {
     }
   }
 
-  // Waits for sockets, wake() or a deadline. Returns false where there is no epoll: libmicrohttpd
-  // then has to wait for the sockets, and wake() is noticed a little later.
+  // Waits for socket activity, wake() or a deadline. Without epoll, it returns false at once; the
+  // caller must then wait inside libmicrohttpd, and notices wake() a little later.
   [[nodiscard]] bool wait() {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
@@ -472,7 +473,8 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
-    // At its connection limit, libmicrohttpd has stopped accepting. It must run again to resume.
+    // Wake the server's thread if a full server gets a free slot: libmicrohttpd stops accepting at
+    // its connection limit, and resumes only when it runs again.
     if (clients_.size() >= max_connections_) wake();
     unauthenticated_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });
@@ -501,7 +503,8 @@ class HttpServer final : public HttpEndpoint {
       return value == nullptr ? std::string_view() : std::string_view(value);
     };
     const char* token = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "token");
-    // Since libmicrohttpd 1.0, each call of MHD_get_connection_info() overwrites the last result.
+    // Copy the pointer at once: since libmicrohttpd 1.0, each call of MHD_get_connection_info()
+    // overwrites the result of the previous call.
     auto& client = *static_cast<Client*>(
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context);
     return static_cast<HttpServer*>(self)->answer(client,
@@ -524,6 +527,7 @@ class HttpServer final : public HttpEndpoint {
     return gnutls_certificate_verify_peers2(session, &problems) == 0 && problems == 0;
   }
 
+  // Queues the response to `request`, or suspends the connection until fresh metrics arrive.
   [[nodiscard]] MHD_Result answer(Client& client, HttpRequest request, std::string_view token) {
     const Page* page = find_page(request.path);
     HttpAccess access;
@@ -659,7 +663,7 @@ class HttpServer final : public HttpEndpoint {
   Published published_;
   std::optional<HttpsFiles> new_tls_;
 
-  // Used only by the server's thread
+  // Only the server's thread uses the members below.
   HttpsFiles tls_;
   BootClock clock_;
   std::list<Client> clients_;

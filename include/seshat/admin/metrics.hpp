@@ -42,8 +42,8 @@ namespace seshat {
 
 struct CommandMetrics {
   std::string_view name;  // points into the command table, which is never freed
-  Histogram took;
-  std::uint64_t failed = 0;
+  Histogram took;  // durations of the command's calls
+  std::uint64_t failed = 0;  // number of calls that replied with an error
 
   void add(const CommandMetrics& other) {
     took.add(other.took);
@@ -54,7 +54,7 @@ struct CommandMetrics {
 // The metrics of a node and its clients at one moment.
 struct ServerMetrics {
   NodeMetrics node;
-  std::optional<sql::Metrics> sql;  // nullopt without sql.enabled
+  std::optional<sql::Metrics> sql;  // nullopt if SQL is disabled
   bool is_stopping = false;
   std::uint64_t started_at_secs = 0;  // Unix time
   std::uint64_t memory_limit_bytes = 0;
@@ -75,7 +75,8 @@ struct ServerMetrics {
   std::uint64_t client_memory_bytes = 0;
   std::uint64_t connections_received = 0;
   std::uint64_t connections_rejected = 0;
-  std::map<std::string_view, std::uint64_t> limit_refusals;  // counts, by the limit's setting name
+  // Number of requests that each limit has refused, keyed by the name of the limit's setting.
+  std::map<std::string_view, std::uint64_t> limit_refusals;
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
 };
@@ -117,7 +118,7 @@ class Exposition {
   };
   using Labels = std::initializer_list<Label>;
 
-  // Upper bounds of the buckets, as powers of two in microseconds: 16 µs to 8.4 s.
+  // Upper bounds of the histogram buckets. An entry n means 2^n µs, so they span 16 µs to 8.4 s.
   static constexpr std::array<std::size_t, 16> kBounds = {4,  6,  7,  8,  9,  10, 11, 12,
                                                           13, 14, 15, 16, 17, 19, 21, 23};
   static constexpr std::size_t kSeriesPerHistogram = kBounds.size() + 3;
@@ -125,7 +126,7 @@ class Exposition {
   explicit Exposition(std::string& out) : out_(out) {}
 
   // Begins a metric, to which the following samples belong. `type` is counter, gauge or histogram.
-  // `name` must live until the next call.
+  // `name` must stay valid until begin() is called again.
   void begin(std::string_view name, std::string_view type, std::string_view help) {
     name_ = name;
     out_.append("# HELP ").append(name).append(" ").append(help).append("\n");
@@ -192,8 +193,9 @@ inline constexpr std::size_t kMaxGroups = 10;
 inline constexpr std::size_t kMaxPeers = 50;
 inline constexpr std::size_t kMaxCommands = 150;
 
-// A command has two counters and a histogram, a peer a histogram, a group six values. All other
-// metrics together have fewer than 200 series.
+// Check that the page stays below kMaxSeries time series. Each command has two counters and a
+// histogram, each peer has a histogram, and each Raft group has six gauges. All other metrics
+// together have fewer than 200 series.
 static_assert((kMaxCommands + 2) * (2 + Exposition::kSeriesPerHistogram) +
                   (kMaxPeers + 1) * Exposition::kSeriesPerHistogram + (kMaxGroups + 1) * 6 + 200 <
               kMaxSeries);

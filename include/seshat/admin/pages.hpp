@@ -66,7 +66,7 @@ struct HttpRequest {
 // The access rules of the HTTP endpoint. They can change while the node runs.
 struct HttpAccess {
   std::vector<std::string> host_names;  // names allowed in the Host header, besides IP addresses
-  std::string password;                 // empty: not required
+  std::string password;                 // empty: no password is required
   bool needs_certificate = false;
   std::vector<std::string> members = {};  // the HTTP addresses of all nodes, if known
 };
@@ -74,28 +74,30 @@ struct HttpAccess {
 // The data from which pages are rendered.
 struct AdminView {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
-  bool has_started = true;                 // the event loop runs
+  bool has_started = true;                 // whether the event loop has started
   std::uint64_t loop_inactive_ms = 0;      // time since the event loop last ran
-  // Each of these fields is set only for the page that needs it (Page::Needs).
+  // The next three fields are filled in only if the requested page needs them (Page::needs).
   std::string token = {};
   std::string_view cluster_page = {};
   std::string content_policy = {};
 };
 
 struct Page {
+  // Who may request a page.
   enum class Audience : std::uint8_t {
     kEveryone,
-    kUsers,    // clients with the password and a certificate, where these are required
-    kMembers,  // like kUsers, but web pages of other nodes may make cross-origin requests
+    kUsers,    // clients with the password and a client certificate, if those are configured
+    kMembers,  // authenticated clients, also cross-origin from the web pages of other nodes
   };
-  // A page that needs metrics waits for the event loop. All others answer at once.
+  // The input that a page needs for rendering. Only pages that need metrics wait for the event
+  // loop.
   enum class Needs : std::uint8_t { kNothing, kMetrics, kToken, kClusterPage };
 
   std::string_view path;
   Audience audience;
   Needs needs;  // the part of AdminView that must be filled in for this page
   std::string_view content_type;
-  HttpAnswer (*show)(const AdminView& view);  // null: a stream of events
+  HttpAnswer (*show)(const AdminView& view);  // renders the page; null for an event stream
 
   [[nodiscard]] bool is_stream() const { return show == nullptr; }
 };
@@ -179,7 +181,8 @@ inline HttpAnswer token(const AdminView& view) {
 
 }  // namespace pages
 
-// All pages of the endpoint. Those for kEveryone need no password, and so must not show secrets.
+// All pages of the HTTP endpoint. Public pages (Audience::kEveryone) need no password, so they must
+// not show secrets.
 inline constexpr std::array kPages = {
     Page{"/live", Page::Audience::kEveryone, Page::Needs::kNothing, pages::kText, &pages::live},
     Page{"/health", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::health},
