@@ -54,8 +54,8 @@ class Writer final : public Sink {
   Writer(const Info& info, Write write);
   // Appends a chunk of the SQL database. Call it before add().
   [[nodiscard]] Result<void> add_sql(std::string_view bytes);
-  // Replaces the constructor's `info`, which a backup with SQL knows only later. Call it before
-  // add().
+  // Replaces the metadata given to the constructor. A backup with SQL needs this, because its
+  // metadata is known only after the SQL data was written. Call it before add().
   void set_info(const Info& info);
   [[nodiscard]] Result<void> add(const Record& record) override;
   // Writes the buffered records and the END block. The backup is complete only after this.
@@ -102,7 +102,7 @@ class Reader final : public Source {
   // Reads the next block. Appends its contents to records_ if it is a DATA block.
   [[nodiscard]] Result<void> read_block();
   [[nodiscard]] Result<void> read_end(std::string_view contents);
-  // Sets block_ to the next `size` bytes.
+  // Reads the next `size` bytes of the file into `block_`. Fails if the file ends earlier.
   [[nodiscard]] Result<void> read(std::size_t size) {
     block_.resize(size);
     const Result<std::size_t> got = read_(block_.data(), size);
@@ -134,7 +134,7 @@ class Reader final : public Source {
   Writer::Write on_sql_;
   std::unique_ptr<ZSTD_DCtx, Free> zstd_{ZSTD_createDCtx()};
   Info info_;
-  std::string records_;
+  std::string records_;  // decompressed contents of DATA blocks
   std::size_t parsed_bytes_ = 0;  // bytes of `records_` that were already parsed
   std::string block_;
   std::uint32_t checksum_ = 0;
@@ -158,7 +158,7 @@ inline constexpr std::string_view kInfo = "INFO";
 inline constexpr std::string_view kData = "DATA";
 inline constexpr std::string_view kEnd = "END ";
 inline constexpr std::size_t kBlockHeadBytes = 16;
-// The fastest level, because client writes compete for the same CPU cores.
+// The zstd level. It is a fast one, because compression competes with client writes for the CPU.
 inline constexpr int kCompressionLevel = 1;
 
 // Appends a line "name value", the format of INFO and END blocks.
@@ -177,7 +177,7 @@ inline std::string_view value_of(std::string_view name, std::string_view lines) 
   return {};
 }
 
-// Returns the number in the line called `name`, or 0 if it is missing or invalid.
+// Finds the line "<name> <number>" in `lines` and returns the number, or 0 if there is none.
 inline std::uint64_t number_of(std::string_view name, std::string_view lines) {
   return parse_number<std::uint64_t>(value_of(name, lines)).value_or(0);
 }

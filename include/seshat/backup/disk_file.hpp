@@ -31,8 +31,8 @@
 
 namespace seshat::backup {
 
-// Makes a file or directory durable. Returns false and sets errno on failure. On macOS, fsync()
-// leaves data in the drive's cache, so it is only the fallback for F_FULLFSYNC.
+// Makes a file or directory durable. Returns false and sets errno on failure. On macOS it tries
+// F_FULLFSYNC first, because fsync() leaves the data in the drive's cache.
 [[nodiscard]] inline bool sync_file(int fd) {
 #ifdef F_FULLFSYNC
   if (::fcntl(fd, F_FULLFSYNC) == 0) return true;
@@ -67,7 +67,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
 
 }  // namespace detail
 
-// Returns $TMPDIR, or else /var/tmp, because /tmp may be in memory.
+// Returns the directory for temporary files: $TMPDIR if set. Otherwise it prefers /var/tmp to /tmp,
+// which may be in memory.
 [[nodiscard]] inline std::string temporary_directory() {
   const char* directory = std::getenv("TMPDIR");
   if (directory != nullptr && *directory != '\0') return directory;
@@ -109,7 +110,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return got;
 }
 
-// Makes the names in a directory durable.
+// Syncs `directory`, so that the creation or renaming of its files survives a crash.
 [[nodiscard]] inline Result<void> sync_directory(const std::filesystem::path& directory) {
   const std::string name = directory.empty() ? "." : directory.string();
   const FileHandle file(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
@@ -148,8 +149,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
 class NewFile {
  public:
   // Creates the file under the temporary name `partial` (default: path + ".partial"), which must be
-  // in the same directory. A file lock keeps two programs from writing it at once. A leftover from
-  // a killed program is overwritten.
+  // in the same directory as `path`. A file lock keeps two programs from writing the file at once.
+  // A temporary file left by a killed program is overwritten.
   [[nodiscard]] static Result<NewFile> create(const std::string& path, std::string partial = {}) {
     std::error_code ignored;
     if (std::filesystem::is_directory(path, ignored)) {
@@ -177,7 +178,7 @@ class NewFile {
       return Error{partial + " is in use: another backup to the same file is under way"};
     }
     created.partial_path_ = std::move(partial);
-    (void)::fchmod(fd, 0600);  // the file may have existed
+    (void)::fchmod(fd, 0600);  // a leftover file may have had other permissions
     if (::ftruncate(fd, 0) != 0)
       return detail::file_error(created.partial_path_, "can't be written");
     return created;

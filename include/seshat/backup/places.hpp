@@ -16,6 +16,7 @@ namespace seshat::backup {
 
 inline constexpr std::string_view kPartialSuffix = ".partial";
 
+// The source of a backup that is read: a file, a URL or stdin.
 class InputFile {
  public:
   [[nodiscard]] static Result<InputFile> open(const std::string& location) {
@@ -54,8 +55,8 @@ class InputFile {
     return buffered_bytes + *got;
   }
 
-  // Restarts reading at the first byte. To read a pipe or a URL twice, also call this before the
-  // first read(), which copies the input to a temporary file.
+  // Restarts reading at the first byte. To read a pipe or a URL twice, also call rewind() before
+  // the first read(). That call copies the input to a temporary file.
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? spool() : Result<void>(); !copied) return copied;
     read_bytes_ = 0;
@@ -102,7 +103,8 @@ class InputFile {
 // commit(), because rclone can't tell a killed writer from one that has finished.
 class OutputFile {
  public:
-  // Opens `location` for writing. `partial` is the temporary name of a local file (NewFile::create()).
+  // Opens `location` for writing. If it is a local file, it is written under the temporary name
+  // `partial` until commit().
   [[nodiscard]] static Result<OutputFile> create(const std::string& location,
                                                  const std::string& partial) {
     OutputFile output;
@@ -163,7 +165,7 @@ class OutputFile {
   return folder + (folder.ends_with('/') ? "" : "/") += name;
 }
 
-// Returns the names in a folder, sorted; none if it does not exist.
+// Returns the sorted file names in `folder`, or an empty list if the folder does not exist.
 [[nodiscard]] inline Result<std::vector<std::string>> list_folder(const std::string& folder) {
   std::vector<std::string> names;
   if (is_url(folder)) {

@@ -50,7 +50,8 @@ class Rclone {
 
   // Starts rclone. `words` has its subcommand, flags and URLs.
   [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> words) {
-    // Raise the chunk size: S3 allows 10,000 parts per upload, only 48 GB with rclone's default.
+    // Raise rclone's S3 chunk size. S3 allows 10,000 chunks per upload, so the default size would
+    // limit a backup to 48 GB.
     constexpr const char* kScript =
         R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
     for (std::string& word : words) {

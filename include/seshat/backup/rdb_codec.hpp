@@ -170,6 +170,7 @@ inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
   }
 }
 
+// Builds a listpack, Redis' compact encoding of a sequence of strings and integers.
 class Listpack {
  public:
   void add_string(std::string_view string) {
@@ -207,7 +208,7 @@ class Listpack {
 
   [[nodiscard]] std::string bytes() const {
     constexpr std::size_t kHeadBytes = 6;
-    constexpr std::uint64_t kMaxStoredCount = 65'535;  // also stored for any higher count
+    constexpr std::uint64_t kMaxStoredCount = 65'535;  // a larger count is stored as this value
     std::string bytes;
     append_little_endian(bytes, kHeadBytes + elements_.size() + 1, 4);
     append_little_endian(bytes, count_ < kMaxStoredCount ? count_ : kMaxStoredCount, 2);
@@ -216,8 +217,9 @@ class Listpack {
   }
 
  private:
-  // Appends the "backlen" field: the element's size, for reading backwards. It has 7 bits in each
-  // byte, the lowest last. All bytes but the first have the highest bit set.
+  // Ends a listpack element with its "backlen" field, which stores the element's size for reading
+  // backwards. The field has 7 bits per byte, most significant first. All bytes but the first have
+  // the highest bit set.
   void end_element(std::size_t size_bytes) {
     const int bytes = backlen_size_bytes(size_bytes);
     for (int i = bytes - 1; i >= 0; --i) {
@@ -270,6 +272,7 @@ class Listpack {
   return out.size() - begin == size;
 }
 
+// A buffered reader for the numbers and strings of the RDB format. It remembers its first error.
 class RdbInput {
  public:
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
@@ -287,7 +290,8 @@ class RdbInput {
   // Default limit for the size of a string: twice Redis' default of 512 MB.
   static constexpr std::uint64_t kMaxStringSizeBytes = std::uint64_t{1} << 30;
 
-  // A string longer than `max_string_size_bytes`, compressed or not, is treated as corruption.
+  // Creates a reader that gets its bytes from `read`. A string longer than `max_string_size_bytes`,
+  // compressed or not, is treated as corruption.
   explicit RdbInput(Read read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
       : read_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
@@ -304,8 +308,9 @@ class RdbInput {
                ": " + std::string(why) + "; use another copy of it, or make a new dump"});
   }
 
-  // Cost of unpacking one element, in the work unit of base/budget.hpp. A few bytes may unpack to
-  // many elements, so readers count their work, and reading fails beyond limit_work().
+  // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
+  // A small input may unpack to many elements, so reading fails once the total cost exceeds the
+  // limit set by limit_work().
   static constexpr std::uint64_t kWorkPerElement = 60;
   void limit_work(std::uint64_t max_bytes) { max_work_bytes_ = max_bytes; }
   void count_work(std::uint64_t bytes) {
@@ -313,8 +318,8 @@ class RdbInput {
     if (work_bytes_ > max_work_bytes_) fail(Error{"it takes too long to read"});
   }
   [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
-  // Appends the elements of a packed string to `out`. Returns false if the string is damaged or the
-  // work limit is exceeded.
+  // Decodes `packed` (a listpack, ziplist, intset or zipmap) with `format`, and appends its
+  // elements to `out`. Returns false if `packed` is damaged or the work limit is exceeded.
   [[nodiscard]] bool unpack(void (*format)(Unpacker&, std::vector<std::string>&),
                             std::string_view packed, std::vector<std::string>& out) {
     if (!is_valid()) return false;
@@ -433,8 +438,8 @@ class RdbInput {
     }
   }
 
-  // Consumes and returns 1 to `at_most` bytes, or none after an error. The view is valid until the
-  // next call.
+  // Consumes and returns 1 to `at_most` bytes, or none after an error. The returned view is valid
+  // until the next read from this input.
   [[nodiscard]] std::string_view take_some(std::uint64_t at_most) {
     constexpr std::uint64_t kWorkPerRead = 20;
     count_work(kWorkPerRead);
@@ -503,8 +508,8 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
   return kNumbers.at(static_cast<std::size_t>(type));
 }
 
-// Appends the header of a collection with `count` elements. A hash with expiring fields gets a base
-// time of 1 ms, so that the expiry times of its fields can be written unchanged.
+// Appends the RDB header of a collection with `count` elements. RDB stores the expiry of a hash
+// field as (time - base + 1), so this writes a base of 1 ms, which leaves the times unchanged.
 inline void begin_rdb_elements(Type type, std::uint64_t count, std::string& out) {
   if (type == Type::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);

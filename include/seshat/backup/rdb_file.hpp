@@ -77,7 +77,8 @@ inline void skip_lengths(RdbInput& input, int count) {
   for (; count > 0; --count) (void)input.read_length();
 }
 
-// Skips the data of a Redis module: a series of items, each after its opcode, ended by opcode 0.
+// Skips the data of a Redis module. The data is a series of (opcode, value) pairs that ends with
+// opcode 0.
 inline void skip_module(RdbInput& input) {
   while (input.is_valid()) {
     switch (input.read_length()) {
@@ -145,8 +146,9 @@ class RdbReader final : public Source {
   // count.
   [[nodiscard]] const Info& info() const override { return info_; }
 
-  // Reads the next record. Returns false only at the end of a complete, undamaged file. Unsupported
-  // types are an error at the end, unless skip_unsupported() was called.
+  // Reads the next record. Returns false only at the end of a complete, undamaged file. If the file
+  // had keys of unsupported types, it returns an error instead of false, unless skip_unsupported()
+  // was called.
   [[nodiscard]] Result<bool> next(Record& record) override {
     while (input_.is_valid() && !has_ended_) {
       if (elements_) {
@@ -374,8 +376,8 @@ class RdbWriter final : public Sink {
     append_rdb_string(record.key, buffer_);
   }
 
-  // Writes the elements in a collection's record. The first record of a key must have the total
-  // number of elements, because RDB stores it before them.
+  // Writes the collection elements that `record` contains. The first record of a key must state the
+  // total number of elements, because RDB stores that count before the elements.
   [[nodiscard]] Result<void> add_elements(const Record& record) {
     ElementReader elements(record);
     if (!record.continues()) {

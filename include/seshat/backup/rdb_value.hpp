@@ -133,15 +133,15 @@ inline void append_id(const EntryId& id, std::string& out) {
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// Reads the parts of a stream one after the other. It checks that the ids of entries ascend, and
-// that no two groups have the same name.
+// Reads a Redis stream from RDB, one StreamPart (an entry, a consumer group, ...) at a time. It
+// checks that the entry ids ascend, and that no two consumer groups have the same name.
 class RdbStreamReader {
  public:
   RdbStreamReader(RdbInput& input, std::uint8_t type)
       : input_(input), type_(type), nodes_left_(input.read_length()) {}
 
-  // Reads the next StreamPart (backup/record.hpp), serialized, into `part`. Returns false at the
-  // end of the stream or after an error.
+  // Reads the next item of the stream, such as an entry or a consumer group, into `part` as a
+  // serialized StreamPart. Returns false at the end of the stream or after an error.
   [[nodiscard]] bool next(std::string& part) {
     while (parts_.empty() && input_.is_valid()) {
       if (node_ && !node_->is_at_end()) {
@@ -266,8 +266,9 @@ class RdbStreamReader {
                      std::to_string(entry->second.deliveries)));
   }
 
-  // Skips the state of XADD IDMP: two limits, the producers (each with its name and its entries
-  // with their ids), and two counters.
+  // Skips the stream's state for idempotent producers (XADD IDMP). It consists of two limits, a
+  // list of producers, and two counters. Each producer has a name and a list of (string, entry id)
+  // pairs.
   void skip_producers() {
     (void)read_id();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
@@ -309,26 +310,28 @@ class RdbStreamReader {
   // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::NodeElements> node_;
   EntryId node_id_;
-  std::vector<std::string_view> fields_;
+  std::vector<std::string_view> fields_;  // field names shared by the entries of `node_`
   std::uint64_t entries_ = 0;
   EntryId last_id_;
   std::set<std::string> groups_;
   bool has_read_metadata_ = false;
   bool has_unread_producers_ = type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
-  bool has_unread_nacks_ = false;  // the group's XNACK entries are still unread
+  // Whether the consumer group's list of entries released by XNACK is still to be read.
+  bool has_unread_nacks_ = false;
   std::uint64_t groups_left_ = 0;
-  // The current group and consumer
+  // State of the consumer group and the consumer that are being read
   std::string group_;
   std::map<EntryId, Pending> pending_;
   std::uint64_t consumers_left_ = 0;
   std::string consumer_;
   std::uint64_t pending_left_ = 0;
-  std::deque<std::string> parts_;  // parts that were read, but not returned yet
+  std::deque<std::string> parts_;  // serialized StreamParts that next() has yet to return
 };
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Writes the RDB value of a stream from its StreamParts. The caller writes the type byte and key.
+// Encodes a Redis stream as an RDB value, given its entries, metadata and consumer groups as
+// StreamParts. The caller writes the type byte and the key.
 class RdbStreamWriter {
  public:
   // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
@@ -337,8 +340,8 @@ class RdbStreamWriter {
     append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
-  // Adds a serialized StreamPart, and appends any completed node to `out`. Returns false if the
-  // part is damaged.
+  // Adds one item of the stream, given as a serialized StreamPart. Entries are buffered, and
+  // appended to `out` whenever a listpack is complete. Returns false if `bytes` is damaged.
   [[nodiscard]] bool add(std::string_view bytes, std::string& out) {
     const std::optional<StreamPart> part = read_part(bytes);
     if (!part) return false;
@@ -347,8 +350,8 @@ class RdbStreamWriter {
     return add_to_group(*part);
   }
 
-  // Appends the stream's metadata and consumer groups. Call it after the last part. Returns false
-  // if parts are missing.
+  // Appends the stream's metadata and consumer groups to `out`. Call it after the last add().
+  // Returns false if entries or the metadata were never added.
   [[nodiscard]] bool finish(std::string& out) {
     if (!last_id_) return false;
     append_rdb_length(length_, out);
@@ -394,8 +397,9 @@ class RdbStreamWriter {
     return true;
   }
 
-  // Appends the buffered entries to `out` as one stream node. Its header (Redis' master entry) has
-  // the number of entries, which is known only now, and no shared field names.
+  // Appends the buffered entries to `out` as one stream node (a listpack). The node's header
+  // (Redis' master entry) is built here, because it contains the entry count. It lists no shared
+  // field names.
   void write_node(std::string& out) {
     Listpack node;
     node.add_integer(static_cast<std::int64_t>(node_entries_));
@@ -470,7 +474,7 @@ class RdbStreamWriter {
   EntryId node_id_;  // id of the first entry in `node_`
   std::uint64_t node_entries_ = 0;
   EntryId first_id_;
-  std::optional<EntryId> last_id_;  // set once the XSETID part was added
+  std::optional<EntryId> last_id_;  // the stream's last id; nullopt until set_metadata()
   EntryId max_deleted_id_;
   std::uint64_t entries_added_ = 0;
   std::map<std::string, Group, std::less<>> groups_;
@@ -480,9 +484,10 @@ class RdbStreamWriter {
 
 // One of the ways in which Redis encodes a value type in RDB.
 struct RdbEncoding {
-  std::uint8_t number;
+  std::uint8_t number;  // the RDB type byte
   Type type;
-  // Splits a packed string into its elements. Null if each element is a separate string.
+  // The decoder for a compact encoding such as a listpack. Null if each element is a separate
+  // string.
   void (*unpack)(Unpacker& in, std::vector<std::string>& out) = nullptr;
 };
 
@@ -492,8 +497,9 @@ inline constexpr std::uint8_t kQuicklist = 14;
 inline constexpr std::uint8_t kQuicklist2 = 18;
 inline constexpr std::uint8_t kExpiringFields = 22;
 inline constexpr std::uint8_t kFirstTypeWithBaseTime = 24;
-// Up to this number, Redis and Valkey have the same types. Valkey's own formats begin at version 80.
+// The highest RDB type byte that means the same in Redis and Valkey.
 inline constexpr std::uint8_t kLastCommonType = 21;
+// RDB format versions from this number on belong to Valkey.
 inline constexpr std::uint64_t kFirstValkeyVersion = 80;
 inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {1, Type::kList},
@@ -550,8 +556,8 @@ class RdbElements {
 
   [[nodiscard]] Type type() const { return encoding_.type; }
 
-  // Reads the next element, which is valid until the next call. Returns false at the end of the
-  // value or after an error.
+  // Reads the next element. Its views are valid until next() is called again. Returns false at the
+  // end of the value or after an error.
   [[nodiscard]] bool next(Element& element) {
     if (stream_) {
       if (!stream_->next(name_)) return false;
@@ -575,8 +581,8 @@ class RdbElements {
     return input_.is_valid();
   }
 
-  // Encodes the next batch of elements into `value`, as for Record::value (backup/record.hpp).
-  // Returns false if this batch, which may be empty, is the last one, or after an error.
+  // Encodes the next batch of elements into `value`, in the format of Record::value. Returns false
+  // after an error, or if this batch is the last one. The last batch may be empty.
   [[nodiscard]] bool next_record(std::string& value) {
     value.clear();
     begin_elements(count_, 0, value);
@@ -666,9 +672,11 @@ class RdbElements {
   const RdbEncoding encoding_;
   const bool is_valkey_;
   std::uint64_t base_ms_ = 1;
-  std::uint64_t items_left_ = 0;  // elements or packed strings still to be read from `input_`
+  // Number of items still to be read from `input_`. An item is one element, or a container of
+  // elements such as a listpack.
+  std::uint64_t items_left_ = 0;
   std::uint64_t count_ = 0;
-  // The elements of the current packed string
+  // The decoded elements of the current listpack, ziplist, intset or zipmap
   std::vector<std::string> unpacked_;
   std::size_t unpacked_index_ = 0;
   std::string name_;
@@ -689,7 +697,7 @@ class RdbElements {
   return key.size() > kShownBytes ? text.insert(text.size() - 1, "...") : text;
 }
 
-// Counts the keys of an import whose types Seshat does not support.
+// Counts, by type, the keys that an import skips because Seshat does not support their type.
 class UnsupportedTypes {
  public:
   void add(std::string_view type, std::string_view key) {

@@ -69,7 +69,7 @@ struct Record {
   std::string_view value;
   std::optional<std::uint64_t> expires_at_ms = {};  // Unix time
 
-  // Returns whether this record has further elements of the previous record's key.
+  // Returns whether this record continues a collection that began in an earlier record.
   [[nodiscard]] bool continues() const {
     return is_collection(type) && !value.empty() && value.front() != '\0';
   }
@@ -77,7 +77,7 @@ struct Record {
   friend bool operator==(const Record&, const Record&) = default;
 };
 
-// The last log entry of a shard that a backup includes.
+// The position of a backup in one shard's Raft log: the last entry that the backup includes.
 struct ShardPosition {
   std::uint64_t shard = 0;
   std::uint64_t index = 0;
@@ -94,25 +94,29 @@ struct Info {
   std::uint64_t taken_at_ms = 0;           // Unix time
   std::uint64_t key_count = 0;             // approximate number of keys
   std::string version = {};                // version of the program that made the backup
-  std::vector<ShardPosition> shards = {};  // replaces `index` and `term` in a sharded cluster
-  // SQL is in a separate file (release 1.0 only); see backup/sql_file.hpp.
+  // The log position of each shard. A sharded cluster uses it instead of `index` and `term`.
+  std::vector<ShardPosition> shards = {};
+  // Whether the SQL database is in a separate file, as in backups of release 1.0
+  // (backup/sql_file.hpp).
   bool has_sql_file = false;
-  // The cluster has several shards, but database 0 is not sharded.
+  // Whether database 0 is kept in one shard although the cluster has several shards.
   bool keeps_database_0 = false;
-  // A shard has keys in a database above 15, after a reshard.
+  // Whether any database with a number above 15 has keys.
   bool has_high_databases = false;
 
   friend bool operator==(const Info&, const Info&) = default;
 };
 
+// A producer of backup records, such as a backup file or a running cluster.
 class Source {
  public:
   virtual ~Source() = default;
   [[nodiscard]] virtual const Info& info() const = 0;
-  // Reads the next record, which is valid until the next call. Returns false after the last one.
-  // After an error, the records read so far are incomplete.
+  // Reads the next record. Its views are valid until next() is called again. Returns false after
+  // the last record. After an error, the records read so far are not a complete backup.
   [[nodiscard]] virtual Result<bool> next(Record& record) = 0;
-  // Lets next() leave out keys whose types Seshat lacks. Otherwise they are an error at the end.
+  // Makes next() skip keys of types that Seshat does not support. By default, such keys make next()
+  // return an error at the end of the input.
   void skip_unsupported() { skips_unsupported_ = true; }
   // Describes the keys of unsupported types seen so far, for users. Returns "" if there are none.
   [[nodiscard]] virtual std::string unsupported() const { return {}; }
@@ -129,6 +133,7 @@ class Source {
   bool skips_unsupported_ = false;
 };
 
+// A consumer of backup records, such as a backup file or a new data directory.
 class Sink {
  public:
   virtual ~Sink() = default;
@@ -245,7 +250,7 @@ inline void append_record(const Record& record, std::string& out) {
 // ---- The value of a record with a collection or a stream ----------------------------------------
 
 //   before     varint: how many elements of the key were in earlier records; 0: the key begins here
-//   total      varint: how many elements the key has, of a stream how many entries; 0: unknown
+//   total      varint: how many elements (for a stream: entries) the key has; 0: unknown
 //   elements   hash: field, value    list: element    set: member    sorted set: member, score
 //              stream: a part        expiring hash: field, value, a varint with its time or 0
 //
@@ -266,11 +271,12 @@ inline void append_record(const Record& record, std::string& out) {
 // are varints.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
-// The words of a command that recreates part of a stream, such as an entry or a consumer group. The
-// strings, including those of numbers and ids, must outlive it.
+// One item of a Redis stream, such as an entry or a consumer group, expressed as the arguments of
+// the command that recreates it. A StreamPart does not own its strings.
 using StreamPart = std::vector<std::string_view>;
 
-// Returns the XADD part of a stream entry. The caller appends its fields and values.
+// Returns the start of the XADD command that recreates a stream entry. The caller appends the
+// entry's fields and values.
 [[nodiscard]] inline StreamPart entry_part(std::string_view id) { return {"XADD", id}; }
 [[nodiscard]] inline StreamPart empty_stream_part() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
@@ -344,8 +350,9 @@ struct EntryId {
 // Target size of a collection's record. Once it is reached, further elements go to a new record.
 inline constexpr std::size_t kTargetRecordSizeBytes = 64 << 10;
 
+// One element of a collection or stream.
 struct Element {
-  std::string_view name;        // a field, a member, an element of a list, or a part of a stream
+  std::string_view name;        // a hash field, set member, list element or serialized StreamPart
   std::string_view value = {};  // value of a hash field
   double score = 0;
   bool is_part = false;             // `name` is a serialized StreamPart
@@ -363,8 +370,8 @@ struct Element {
   friend bool operator==(const Element&, const Element&) = default;
 };
 
-// Appends the header of a collection record's value: the number of the key's elements in earlier
-// records (`before`), and in all records (`total`; 0: unknown).
+// Appends the header that precedes the elements in a record. `before` is how many elements of the
+// collection were in earlier records. `total` is the size of the collection, or 0 if unknown.
 inline void begin_elements(std::uint64_t before, std::uint64_t total, std::string& out) {
   append_varint(before, out);
   append_varint(total, out);
@@ -428,6 +435,7 @@ class ElementReader {
         elements_before_(in_.varint()),
         total_(in_.varint()) {}
 
+  // Returns how many elements of the collection were in earlier records.
   [[nodiscard]] std::uint64_t before() const { return elements_before_; }
   [[nodiscard]] std::uint64_t total() const { return total_; }
   [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
@@ -455,7 +463,7 @@ class ElementReader {
 
 // ---- What records contain -----------------------------------------------------------------------
 
-// Counts and maximum sizes, gathered in one pass over all records.
+// Statistics about the records of a backup: counts and maximum sizes.
 struct Contents {
   std::uint64_t key_count = 0;
   std::size_t longest_key_bytes = 0;
@@ -463,7 +471,9 @@ struct Contents {
   std::uint32_t highest_database = 0;
   std::size_t longest_library_bytes = 0;
   std::uint64_t user_count = 0;
-  std::size_t longest_record_bytes = 0;  // counts only streams, whose entries have many values
+  // Size of the largest record of a stream. It is tracked separately, because one stream entry can
+  // contain many values.
+  std::size_t longest_record_bytes = 0;
 };
 
 inline void add_to_contents(const Record& record, Contents& contents) {
@@ -491,9 +501,9 @@ inline void add_to_contents(const Record& record, Contents& contents) {
   if (record.begins_key()) ++contents.key_count;
 }
 
-// Reads all records and returns their statistics. Call it before a copy, because a source may
-// report damage only at its end. `on_record` is called after each record, with the number of keys
-// so far.
+// Reads all records and returns their statistics. Use it to validate a source before copy(),
+// because a source may report damage only at its end. `on_record` is called after each record, with
+// the number of keys so far.
 [[nodiscard]] inline Result<Contents> examine(
     Source& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   Contents contents;

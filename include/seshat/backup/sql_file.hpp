@@ -26,12 +26,12 @@
 namespace seshat::backup {
 
 inline constexpr std::string_view kSqlSuffix = ".sql.tar";
-// The archive that `seshat restore` of release 1.0 leaves in the directory `sql`. The node creates
-// its SQL database from it.
+// Name of the tar file that `seshat restore` wrote to the directory `sql` in release 1.0. A node
+// that finds this file creates its SQL database from it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 inline constexpr std::string_view kSealName = "seshat-backup";
-// Name of the first file in the tar archive. That file has the name of the WAL history (sql::View),
-// and the position at which the backup's WAL begins.
+// Name of the first file in the tar archive of an SQL backup. That file names the folder of the WAL
+// archive that the backup belongs to, and the WAL position at which the backup begins.
 inline constexpr std::string_view kOriginName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.
@@ -66,8 +66,8 @@ inline constexpr std::string_view kOriginName = "seshat-origin";
   return tar_member(kSealName, text) + std::string(1024, '\0');
 }
 
-// Reads the whole file, and passes it to `write`. Returns an error if it is damaged, or does not
-// belong to the key-value backup that `keys` describes.
+// Reads a whole SQL backup file, and passes its bytes to `write`. Returns an error if the file is
+// damaged, or does not belong to the key-value backup that `keys` describes.
 [[nodiscard]] inline Result<void> read_sql_file(
     InputFile& file, const Info& keys, const std::function<Result<void>(std::string_view)>& write) {
   const std::size_t seal_bytes = sql_seal(keys, 0).size();
