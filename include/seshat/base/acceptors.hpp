@@ -115,7 +115,8 @@ class Acceptors {
 // Bodies
 // =================================================================================================
 
-// Fails if any address of `host` is in use, because some clients would then reach another program.
+// Resolves `host` and listens on each of its addresses. Fails if any of them is in use, because
+// some clients would then reach another program.
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
                                                    const OnAccept& on_accept) {
   asio::error_code error = asio::error::host_not_found;
@@ -150,8 +151,8 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
   }
 }
 
-// Accepts one connection, and waits for the next. After a failure it pauses first, because the
-// connection that is still queued would cause a busy loop.
+// Accepts one connection, and waits for the next. If accepting fails, it retries after 1 ms,
+// because the connection stays queued and would otherwise cause a busy loop.
 inline void Acceptors::accept(Listener& listener) {
   Socket socket(io_);
   asio::error_code error = asio::error::no_descriptors;

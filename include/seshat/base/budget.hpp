@@ -27,36 +27,38 @@
 
 namespace seshat {
 
-// Cost of a lookup, excluding the size of its result; also the cost to store, sort or find an
-// element. The unit of cost is the time to read one byte, about a nanosecond.
+// Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are
+// measured in bytes: one unit is the time to read one byte, about a nanosecond.
 inline constexpr std::uint64_t kLookupCostBytes = 256;
-// Returns the cost for a log entry to read a row that it has not changed, which may have to come
-// from RocksDB. A missing row costs more, because RocksDB checks all its tables for it.
+// Returns the cost of reading a row that the current log entry has not changed. Such a read may go
+// to RocksDB. A missing row costs more, because RocksDB searches all its tables.
 [[nodiscard]] constexpr std::uint64_t cost_of_first_read(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
-// Cost for a log entry to write or remove a row, in addition to the row's size.
+// Fixed cost charged when a log entry writes a row for the first time, or erases a row.
 inline constexpr std::uint64_t kFirstChangeCostBytes = 1000;
-// Cost of one step: a simple Lua instruction. Scripts and settings express work in steps.
+// Cost of one simple Lua instruction, called a step. Limits for scripts are given in steps.
 inline constexpr std::uint64_t kWorkPerStep = 4;
 
+// The limits on memory and CPU work for one command or log entry.
 struct Budget {
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
 
-  // Memory limit for a command's reply, the elements that it holds, and the rows that a log entry
-  // changes.
+  // Limit on the memory of a command's reply, of the elements that the command holds, and of the
+  // rows that a log entry changes.
   std::uint64_t memory_bytes = 256U << 20;
   // Work limit, in bytes read. Other work counts as the bytes that could be read in the same time.
   std::uint64_t work_bytes = kUnlimited;
   // Whether the calling thread may spend only about a millisecond. A command that would take longer
   // fails, and is retried on another thread.
   bool is_urgent = false;
-  // Memory charged for each changed row, in addition to its key and value. If 0, only values are
-  // charged.
+  // Memory charged for each changed row, in addition to its key and value. If this is 0, keys are
+  // not charged either, only values.
   std::uint64_t change_overhead_bytes = 0;
 };
 
-// Wraps `Rows` (OrderedMap or Batch), counts the work of lookups, and fails them beyond the budget.
+// A wrapper around `Rows` (OrderedMap or Batch) that charges each lookup to a budget. Lookups fail
+// once the budget is exceeded.
 template <class Rows>
 class LimitedRows : public Rows {
  public:
@@ -137,7 +139,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
     extra_memory_bytes_ += bytes;
     return check_memory_limit();
   }
-  // Counts the memory for a change of this key, without its value.
+  // Charges the memory for changing the row `key`: the key and a fixed overhead, but not the value.
   void count_change(std::string_view key) {
     if (budget_.change_overhead_bytes != 0)
       (void)count_memory(budget_.change_overhead_bytes + key.size());
@@ -156,7 +158,8 @@ class LimitedBatch final : public LimitedRows<Batch> {
     changed_bytes_ += value.size();
     changed_bytes_ -= size_bytes;
     size_bytes = value.size();
-    // The changes of an entry that is too large are discarded. Keeping them could take much memory.
+    // Skip the write once the budget is exceeded. The log entry's changes will be discarded anyway,
+    // and buffering them could take much memory.
     if (check_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
@@ -179,16 +182,16 @@ class LimitedBatch final : public LimitedRows<Batch> {
   [[nodiscard]] std::uint64_t extra_cost(std::string_view key, Lookup lookup) const override {
     return changed_row_sizes_.contains(id_of(key)) ? 0 : cost_of_first_read(lookup);
   }
-  // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows count as one, so all
-  // replicas must use the same SipHash key. With FNV-1a, a client could make thousands of rows
-  // collide.
+  // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows count as one, so
+  // the SipHash key is fixed to make all replicas agree. FNV-1a would be too weak: a client could
+  // make thousands of rows collide.
   [[nodiscard]] static std::uint64_t id_of(std::string_view key) { return sip_hash(key, {}); }
   bool check_memory_limit() {
     is_exceeded_ = is_exceeded_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;
   }
 
-  // The value size of each changed row, by id_of() its key.
+  // The value size of each changed row, indexed by the hash of the row's key.
   HashMap<std::uint64_t, std::size_t> changed_row_sizes_;
   std::uint64_t changed_bytes_ = 0;
   std::uint64_t extra_memory_bytes_ = 0;

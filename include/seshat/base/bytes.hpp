@@ -33,7 +33,7 @@ namespace seshat {
   return little_endian(__builtin_bswap64(number));
 }
 
-// Appends the lowest `size_bytes` bytes of `number`, at most 8.
+// Appends the lowest `size_bytes` (at most 8) bytes of `number`, least significant first.
 inline void append_little_endian(std::string& out, std::uint64_t number, std::size_t size_bytes) {
   out.append(little_endian(number).data(), size_bytes);
 }
@@ -68,6 +68,7 @@ template <class Number>
 inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   while (digits > 0) out += "0123456789abcdef"[number >> (4 * --digits) & 15];
 }
+// Returns `number` as 16 hexadecimal digits.
 [[nodiscard]] inline std::string hex_16(std::uint64_t number) {
   std::string digits;
   append_hex(digits, number, 16);

@@ -73,10 +73,10 @@ class RateLimit {
 // A millisecond clock that ignores pauses of the process.
 //
 //   read:      │···│·······│·│                                  │··│
-//   counted:   all of these        one step, and no more ─────>     all of these
+//   counted:   in full             at most `step_ms`                 in full
 //
 // After a pause of its own (SIGSTOP, a suspended machine), a node must not conclude that its peers
-// were silent. A running process reads the clock at least once every step.
+// were silent. A running process must read the clock at least once every `step_ms`.
 //
 // Threads: any. It never blocks, so it may be read under any lock. Times that are read under the
 //          same lock never decrease.
@@ -88,8 +88,8 @@ class PeerClock {
   explicit PeerClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
       : max_step_(step_ms), last_read_at_(now) {}
 
-  // Returns the time since construction, without pauses. `now` must not decrease, except for races
-  // between threads.
+  // Returns the time since construction, not counting pauses of the process. If `now` is earlier
+  // than in a previous call, as can happen when threads race, the clock does not advance.
   std::uint64_t now_ms(Steady::time_point now = Steady::now()) {
     const std::lock_guard lock(mutex_);
     if (now > last_read_at_) {

@@ -30,8 +30,8 @@ namespace seshat {
 
 namespace crc_detail {
 
-// Eight tables, so that eight bytes need one step ("slicing by 8"). Table i has the checksum of a
-// byte that is followed by i zeros.
+// Lookup tables for processing eight bytes at a time ("slicing by 8"). Table i has the CRC of each
+// byte value followed by i zero bytes.
 template <class Sum>
 using Tables = std::array<std::array<Sum, 256>, 8>;
 

@@ -60,8 +60,8 @@ namespace crypto_detail {
 
 inline constexpr std::size_t kBlockBytes = 64;
 
-// Returns the message schedule with its first 16 words read from `block`. The caller fills the
-// rest.
+// Returns the SHA message schedule with its first 16 words read from `block`. The caller computes
+// the remaining words.
 template <std::size_t kRounds>
 std::array<std::uint32_t, kRounds> words_of(std::string_view block) {
   std::array<std::uint32_t, kRounds> words{};
@@ -97,7 +97,8 @@ inline void add_block(std::string_view block, Sha1& state) {
   state = {state[0] + a, state[1] + b, state[2] + c, state[3] + d, state[4] + e};
 }
 
-// The first 32 bits of the fractional parts of the cube roots of the first 64 primes (§4.2.2).
+// The round constants of SHA-256 (FIPS 180-4 §4.2.2), derived from the cube roots of the first 64
+// primes.
 inline constexpr std::array<std::uint32_t, 64> kConstants = {
     0x428a2f98, 0x71374491, 0xb5c0fbcf, 0xe9b5dba5, 0x3956c25b, 0x59f111f1, 0x923f82a4, 0xab1c5ed5,
     0xd807aa98, 0x12835b01, 0x243185be, 0x550c7dc3, 0x72be5d74, 0x80deb1fe, 0x9bdc06a7, 0xc19bf174,

@@ -25,7 +25,8 @@ namespace seshat {
 
 class Decimal {
  public:
-  static constexpr std::size_t kWorkPerDigit = 4;  // cost of parse(); see base/budget.hpp
+  // Estimated CPU cost of parsing one digit, in units of about a nanosecond (base/budget.hpp).
+  static constexpr std::size_t kWorkPerDigit = 4;
 
   // Parses a number such as "3.25", "-1e3", ".5", "0x1p3" or "inf". Returns nullopt for anything
   // else, including NaN.
@@ -36,14 +37,15 @@ class Decimal {
   [[nodiscard]] std::string text() const;
 
  private:
-  __extension__ using Units = __int128;
+  __extension__ using Units = __int128;  // a number in units of 10^-17
 
   static constexpr int kDecimalPlaces = 17;
-  static constexpr double kExactBelow = 1e20;  // the sum of two smaller numbers fits in Units
+  // Numbers below this magnitude are stored exactly. The sum of two of them fits in 128 bits.
+  static constexpr double kExactBelow = 1e20;
 
   [[nodiscard]] static std::optional<Units> to_units(std::string_view digits, int exponent);
 
-  bool is_exact_ = true;
+  bool is_exact_ = true;  // whether `units_` is valid; otherwise only `number_` is
   Units units_ = 0;
   double number_ = 0;
 };
@@ -134,7 +136,7 @@ inline std::string Decimal::text() const {
     return {buffer.data(), end};
   }
   Units left = units_ < 0 ? -units_ : units_;
-  std::string digits;  // from the last digit to the first
+  std::string digits;  // the output, built in reverse order
   for (int place = 0; place <= kDecimalPlaces || left > 0; ++place, left /= 10) {
     if (place == kDecimalPlaces) digits += '.';
     digits += static_cast<char>('0' + static_cast<int>(left % 10));

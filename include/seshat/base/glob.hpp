@@ -22,20 +22,21 @@ namespace seshat {
 
 enum class Case : std::uint8_t { kSensitive, kInsensitive };
 
-// Compares texts with patterns until a number of steps is used up. A step looks at one byte of a
+// A glob matcher with a limit on its total work, counted in steps. One step examines one byte of a
 // pattern, and takes about 2 ns.
 class GlobMatcher {
  public:
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
-  // A step limit that is low enough for the event loop: about 2 ms.
+  // A limit on matching steps (pattern bytes examined) that blocks the event loop for only about 2
+  // ms.
   static constexpr std::uint64_t kEventLoopSteps = 1'000'000;
 
   constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
 
-  // Returns whether `text` matches `pattern`. Always returns false once is_exhausted().
+  // Returns whether `text` matches `pattern`. Always returns false once the work limit is exceeded.
   [[nodiscard]] constexpr bool matches(std::string_view pattern, std::string_view text,
                                        Case letter_case = Case::kSensitive);
-  // Raises the step limit by `steps`, unless it is already exceeded.
+  // Raises the work limit by `steps` matching steps, unless the limit is already exceeded.
   constexpr void allow(std::uint64_t steps) { max_steps_ += is_exhausted() ? 0 : steps; }
   [[nodiscard]] constexpr bool is_exhausted() const { return steps_ > max_steps_; }
   [[nodiscard]] constexpr std::uint64_t steps() const { return steps_; }
@@ -55,8 +56,8 @@ inline constexpr std::string_view kPatternTooSlow =
   return GlobMatcher().matches(pattern, text, letter_case);
 }
 
-// Limit for the bytes after a pattern's first star in is_quick_pattern(). Only these bytes are
-// retried, so matching takes at most this many steps per byte of text, plus the pattern's size.
+// The most bytes that may follow a pattern's first '*' for is_quick_pattern() to accept it.
+// Backtracking repeats only those bytes, so this bounds the comparisons per byte of text.
 inline constexpr std::size_t kMaxBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_quick_pattern(std::string_view pattern) {
   const std::size_t star = pattern.find('*');
@@ -95,7 +96,8 @@ constexpr bool set_matches(std::string_view pattern, std::size_t& at, char c, Ca
   return found != negated;
 }
 
-// Matches one character with one element of the pattern other than a star.
+// Returns whether `c` matches the pattern element at `at`: '?', a [set] or a literal character.
+// Moves `at` past that element.
 constexpr bool element_matches(std::string_view pattern, std::size_t& at, char c,
                                Case letter_case) {
   const char folded = fold(c, letter_case);

@@ -30,7 +30,8 @@ inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
   const auto add = [&hash](char c) {
     hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
   };
-  // Unrolled, which halves the instruction count: every read and write hashes its key.
+  // The loop is unrolled to halve the instruction count, because each read and write hashes its
+  // key.
   for (; bytes.size() >= 4; bytes.remove_prefix(4)) {
     add(bytes[0]);
     add(bytes[1]);
@@ -41,15 +42,15 @@ inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
   return hash;
 }
 
-// Mixes two numbers into one.
+// Mixes two numbers: returns the XOR of the two halves of their 128-bit product.
 [[nodiscard]] inline std::uint64_t fold(std::uint64_t left, std::uint64_t right) {
   __extension__ using Wide = unsigned __int128;
   const Wide product = Wide{left} * right;
   return static_cast<std::uint64_t>(product) ^ static_cast<std::uint64_t>(product >> 64);
 }
 
-// Returns a fast hash of `bytes`, which must not be stored. To hash data in several pieces, pass
-// the previous result as `hash`. The last two loads may overlap, so the size is mixed in, too.
+// Returns a fast hash of `bytes`. Do not store the result: it may change between releases. To hash
+// data in several chunks, pass the previous result as `hash`.
 [[nodiscard]] inline std::uint64_t fold_hash(std::string_view bytes, std::uint64_t hash = 0) {
   // Mixing constants: odd, and with as many 1 bits as 0 bits.
   constexpr std::uint64_t kMix1 = 0x2d358dccaa6c78a5;
@@ -57,6 +58,7 @@ inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
   const auto word_at = [](const char* at) { return load_little_endian<std::uint64_t>(at); };
   const char* at = bytes.data();
   std::size_t left = bytes.size();
+  // Mix in the size, because the two loads of the final bytes may overlap.
   hash = (hash ^ kMix2) + bytes.size() * kMix1;
   if (left > 16) {
     using Words = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words

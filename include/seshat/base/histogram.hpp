@@ -40,8 +40,8 @@ class Histogram {
     for (std::size_t i = 0; i < kBuckets; ++i) buckets_[i] += other.buckets_[i];
     sum_us_ += other.sum_us_;
   }
-  // Returns the durations added since `earlier`, an older copy of this histogram. If the count has
-  // dropped, the histogram was cleared in between, and all of it is returned.
+  // Returns a histogram of the durations added since `earlier`, an older copy of this histogram. If
+  // this histogram has fewer samples than `earlier`, it was reset in between and is returned whole.
   [[nodiscard]] Histogram since(const Histogram& earlier) const {
     Histogram newer = *this;
     if (count() < earlier.count()) return newer;

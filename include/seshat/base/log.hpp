@@ -49,7 +49,7 @@ namespace seshat {
 enum class LogLevel : std::uint8_t { kDebug, kInfo, kWarn, kError };
 enum class LogFormat : std::uint8_t { kText, kJson };
 
-// The part of the program that logs: "target" in JSON.
+// The component of the program that writes a log line. JSON output shows it as "target".
 enum class LogPart : std::uint8_t { kServer, kNode, kCluster, kPeer };
 inline constexpr std::array<std::string_view, 4> kLogPartNames = {"server", "node", "cluster",
                                                                   "peer"};
@@ -66,11 +66,12 @@ struct LogField {
   template <std::unsigned_integral T>
     requires(!std::same_as<T, bool>)
   constexpr LogField(std::string_view k, T v) : key(k), value(std::uint64_t{v}) {}
-  // Takes a bool. This is a template, because a `const char*` would otherwise convert to bool.
+  // Constructs a boolean field. This is a template so that a `const char*` does not convert to
+  // bool.
   template <std::same_as<bool> T>
   constexpr LogField(std::string_view k, T v) : key(k), value(v) {}
   constexpr LogField(std::string_view k, std::string_view v) : key(k), value(v) {}
-  // Takes a strong type such as raft::Term, which has an unsigned member `value`.
+  // Constructs a field from a strong type such as raft::Term, which has an unsigned member `value`.
   template <class T>
     requires requires(const T& v) {
       { v.value } -> std::same_as<const std::uint64_t&>;
@@ -80,7 +81,8 @@ struct LogField {
 
 using LogFields = std::initializer_list<LogField>;
 
-// Receives one complete line with its '\n'. Called from any thread that logs; must not throw.
+// A callback that receives one complete log line with its '\n'. It runs on any thread that logs,
+// and must not throw.
 using LogSink = std::function<void(std::string_view line)>;
 
 // Writes `line` to stderr, ignoring errors. This is the default LogSink.
@@ -100,14 +102,14 @@ class Logger {
   // Returns a logger that adds `fields` to every line, before the fields of the call.
   [[nodiscard]] Logger with(LogFields fields) const;
 
-  // Returns a copy of this logger for another part of the program.
+  // Returns a copy of this logger whose lines are attributed to the given component.
   [[nodiscard]] Logger of(LogPart part) const {
     Logger logger = *this;
     logger.part_ = part;
     return logger;
   }
 
-  // Sets the log level of all parts. Like set_levels(), it affects every copy of this logger,
+  // Sets the log level of all components. Like set_levels(), it affects every copy of this logger,
   // including those made by with() and of().
   void set_level(LogLevel level) const {
     LogLevels levels;
@@ -120,11 +122,12 @@ class Logger {
     }
   }
 
-  // Limits lines with the same message to kMaxRepeatsPerSecond, whatever their fields. It affects
-  // every copy of this logger.
+  // Turns on rate limiting: at most kMaxRepeatsPerSecond lines with the same message are written
+  // per second, even if their fields differ. This affects every copy of this logger.
   void limit_repeats() const { shared_->limits_repeats = true; }
-  // Logs how many repeated lines were suppressed before the current second. Each new line does
-  // this, too. Call it regularly, because there may be no new line.
+  // Logs how many repeated lines were suppressed before the current second. Logging any line also
+  // triggers this report. Call it periodically, so that the report appears even if nothing is
+  // logged.
   void report_repeats() const;
 
   // Returns whether lines of `level` are logged. Check it before computing values only for the log.
@@ -150,7 +153,7 @@ class Logger {
   }
 
  private:
-  // Further distinct messages share a counter.
+  // How many distinct messages get their own rate-limit counter. All others share one counter.
   static constexpr std::size_t kMaxCountedMessages = 256;
 
   struct Repeats {
@@ -163,8 +166,8 @@ class Logger {
     std::array<std::atomic<LogLevel>, kLogPartNames.size()> levels{};
     std::atomic<bool> limits_repeats = false;
     std::mutex mutex;  // guards the members below
-    std::int64_t second = 0;
-    std::map<std::string, Repeats, std::less<>> repeats;  // counts during `second`, by message
+    std::int64_t second = 0;  // the current second of the steady clock
+    std::map<std::string, Repeats, std::less<>> repeats;  // line counts in `second`, by message
   };
 
   void write(LogLevel level, std::string_view message, LogFields fields) const {
@@ -173,14 +176,15 @@ class Logger {
     }
   }
   void write_line(LogLevel level, LogPart part, std::string_view message, LogFields fields) const;
-  // Counts a line. Returns false if too many had the same message in this second.
+  // Counts a log line for rate limiting. Returns false if the line must be suppressed, because too
+  // many lines had the same message in the current second.
   [[nodiscard]] bool count_line(LogLevel level, std::string_view message) const;
 
   std::shared_ptr<Shared> shared_;
   LogPart part_ = LogPart::kServer;
   LogFormat format_;
   LogSink sink_;
-  std::string fixed_fields_;  // formatted for `format_`, each with its separator
+  std::string fixed_fields_;  // the fields from with(), already formatted; added to every line
 };
 
 [[nodiscard]] inline std::string_view log_level_name(LogLevel level) {
@@ -242,6 +246,7 @@ inline void append_control(std::string& out, int code) {
   }
 }
 
+// Whether append_escaped() escapes double quotes and backslashes.
 enum class Quotes : std::uint8_t { kEscaped, kKept };
 
 inline void append_escaped(std::string& out, std::string_view text, Quotes quotes) {

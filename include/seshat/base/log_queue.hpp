@@ -47,8 +47,8 @@ namespace seshat {
 
 class LogQueue {
  public:
-  // Writes `text`, which may take any time, and returns the number of bytes written. Fewer bytes
-  // than given mean that the rest cannot be written.
+  // A function that writes `text` and returns the number of bytes written. It may block
+  // indefinitely. A short count means that the remaining bytes cannot be written.
   using Write = std::function<std::size_t(std::string_view text)>;
 
   static constexpr std::size_t kMaxWaitingBytes = 1024 * 1024;
@@ -93,7 +93,8 @@ class LogQueue {
     std::string waiting;              // complete lines that are not written yet
     std::uint64_t dropped_lines = 0;  // lines that were dropped because `waiting` was full
     bool is_closing = false;
-    std::atomic<bool> is_idle = true;  // read by the crash handler, which must not lock
+    // Whether all queued lines were written. It is atomic because the crash handler must not lock.
+    std::atomic<bool> is_idle = true;
   };
 
   static void push(State& state, std::string_view line);
@@ -113,8 +114,8 @@ class LogQueue {
 };
 
 // Makes stderr non-blocking for code that writes to it directly, such as a library or a failed
-// assertion. Output that finds no room is lost. Other processes that share the pipe or terminal are
-// not affected. Has no effect on sockets, nor on the terminal of another user.
+// assertion. Output is lost while the pipe or terminal is full. Other processes that share stderr
+// are not affected. Does nothing if stderr is a socket or another user's terminal.
 void make_stderr_nonblocking();
 
 // Opens /dev/null for stdin, stdout and stderr where they are closed. Otherwise the next file that
@@ -127,8 +128,8 @@ void reserve_standard_fds();
 
 namespace log_detail {
 
-// Writes `text` to the descriptor `file`, and returns the number of bytes written. It waits for
-// room even if another process has made the shared file non-blocking.
+// Writes `text` to the descriptor `file`, and returns the number of bytes written. Blocks until the
+// descriptor is writable, even if another process has made it non-blocking.
 inline std::size_t write_to_file(int file, std::string_view text) {
   std::size_t written = 0;
   while (written < text.size()) {
@@ -173,8 +174,8 @@ inline LogQueue::LogQueue(LogFormat format)
 inline void LogQueue::push(State& state, std::string_view line) {
   const std::lock_guard lock(state.mutex);
   if (state.is_closing) return;
-  // After a line was dropped, shorter lines are dropped as well until the queue is empty. This
-  // keeps the order, and the count appears where the lines are missing. A single line may have any
+  // Drop the line if the queue is full. After one drop, keep dropping until the queue is empty, so
+  // that the report of lost lines appears exactly at the gap. An empty queue accepts a line of any
   // length.
   const bool has_room = state.waiting.size() + line.size() <= kMaxWaitingBytes;
   if (!state.waiting.empty() && (state.dropped_lines != 0 || !has_room)) {
@@ -242,8 +243,8 @@ inline void make_stderr_nonblocking() {
   struct stat status{};
   if (::fstat(STDERR_FILENO, &status) != 0) return;
   if (!S_ISFIFO(status.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
-  // O_NONBLOCK belongs to the open file description, which other processes may share. So open a new
-  // one.
+  // Reopen stderr instead of calling fcntl(), because O_NONBLOCK belongs to the open file
+  // description, which other processes may share.
   const int nonblocking_fd = ::open("/dev/fd/2", O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
   if (nonblocking_fd < 0) return;
   (void)::dup2(nonblocking_fd, STDERR_FILENO);
@@ -252,7 +253,7 @@ inline void make_stderr_nonblocking() {
 
 inline void reserve_standard_fds() {
   for (const int file : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
-    // Reuses descriptor `file`.
+    // open() returns the lowest free descriptor, which is `file` if that one is closed.
     if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);
   }
 }

@@ -26,7 +26,8 @@ namespace seshat {
 template <class Item>
 class Mailbox {
  public:
-  // `wake` is called on the thread that pushes, without the lock. It must not block.
+  // Creates an empty mailbox. `wake` must wake the consumer thread without blocking. It is called
+  // on the pushing thread, with the mailbox unlocked.
   Mailbox(std::function<void()> wake, std::size_t max_droppable)
       : wake_(std::move(wake)), max_droppable_(max_droppable) {}
 
@@ -57,13 +58,13 @@ class Mailbox {
     if (must_wake) wake_();
   }
 
-  // Adds an item without waking the owner. Call claim_wake_up() afterwards.
+  // Adds an item without waking the consumer thread. Call claim_wake_up() afterwards.
   void push_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
     items_.push_back(std::move(item));
   }
-  // Adds an item that may be lost, without waking the owner. Drops it and returns false if
-  // `max_droppable` such items are already queued.
+  // Adds an item that may be lost, without waking the consumer thread. Drops the item and returns
+  // false if `max_droppable_` droppable items are already queued.
   [[nodiscard]] bool push_droppable_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
     if (droppable_count_ >= max_droppable_) return false;
@@ -71,8 +72,8 @@ class Mailbox {
     items_.push_back(std::move(item));
     return true;
   }
-  // Returns true if the caller must wake the owner: there are items, and no other call has taken on
-  // the wake-up since the last take().
+  // Returns true if the caller must wake the consumer thread. That is the case if items are queued
+  // and nobody has claimed the wake-up since the last take().
   [[nodiscard]] bool claim_wake_up() {
     const std::lock_guard lock(mutex_);
     return claim_wake_up_locked();
@@ -97,7 +98,8 @@ class Mailbox {
   std::mutex mutex_;
   std::vector<Item> items_;
   std::size_t droppable_count_ = 0;
-  bool is_wake_up_claimed_ = false;  // the owner was woken, or will be, since the last take
+  // Whether a thread has woken the consumer, or is about to, since the last take().
+  bool is_wake_up_claimed_ = false;
 };
 
 // A lock whose holder also does the work of other threads.
@@ -112,7 +114,8 @@ class Mailbox {
 template <class Mutex = std::mutex>
 class CombiningLock {
  public:
-  // Acquires the lock, waiting if necessary. Only the owner's thread may call it.
+  // Acquires the lock, waiting if necessary. Only one designated thread, the owner, may call this.
+  // Other threads use try_run().
   void lock() {
     is_owner_waiting_ = true;
     mutex_.lock();
@@ -124,12 +127,13 @@ class CombiningLock {
     return has_pending_work_.exchange(false);
   }
 
-  // Runs work() now, or leaves it to the thread that holds the lock. Returns true if there is more
-  // work, as unlock() does.
+  // Runs work() now if the lock is free, and otherwise leaves the work to the lock's holder.
+  // Returns true if another thread has left more work in the meantime, which the caller must now
+  // run.
   template <class Work>
   [[nodiscard]] bool try_run(const Work& work) {
-    // Set the flag before try_lock(). The holder checks the flag after unlocking, so either it sees
-    // the flag, or it has unlocked before our try_lock().
+    // Set the flag before try_lock(). The lock's holder checks the flag after unlocking, so either
+    // the holder sees the flag, or it has already unlocked when try_lock() runs.
     has_pending_work_.exchange(true);
     if (is_owner_waiting_ || !mutex_.try_lock()) return false;
     has_pending_work_.exchange(false);
@@ -140,7 +144,8 @@ class CombiningLock {
  private:
   Mutex mutex_;
   std::atomic<bool> is_owner_waiting_{false};
-  // Another thread has left work. Accessed only by exchange(), which orders the threads.
+  // Whether a thread has left work for the lock's holder. Every access uses exchange(), so that
+  // each access synchronizes with the previous one.
   std::atomic<bool> has_pending_work_{false};
 };
 

@@ -20,44 +20,52 @@
 
 namespace seshat {
 
+// The outcome of reading a row.
 enum class Lookup : std::uint8_t {
   kFound,
   kAbsent,
-  kNotInMemory,  // only the disk has the answer: use a map that may wait for it
+  kNotInMemory,  // the row is not cached: retry with a map that may block on the disk
   kFailed,       // the disk has failed, or its data is damaged
-  kDue,          // expired by the leader's clock, but not yet by replicated time: see ReadTimes
-  kGuarded,      // the key is locked, or has moved: see kv/shards/guard.hpp
+  // The key has expired by the leader's clock, but not yet by the time recorded in the Raft log.
+  // The read must wait for a new log entry (see ReadTimes).
+  kDue,
+  // The key is locked, or has moved to another shard (see kv/shards/guard.hpp).
+  kGuarded,
 };
 
 class OrderedMap {
  public:
   virtual ~OrderedMap() = default;
   [[nodiscard]] virtual Lookup get(std::string_view key, std::string& value) const = 0;
-  // get_all() looks up several keys in one consistent view. It calls visit(kFound or kAbsent,
-  // value) for each key in order, until that returns false. It returns kFound on success; after a
-  // failure, visit() may have been called for some keys.
+  // A callback for get_all(). It receives kFound or kAbsent and the value, and returns false to
+  // stop.
   using VisitRow = std::function<bool(Lookup lookup, std::string_view value)>;
+  // Looks up several keys in one consistent view, and calls `visit` for each key in order. Returns
+  // kFound on success. After a failure, `visit` may have been called for some of the keys.
   [[nodiscard]] virtual Lookup get_all(std::span<const std::string> keys,
                                        const VisitRow& visit) const;
-  // scan_with_skips() calls visit(key, value, skip_to) for the rows in [from, to), until that returns
-  // false. If visit() sets `skip_to` to a later key, the scan seeks to it. The maps of a store scan
-  // a consistent snapshot. Returns kFound on success, and kNotInMemory if this map can't scan.
+  // A callback for each row of a scan. It returns false to stop the scan. It may set `skip_to` to a
+  // later key to make the scan seek to that key.
   using VisitOrSkip =
       std::function<bool(std::string_view key, std::string_view value, std::string& skip_to)>;
+  // Calls `visit` for the rows in [from, to). Maps backed by a store scan a consistent snapshot.
+  // Returns kFound on success, and kNotInMemory if this map does not support scans.
   [[nodiscard]] virtual Lookup scan_with_skips(std::string_view /*from*/, std::string_view /*to*/,
                                                const VisitOrSkip& /*visit*/) const {
     return Lookup::kNotInMemory;
   }
-  // scan_bounded() is like scan_with_skips(), but can stop within a long run of tombstones (deleted rows
-  // that are not compacted yet). After about a thousand of them, it calls on_tombstone_run(key) with its
-  // position, and stops if that returns false. All rows before that key have been visited.
+  // A callback that a scan calls after about a thousand consecutive tombstones (deleted rows that
+  // are not compacted yet). All rows before `key` have been visited. It returns false to stop the
+  // scan.
   using OnTombstoneRun = std::function<bool(std::string_view key)>;
+  // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
+  // deleted rows.
   [[nodiscard]] virtual Lookup scan_bounded(std::string_view from, std::string_view to,
                                             const VisitOrSkip& visit,
                                             const OnTombstoneRun& /*on_tombstone_run*/) const {
     return scan_with_skips(from, to, visit);
   }
-  // Calls visit(key, value) for the rows in [from, to), until it returns false. See scan_with_skips().
+  // Calls visit(key, value) for the rows in [from, to), until it returns false.
   template <class Visit>
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, Visit visit) const {
     return scan_with_skips(from, to,
@@ -65,9 +73,9 @@ class OrderedMap {
                              return visit(key, value);
                            });
   }
-  // Counts work that reads no row, such as a search in a row that was read before, as if it had
-  // read this many bytes. Returns false if the request must end, because that exceeds its limit
-  // (base/budget.hpp).
+  // Charges CPU work, such as searching within a row, to the request's budget as if `bytes` bytes
+  // had been read. Returns false if the budget (base/budget.hpp) is exceeded and the request must
+  // stop.
   [[nodiscard]] virtual bool count_work(std::uint64_t /*bytes*/) const { return true; }
 };
 
@@ -94,7 +102,8 @@ class FailedMap final : public OrderedMap {
   }
 };
 
-// Changes that become visible and durable together. Reads include the changes made so far.
+// A set of row changes that become visible and durable atomically. Reads through the batch see the
+// changes made so far.
 class Batch : public OrderedMap {
  public:
   virtual void put(std::string_view key, std::string_view value) = 0;
@@ -103,7 +112,7 @@ class Batch : public OrderedMap {
   virtual void undo() = 0;
 };
 
-// A change in a batch.
+// A row that a batch has written or erased.
 struct ChangedRow {
   std::string_view key;
   std::optional<std::string_view> value;  // nullopt: the row is erased
@@ -111,7 +120,8 @@ struct ChangedRow {
 
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
 using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
-// Scans `below` with a batch's changes laid over it. Batches implement scan_with_skips() with this.
+// Scans the map `below` as if a batch's changes were already applied to it. Batches use this
+// function to implement scan_with_skips().
 [[nodiscard]] inline Lookup scan_with_changes(const OrderedMap& below,
                                               const FirstChange& first_change,
                                               std::string_view from, std::string_view to,
@@ -148,7 +158,7 @@ template <class Changes>
   };
 }
 
-// Passes changes to another batch, and hashes them.
+// A Batch that forwards all changes to another batch, and computes a hash of the changes.
 class HashedBatch final : public Batch {
  public:
   explicit HashedBatch(Batch& batch) : batch_(batch) {}
@@ -185,10 +195,10 @@ class HashedBatch final : public Batch {
 
 // The kinds of disk reads, by their cost and the consistency that they need.
 enum class DiskRead : std::uint8_t {
-  kBrief,   // few lookups and little memory, so that many can run in parallel
-  kLive,    // any number of lookups; rows may change between them
-  kScan,    // OrderedMap::scan() sees the effects of all log entries applied so far
-  kFrozen,  // like kScan, and the rows do not change during the read
+  kBrief,   // a few lookups that need little memory; many such reads can run in parallel
+  kLive,    // any number of lookups; rows may change between two lookups
+  kScan,    // a range scan that sees the effects of all log entries applied so far
+  kFrozen,  // scans and lookups on an unchanging snapshot of all applied log entries
 };
 
 }  // namespace seshat

@@ -60,7 +60,7 @@ namespace seshat {
   return kUnlimitedFiles;
 }
 
-// Raises the soft limit towards `wanted`, and the hard limit if that is permitted.
+// Raises the soft limit on open files towards `wanted`. Also raises the hard limit if permitted.
 inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
 #if __has_include(<sys/resource.h>)
   rlimit limit{};
@@ -72,7 +72,7 @@ inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
 #endif
 }
 
-// Removes all permissions of the group and of other users. Does nothing if `path` is missing or
+// Makes `path` accessible only to its owner (chmod go-rwx). Does nothing if `path` is missing or
 // belongs to another user, or if its file system has no permissions.
 inline void restrict_to_owner(const std::string& path) {
   struct stat status{};
@@ -96,7 +96,7 @@ struct ProcessMemory {
   std::uint64_t used_bytes = 0;  // resident memory without file-backed pages
 };
 
-// Returns this process' memory use: the current values on Linux, elsewhere the peak, if known.
+// Returns this process' current memory use on Linux. Other systems report the peak use, or zeros.
 [[nodiscard]] inline ProcessMemory process_memory() {
   std::ifstream statm("/proc/self/statm");
   std::uint64_t total_pages = 0;
@@ -130,8 +130,8 @@ inline void share_malloc_heaps() {
 #endif
 }
 
-// Returns free memory of malloc to the system. Other threads that allocate memory wait during the
-// call.
+// Releases malloc's free memory to the operating system. Other threads that allocate memory block
+// during the call.
 inline void give_back_free_memory() {
 #if defined(__GLIBC__)
   (void)malloc_trim(0);
@@ -192,7 +192,8 @@ struct CgroupMount {
   return "/";
 }
 
-// Reads a limit from a file. "max", or a missing file, means no limit.
+// Reads a cgroup memory limit in bytes. Returns kUnlimitedMemory if the file is missing or says
+// "max".
 [[nodiscard]] inline std::uint64_t read_limit(const std::string& path) {
   std::ifstream file(path);
   std::uint64_t limit_bytes = 0;
@@ -262,9 +263,9 @@ class CpuShortage {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // A shortage begins when the thread waits for more than kShortageBeginShare of its runnable time, and
-  // ends below kShortageEndShare. Some waiting is normal: even on a free core, a woken thread waits a
-  // few microseconds and then runs for a few tens.
+  // A CPU shortage begins when the thread waits for more than kShortageBeginShare of its runnable
+  // time, and ends below kShortageEndShare. Some waiting is normal: even on a free core, a woken
+  // thread waits a few microseconds and then runs for tens of microseconds.
   static constexpr double kShortageBeginShare = 0.33;
   static constexpr double kShortageEndShare = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show a shortage.
@@ -279,8 +280,8 @@ class CpuShortage {
   CpuShortage(const CpuShortage&) = delete;
   CpuShortage& operator=(const CpuShortage&) = delete;
 
-  // Returns whether the thread often waits. Measures at most once per kInterval, and otherwise
-  // returns the last result.
+  // Returns whether the thread often waits for a CPU core. Measures at most once per kInterval, and
+  // otherwise returns the previous result.
   [[nodiscard]] bool measure(Clock::time_point now) {
     if (last_sample_ && now - last_sample_->at < kInterval) return has_shortage_;
     const std::optional<Times> times = read();

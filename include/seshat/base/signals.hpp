@@ -14,8 +14,9 @@
 
 namespace seshat {
 
-// Lets `signal` end this process even if it is process 1 of a container, which gets only signals that
-// it handles. A node replaces the handler as soon as it can stop in an orderly way.
+// Installs a handler that exits on `signal` if this process is PID 1, as in a container. The kernel
+// ignores signals for PID 1 that have no handler. A node replaces the handler as soon as it can
+// shut down gracefully.
 inline void end_process_1_on(int signal) {
   struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
@@ -24,8 +25,9 @@ inline void end_process_1_on(int signal) {
   sigaction(signal, &action, nullptr);
 }
 
-// Unblocks the signals that end a process. Containers start with them blocked, because no handler
-// exists in the 15 ms that loading the libraries takes. The parameters are those of .preinit_array.
+// Unblocks SIGTERM, SIGINT and SIGQUIT, and makes them end the process. Our container image blocks
+// SIGTERM and SIGINT at startup, so that they are not lost in the 15 ms before a handler exists.
+// The unused parameters let this function be listed in .preinit_array.
 inline void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environment*/) {
   sigset_t signals{};
   sigemptyset(&signals);
@@ -36,8 +38,9 @@ inline void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environ
   pthread_sigmask(SIG_UNBLOCK, &signals, nullptr);
 }
 
-// Sets up the signals of a program. Call it first in main(). The program then keeps running if the reader
-// of its output ends, or if a terminal refuses output from the background.
+// Sets up signal handling; call it first in main(). It ignores SIGPIPE and SIGTTOU, so that the
+// program survives a closed output pipe and keeps running when it writes to a terminal from the
+// background.
 inline void prepare_signals() {
   handle_early_signals(0, nullptr, nullptr);
   end_process_1_on(SIGHUP);

@@ -34,7 +34,8 @@
 
 namespace seshat::systemd {
 
-// Send timeout for a notification. It is below an election timeout, because the event loop waits.
+// Timeout for sending a notification to systemd. Sending blocks the event loop, so this must be
+// shorter than Raft's election timeout.
 inline constexpr int kMaxWaitMs = 200;
 
 // Sends `state` to the socket that NOTIFY_SOCKET names: a path, or an abstract name with '@' in
@@ -67,7 +68,8 @@ inline bool notify(std::string_view state) {
 // Tells systemd that the service is ready. Call it after startup and after each reload.
 inline void notify_ready() { (void)notify("READY=1"); }
 
-// Tells systemd that a reload has begun. The timestamp lets it tell this reload from earlier ones.
+// Tells systemd that a reload has begun. systemd uses the timestamp to distinguish this reload from
+// earlier ones.
 inline void notify_reloading() {
 #if __has_include(<sys/un.h>)
   timespec now{};

@@ -43,8 +43,8 @@ inline void name_this_thread([[maybe_unused]] const char* name) {
 // as a normal thread; on a free core, they run at full speed.
 inline constexpr int kLowPriorityNice = 5;
 
-// Lowers the priority of the calling thread for good: raising it again needs privileges. Does
-// nothing on systems other than Linux, where only whole processes have a nice value.
+// Lowers the priority of the calling thread permanently; raising it again needs privileges. Works
+// only on Linux, because other systems have no per-thread nice value.
 inline void lower_thread_priority() {
 #if defined(__linux__)
   const auto self = static_cast<id_t>(syscall(SYS_gettid));

@@ -50,7 +50,8 @@ class UnauthenticatedConnections {
     host_of_.erase(found);
   }
 
-  // Returns the oldest connection of the host that has the most, or nullopt if there are none.
+  // Returns the connection to evict: the oldest one from the host with the most unauthenticated
+  // connections. Returns nullopt if there are no connections.
   [[nodiscard]] std::optional<Id> next_to_close() const {
     return ranks_.empty() ? std::nullopt : std::optional(ranks_.begin()->second);
   }
@@ -59,7 +60,8 @@ class UnauthenticatedConnections {
 
  private:
   using Hosts = std::map<std::string, std::set<Id>>;
-  // A host's sort key: its negated connection count, then its oldest connection.
+  // A host's position in the eviction order: (negated connection count, id of its oldest
+  // connection).
   using Rank = std::pair<std::ptrdiff_t, Id>;
 
   [[nodiscard]] static Rank rank_of(const std::set<Id>& ids) {

@@ -22,6 +22,7 @@ namespace seshat {
 
 #if defined(__GLIBC__)
 
+// An auto-reset event: one thread sleeps on it, and any other thread can wake that thread.
 class Wakeup {
  public:
   Wakeup() { ::sem_init(&semaphore_, 0, 0); }
@@ -44,7 +45,7 @@ class Wakeup {
 
  private:
   sem_t semaphore_{};
-  std::atomic<bool> is_woken_{false};
+  std::atomic<bool> is_woken_{false};  // wake() was called, and no wait has consumed that call yet
 };
 
 #else

@@ -135,7 +135,7 @@ class PeriodicThread {
       while (!stopped_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
     });
   }
-  // Stops the thread. This interrupts its sleep, but waits for work that is running.
+  // Stops the thread. A sleeping thread ends at once; if `work` is running, stop() waits for it.
   void stop() {
     {
       const std::lock_guard lock(mutex_);
