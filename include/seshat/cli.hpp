@@ -53,9 +53,9 @@
 
 namespace seshat::cli {
 
-// Runs the subcommand that `arguments` (without the program name) begin with, and returns the exit
-// code. Returns nullopt if there is no subcommand, or if it is `join`. Then `arguments` are the
-// flags of a node to start.
+// Runs the subcommand named by the first of `arguments`, which exclude the program name, and
+// returns the exit code. Returns nullopt for `join` or if there is no subcommand: the caller must
+// then start a node, with `arguments` as its flags.
 [[nodiscard]] std::optional<int> run(Arguments& arguments, const Environment& environment,
                                      std::ostream& out, std::ostream& err);
 
@@ -67,7 +67,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Parses HOST:PORT. Also accepts an IPv6 address without brackets, as in a MOVED reply: ::1:6379.
+// Parses HOST:PORT. An IPv6 host may lack brackets, as it does in a MOVED reply ("::1:6379").
 inline std::optional<HostPort> address_of(const std::string& text) {
   std::optional<HostPort> address = split_address(text);
   const std::size_t colon = text.rfind(':');
@@ -75,8 +75,8 @@ inline std::optional<HostPort> address_of(const std::string& text) {
   return split_address("[" + text.substr(0, colon) + "]" + text.substr(colon));
 }
 
-// Returns whether `flag` is an address flag of redis-cli or of the node, which users may try
-// instead of --addr.
+// Returns whether `flag` is one that users may mistake for --addr, because it sets the address in
+// redis-cli or in the Seshat server.
 inline bool is_address_flag(std::string_view flag) {
   return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }
@@ -185,6 +185,8 @@ class Parser {
     }
   }
 
+  // Sets the option for a flag that takes no value. Returns false if the subcommand has no such
+  // flag.
   [[nodiscard]] bool read_switch(std::string_view name) {
     bool* flag = nullptr;
     if (name == "--json" && !options_.subcommand->is_live_view) flag = &options_.json;
@@ -339,9 +341,10 @@ class Parser {
   // Fills in the connection options that no flag has set, from the --config file or else from the
   // environment.
   //
-  // There is no flag for passwords, because other users can see flags. The password in a
-  // configuration is that of the default user. TLS is also used if the configuration closes the
-  // plain port. The name in the certificate is checked only if the node is on another machine.
+  // There is no flag for passwords, because other users of the machine can see flags. A password in
+  // the configuration applies only to the default user. TLS is used on request, or if
+  // client.tls_only is set. The certificate's host name is not checked if the address comes from
+  // the --config file or is a loopback address.
   void resolve_connection_options() {
     const bool has_file = !config_file_.empty();
     const CommandLine line = parse_command_line(
@@ -401,9 +404,9 @@ class Parser {
   const Environment& environment_;
   Options options_;
   std::string problem_;  // the first error; empty: none
-  std::string addr_;
+  std::string addr_;  // value of --addr or --into
   std::string archive_dir_;
-  std::string until_;
+  std::string until_;  // value of --until
   bool has_id_ = false;
   std::string user_;  // value of --user
   std::string config_file_;
@@ -489,7 +492,7 @@ inline std::string group_cell(const resp::Value& row) {
     const auto size_bytes = detail::number(row, "log-bytes");
     cells.push_back(size_bytes ? size_text(*size_bytes) : "");
     const std::string snapshot = cell(row, "snapshot");
-    cells.push_back(snapshot == "0" ? "" : snapshot);  // 0 means no snapshot
+    cells.push_back(snapshot == "0" ? "" : snapshot);  // snapshot index 0: no snapshot
     cells.push_back(cell(row, "state"));
     table.add(std::move(cells));
   }
@@ -569,6 +572,7 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
 
 }  // namespace detail
 
+// Sends the subcommand's request to a node, prints the reply, and returns the exit code.
 [[nodiscard]] inline int execute(const Options& options, std::ostream& out, std::ostream& err) {
   if (options.subcommand->takes_command) return detail::trace(options, out, err);
   std::unique_ptr<Client> client;
@@ -636,7 +640,7 @@ inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, 
   return std::nullopt;
 }
 
-// Prints one of the files that `make install` generates.
+// Runs `seshat generate FILE`, which prints a manual page or a shell completion script.
 inline int print_generated(const Arguments& arguments, std::ostream& out, std::ostream& err) {
   const auto text = arguments.size() == 2 ? generate(arguments[1]) : std::nullopt;
   if (text) {

@@ -27,6 +27,8 @@ struct ArchiveReport {
 
 namespace detail {
 
+// Reads the archived WAL of one database cluster, and adds its time ranges, gaps and damaged files
+// to `report`. `history` is the directory of that WAL.
 inline void check_history(const std::string& history, postgres::ArchivedWal& wal,
                           ArchiveReport& report) {
   for (auto first = wal.find_after(0); first;) {

@@ -52,7 +52,8 @@ struct BackupSummary {
   std::uint64_t size_bytes = 0;
   std::uint64_t sql_size_bytes = 0;  // 0: there is no SQL database
   std::uint64_t user_count = 0;
-  std::uint64_t sql_until_us = 0;  // Unix time up to which archived WAL was replayed; 0: none
+  // Unix time up to which the restore replayed PostgreSQL's archived WAL; 0: no replay.
+  std::uint64_t sql_until_us = 0;
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -60,8 +61,8 @@ struct BackupSummary {
 // Reads the records of a backup from a running node, with SESHAT.BACKUP READ.
 class NodeRecords final : public backup::Source {
  public:
-  // Continues the backup that `client` has just started. `begin_reply` is the reply to its SESHAT.BACKUP
-  // BEGIN.
+  // Creates a reader for the backup that `client` has just started. `begin_reply` is the node's
+  // reply to SESHAT.BACKUP BEGIN.
   NodeRecords(std::shared_ptr<Client> client, const resp::Value& begin_reply,
               const Options& options)
       : client_(std::move(client)), options_(options) {
@@ -151,7 +152,7 @@ class CountingSink final : public backup::Sink {
   if (!as_json) {
     std::string text = summary.file + ": " + contents_text(summary) + ", " +
                        size_text(summary.size_bytes) + ", taken at " + time_text(info.taken_at_ms);
-    if (info.index != 0) {  // a Redis dump has no log index
+    if (info.index != 0) {  // a Redis RDB file has no Raft log index
       text += " after log entry " + std::to_string(info.index) + " of term " +
               std::to_string(info.term);
     }
@@ -173,10 +174,11 @@ class CountingSink final : public backup::Sink {
 
 namespace detail {
 
+// Returns a failed outcome with the exit code kRefused and the error message `problem`.
 inline Answer refusal(std::string problem) { return {kRefused, std::move(problem), {}}; }
 
-// Copies the SQL database and restarts the backup of the keys, so that both are consistent with
-// each other. Returns the reply to the new SESHAT.BACKUP BEGIN, which `client` has sent.
+// Copies the SQL database, and restarts the backup of the keys so that it is consistent with the
+// SQL copy. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
 inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
                              std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
@@ -187,6 +189,7 @@ inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
   return finished ? begin_reply : refusal(finished.error().text);
 }
 
+// Sends SESHAT.BACKUP with the subcommand `step`, and retries after temporary errors.
 inline Result<void> send_backup_step(const Options& options, Client& client, const char* step) {
   const Deadline deadline = deadline_in_ms(options.timeout_ms);
   for (;; std::this_thread::sleep_for(kMinRetryDelay)) {
@@ -211,9 +214,9 @@ inline Result<void> copy_records(NodeRecords& records, backup::Sink& writer, std
   return {};
 }
 
-// Writes one backup to `location` (a path, a URL or "-") and fills in `summary`. The file is created
-// first, so that a wrong name is noticed at once. Scheduled backups share one temporary file name,
-// so that killed runs leave at most one partial file.
+// Writes one backup to `location` (a path, a URL, or "-" for stdout) and fills in `summary`. The
+// file is created first, so that a wrong name is noticed at once. Scheduled backups share one
+// temporary file name, so that killed runs leave at most one partial file.
 inline Answer make_backup(const Options& options, const std::string& location, std::ostream& err,
                           BackupSummary& summary) {
   summary = {location, {}};
@@ -263,6 +266,7 @@ inline Answer make_backup(const Options& options, const std::string& location, s
   return {kDone};
 }
 
+// Prints the summary of a backup or restore, or its error, and returns the exit code.
 inline int report(const Options& options, const Answer& answer, const BackupSummary& summary,
                   std::ostream& out, std::ostream& err) {
   const bool out_has_backup =

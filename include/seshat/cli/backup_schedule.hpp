@@ -26,8 +26,8 @@ namespace detail {
 
 using WallClock = std::chrono::system_clock;
 
-// Returns the file name of a scheduled backup that begins at `at`. These names sort by time. Names
-// written by Seshat 1.0 have no `series` suffix.
+// Returns the file name of a scheduled backup that begins at the time `at`. The names sort by time.
+// `series` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
 inline std::string backup_name(WallClock::time_point at, const std::string& series = {}) {
   const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
   std::string time = time_text(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
@@ -103,8 +103,8 @@ inline Result<std::string> choose_backup(const std::string& location,
   return Error{text};
 }
 
-// Deletes the archived WAL segments that precede the backup file `oldest`. Only the WAL history
-// that the backup belongs to is affected.
+// Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest`. WAL
+// that other clusters wrote to the same archive is kept.
 inline Result<void> prune_archive(const std::string& archive, const std::string& oldest) {
   Result<backup::InputFile> file = backup::InputFile::open(oldest);
   if (!file) return file.error();
@@ -181,8 +181,9 @@ class BackupSchedule {
     return rotated ? kDone : fail(rotated.error().text);
   }
 
-  // Learns the cluster's nodes and id from the current node, and sets `series_`. If the ACL user
-  // may not run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
+  // Asks the node at `options_.address` for the cluster's nodes and id, and derives the file name
+  // suffix `series_` from the id. If the ACL user may not run INFO, the id is taken from the reply
+  // to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::Answer discover_cluster() {
     std::unique_ptr<Client> client;
     detail::Answer answer = detail::connect(options_, client);
@@ -224,6 +225,7 @@ class BackupSchedule {
     return detail::report(options_, answer, summary, out_, err_);
   }
 
+  // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
   [[nodiscard]] bool is_in_series(const std::string& name) const {
     return detail::series_of(folder_, name) == series_;
   }
@@ -256,17 +258,18 @@ class BackupSchedule {
     return pruned;
   }
 
-  Options options_;  // its `address` is the node that is being tried
+  Options options_;  // `options_.address` is the node that is currently being tried
   std::ostream& out_;
   std::ostream& err_;
   const std::string folder_ = options_.argument;
   const std::chrono::seconds interval_{options_.every_secs};
   std::vector<HostPort> nodes_;
-  std::string series_;
+  std::string series_;  // file name suffix that identifies this cluster's backups
+  // The names of all files in the backup folder, as listed before the last backup.
   std::vector<std::string>
-      folder_files_;  // all files in the folder, as listed before the last backup
+      folder_files_;
   std::vector<std::string> series_backups_;  // file names of this cluster's backups
-  std::string wal_pruned_up_to_;
+  std::string wal_pruned_up_to_;  // name of the backup before which archived WAL was last deleted
 };
 
 }  // namespace seshat::cli

@@ -121,13 +121,13 @@ inline std::string percent_decoded(std::string_view text) {
 }
 
 struct Login {
-  std::string password = {};  // empty: none
+  std::string password = {};  // empty: no password
   std::string user = "default";
   // The hint that is appended to the error if the password is missing or wrong.
   std::string_view advice =
       "set SESHAT_CLIENT_REQUIREPASS in the environment, or use --config with a file that contains "
       "client.requirepass; --user NAME logs in as another user than default";
-  std::string name = {};  // connection name shown by CLIENT LIST; empty: none
+  std::string name = {};  // connection name shown by CLIENT LIST; empty: unnamed
 };
 
 namespace detail {
@@ -228,8 +228,8 @@ class Client {
  private:
   using Tcp = asio::ip::tcp;
 
-  // Starts an operation with `start(handler)` and waits until it ends. At the deadline, closes the
-  // socket to end it.
+  // Starts an asynchronous socket operation by calling `start(handler)`, and waits for its result.
+  // At the deadline, closes the socket to cancel the operation.
   template <class Start>
   [[nodiscard]] asio::error_code run_with_deadline(Deadline deadline, Start start) {
     std::optional<asio::error_code> result;
@@ -273,7 +273,7 @@ class Client {
 
   [[nodiscard]] Result<void> do_handshake(Deadline deadline) {
     std::size_t end = 0;
-    (void)tls_->open({}, input_, end);  // begins the handshake
+    (void)tls_->open({}, input_, end);  // empty input makes TLS start the handshake
     while (!tls_->is_established()) {
       if (Result<void> sent = send(tls_->output(), deadline); !sent) return sent;
       if (Result<void> read = read_more(deadline); !read) {
@@ -291,7 +291,7 @@ class Client {
     return {};
   }
 
-  // Appends received data to input_.
+  // Waits for more bytes from the socket, decrypts them if TLS is on, and appends them to `input_`.
   [[nodiscard]] Result<void> read_more(Deadline deadline) {
     input_.erase(0, std::exchange(parsed_, 0));
     std::array<char, 65'536> bytes;
@@ -330,43 +330,47 @@ class Client {
 // The parsed arguments and flags of a subcommand.
 struct Options {
   const Subcommand* subcommand = nullptr;
-  std::string argument;
-  std::vector<std::string> command;  // the command of `seshat trace`, or the action of `seshat sql`
+  std::string argument;  // the positional argument, such as a node id or a file name
+  // The words of the Redis command for `seshat trace`, or of the action for `seshat sql`.
+  std::vector<std::string> command;
   HostPort address = {"127.0.0.1", 6379};
   std::string user = "default";
-  std::string password;  // empty: none
-  // The files for a connection with TLS; nullopt: no TLS.
+  std::string password;  // empty: no password
+  // The certificate, key and CA files for connecting with TLS; nullopt: no TLS.
   std::optional<tls::Files> tls = std::nullopt;
+  // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
   bool verifies_host_name =
-      false;  // check that certificates of other machines contain the host name
+      false;
   bool force = false;
-  bool all = false;
+  bool all = false;  // --all: `seshat status` shows every Raft group
   bool json = false;
   bool help = false;
-  std::uint64_t shard = 0;  // --shard of `transfer-leader`; 0: not given
+  std::uint64_t shard = 0;  // the shard whose leader `seshat transfer-leader` changes; 0: not given
   // Flags of `seshat reshard` and `seshat move`.
-  bool cancels = false;
-  bool keeps_database_0 = false;
-  std::string slots;
-  std::string database;
-  std::string to;
+  bool cancels = false;  // --cancel: stop the move that is in progress
+  bool keeps_database_0 = false;  // --keep-database-0: do not split database 0 among shards
+  std::string slots;  // --slots: the slot range to move
+  std::string database;  // --database: the number of the database to move
+  std::string to;  // --to: the number of the destination shard, or "new"
   // Flags of `seshat backup`, `seshat restore` and `seshat import`.
-  bool verify = false;  // `backup verify` or `import --verify`
-  bool skips_unsupported = false;
-  bool follows = false;
-  bool finishes = false;
+  bool verify = false;  // set by `seshat backup verify` and `seshat import --verify`
+  bool skips_unsupported = false;  // skip keys and writes that Seshat does not support
+  bool follows = false;  // --follow: keep applying the source's writes after the copy
+  bool finishes = false;  // --finish: end an import that was started with --follow
   std::uint64_t every_secs = 0;  // interval between backups; 0: make only one
   std::uint64_t keep = 0;        // number of backups to keep; 0: all
   std::string data_dir;          // data directory of the new cluster
   std::uint64_t id = 1;          // node id of the new cluster's only node
   std::uint64_t shards = 0;      // number of shards of the new cluster; 0: not given
   bool into_cluster = false;     // --into: write to the running cluster at `address`
-  // The database that gets the keys of source.database. nullopt: keys stay in their databases.
+  // The target database of an import; nullopt: each key keeps its database number.
   std::optional<std::uint16_t> into_database = {};
-  // --into names a database and the source URL does not, so the source must use only database 0.
+  // Whether the import source may have keys only in database 0. This is required if --into names a
+  // database and the source URL does not.
   bool assumes_one_database = false;
-  std::optional<std::uint64_t> until_us;  // --until as Unix time; nullopt: the backup's time
-  Config::Sql sql;                        // SQL settings; `archive_dir` is empty unless needed
+  // --until: the Unix time to which SQL is restored; nullopt: the time of the backup.
+  std::optional<std::uint64_t> until_us;
+  Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
   bool without_sql = false;
   bool once = false;                      // --once: make a backup if one is due, then exit
   std::vector<HostPort> other_addresses;  // fallback nodes for scheduled backups
@@ -381,7 +385,7 @@ struct Options {
 
 namespace detail {
 
-// The outcome of a request or of a step of a subcommand: an exit code, with an error or a reply.
+// The outcome of a request or other operation: an exit code, with an error message or a reply.
 struct Answer {
   ExitCode code = kNotReachable;
   std::string problem = {};  // error message for the user; empty if `code` is kDone
@@ -447,8 +451,8 @@ inline HostPort address_to_dial(HostPort address) {
   return address;
 }
 
-// Returns the TLS files for connecting to a node that has these settings. A node that requires no
-// client certificates may have no CA file; then the node's own certificate is trusted.
+// Returns the TLS files for connecting to a node whose [client] settings are `client`. If the
+// settings name no CA file, the node's own certificate is trusted instead.
 inline tls::Files tls_files(const Config::Client& client) {
   const std::string& authority =
       client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
@@ -473,8 +477,8 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
     if (!ready) return {kBadUsage, ready.error().text};
   }
   Login login{options.password, options.user};
-  // Name the connection as a tool's, so that the admin web page does not list it as a client.
-  // `seshat trace` is the exception, because it runs the user's own command.
+  // Give the connection a name that marks it as an admin tool, so that the admin web page does not
+  // list it as a client. `seshat trace` stays unnamed, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_command) {
     login.name = std::string(kToolPrefix).append(options.subcommand->name);
   }
@@ -554,6 +558,7 @@ inline Answer ask(const Options& options, const std::vector<std::string>& words,
 
 // ---- Replies ------------------------------------------------------------------------------------
 
+// Returns the value of the key `name` in a RESP map, or null if the key is missing.
 inline const resp::Value* field(const resp::Value& map, std::string_view name) {
   for (std::size_t i = 0; i + 1 < map.elements.size(); i += 2) {
     if (map.elements[i].text == name) return &map.elements[i + 1];
@@ -571,6 +576,7 @@ inline std::string cell(const resp::Value& map, std::string_view name) {
   return value->text;
 }
 
+// Returns the field `name` of a RESP map, or nullopt unless it is a non-negative integer.
 inline std::optional<std::uint64_t> number(const resp::Value& map, std::string_view name) {
   const resp::Value* value = field(map, name);
   if (value == nullptr || value->kind != resp::Kind::kInteger || value->integer < 0) {
@@ -589,7 +595,8 @@ inline std::string info_field(Client& client, const char* section, const std::st
   return {};
 }
 
-// Returns the distinct node addresses in a reply of CLUSTER SLOTS. The first one is a leader.
+// Returns the distinct node addresses in a reply of CLUSTER SLOTS, starting with the leader of the
+// first slot range.
 inline std::vector<HostPort> nodes_in(const resp::Value& slots) {
   std::vector<HostPort> members;
   for (const resp::Value& range : slots.elements) {
@@ -603,7 +610,7 @@ inline std::vector<HostPort> nodes_in(const resp::Value& slots) {
   return members;
 }
 
-// Prints the problem, and returns the exit code.
+// Prints the error message in `answer`, and returns the exit code in `answer`.
 inline int fail(const Options& options, const Answer& answer, std::ostream& out,
                 std::ostream& err) {
   if (options.json) {

@@ -135,7 +135,7 @@ namespace seshat::cli {
   using Tcp = asio::ip::tcp;
   PortFacts port{key, addr, {}};
   const std::optional<HostPort> address = split_address(addr);
-  if (!address) return port;  // the check of the settings reports an invalid address
+  if (!address) return port;  // check_settings() reports invalid addresses
   asio::io_context io;
   asio::error_code error;
   Tcp::resolver resolver(io);
@@ -292,7 +292,7 @@ class Doctor {
     }
     if (!kHasHttp || config_.admin.may_change_port()) return;
     Findings http = check(try_port("admin.http_addr", config_.admin.http_addr));
-    // A node starts without metrics if another program uses the default address.
+    // A busy default HTTP port is only a warning, because the node then starts without metrics.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
     for (Finding& finding : http) {
       finding.severity = is_default ? Severity::kWarning : Severity::kProblem;
@@ -380,7 +380,7 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
-    // A node may refuse CLUSTER INFO until the client has asked for the slots (see client.mode).
+    // Send CLUSTER SLOTS first: depending on client.mode, a node refuses CLUSTER INFO before that.
     if (words[0] == "CLUSTER") (void)client.ask({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.ask(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
@@ -403,8 +403,8 @@ class Doctor {
     }
   }
 
-  // Queries a peer's client port for its clock and for its membership record of this node. Failures
-  // are ignored, because a node need not accept clients from other machines.
+  // Asks a peer, on its client port, for its time and for this node's entry in its member list.
+  // Failures are ignored, because a node need not accept clients from other machines.
   void query_client_port(PeerFacts& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::wall_ms()); };
     const std::int64_t began_ms = now_ms();
@@ -431,7 +431,7 @@ class Doctor {
   Findings findings_;
   std::vector<std::string> checked_;
   bool is_running_ = false;
-  bool is_access_denied_ = false;  // this user can't access the data directory
+  bool is_access_denied_ = false;  // the current OS user can't access the data directory
   SelfFacts self_;
   std::map<NodeId, NodeInfo> members_;
   ClockFacts clock_;

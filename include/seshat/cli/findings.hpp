@@ -39,8 +39,8 @@ enum class Severity : std::uint8_t {
 
 struct Finding {
   Severity severity;
-  std::string what;
-  std::string advice = {};  // how to fix it; may be empty
+  std::string what;  // description of the finding, for the user
+  std::string advice = {};  // how to fix the problem; may be empty
 };
 using Findings = std::vector<Finding>;
 
@@ -66,6 +66,7 @@ using Findings = std::vector<Finding>;
 
 // ---- The machine --------------------------------------------------------------------------------
 
+// What `seshat doctor` has measured about the disk of the data directory.
 struct DiskFacts {
   std::string dir;
   std::optional<std::string> error;    // why `dir` can't be written
@@ -130,6 +131,7 @@ struct DiskFacts {
            "limits.max_concurrent_client_connections"}};
 }
 
+// What `seshat doctor` has measured about the local clock and the clocks of the other nodes.
 struct ClockFacts {
   std::optional<bool> is_synchronized;  // whether NTP keeps the clock in sync; nullopt: unknown
   struct Other {
@@ -160,10 +162,11 @@ struct ClockFacts {
   return findings;
 }
 
+// The result of trying to listen on one of the node's configured addresses.
 struct PortFacts {
   std::string_view key;  // name of the setting, such as "node.client_addr"
   std::string addr;
-  std::string error;  // why this node could not listen on `addr`; empty: it could
+  std::string error;  // why listening on `addr` failed; empty on success
 };
 
 [[nodiscard]] inline Findings check(const PortFacts& port) {
@@ -176,8 +179,8 @@ struct PortFacts {
 
 // ---- The data directory -------------------------------------------------------------------------
 
-// Reports whether this program can read data written by version `data_version`, and whether a downgrade
-// to that version remains possible afterwards.
+// Reports whether this program can read data that Seshat release `data_version` wrote, and whether
+// a downgrade to that release remains possible afterwards.
 [[nodiscard]] inline Findings check_downgrade(std::string_view data_version) {
   const std::string now(kVersion);
   const std::string then(data_version);
@@ -224,24 +227,25 @@ struct PortFacts {
 
 // ---- The other nodes ----------------------------------------------------------------------------
 
+// What `seshat doctor` has learned by contacting another node.
 struct PeerFacts {
-  NodeId id;  // 0: unknown
+  NodeId id;  // the peer's node id; 0: unknown
   std::string addr;
   std::string error;  // why the peer did not answer; empty: it answered
   bool is_other_cluster = false;
-  // The peer's membership record of the local node.
+  // The local node's entry in the peer's member list.
   struct Self {
-    std::string state;        // "active", "removed", ...; empty: not a member
-    std::string incarnation;  // 16 hex digits
+    std::string state;  // membership state, such as "active"; empty: not a member
+    std::string incarnation;  // random id of the node's data directory, as 16 hex digits
   };
-  std::optional<Self> self = {};
+  std::optional<Self> self = {};  // the local node as the peer lists it; nullopt: unknown
 };
 
 // What this node knows about itself.
 struct SelfFacts {
   NodeId id;
-  std::string cluster_id;         // empty: in no cluster yet
-  std::uint64_t incarnation = 0;  // 0: unknown
+  std::string cluster_id;  // empty: the node belongs to no cluster yet
+  std::uint64_t incarnation = 0;  // random id of the node's data directory; 0: unknown
   bool joins = false;             // whether the node is about to join a cluster
 };
 
@@ -252,6 +256,8 @@ inline std::string name_of(const PeerFacts& peer) {
          peer.addr;
 }
 
+// Returns a finding if the peer does not list the local node as a current member, or lists it with
+// a different data directory.
 inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts& self) {
   if (!peer.self || self.joins) return std::nullopt;
   const std::string says = name_of(peer) + " says that ";

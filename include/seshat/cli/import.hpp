@@ -52,9 +52,9 @@ namespace seshat::cli {
 
 namespace detail {
 
-// A checkpoint file from which an interrupted import can resume. Its single line holds the ids of
-// source and target, the scan cursor, and the number of keys copied. It is first written before any
-// key is copied, so that an import that is interrupted early can resume, too.
+// A checkpoint file from which an interrupted import can resume. It has one line: source id, target
+// id, SCAN cursor, and number of keys copied. The file is created before any key is copied, so that
+// an import that is interrupted early can resume, too.
 class ImportCheckpoint {
  public:
   explicit ImportCheckpoint(const Options& options)
@@ -131,7 +131,7 @@ inline Result<void> copy_pages(RunningServerKeys& keys, RunningCluster& cluster,
     if (!is_due || !keys.is_at_end_of_page()) continue;
     if (Result<void> written = cluster.finish(); !written) return written;
     stored_count = position.key_count;
-    if (keys.position().empty()) continue;  // there is no cursor between two databases
+    if (keys.position().empty()) continue;  // no SCAN cursor to save at a database's end
     position.cursor = keys.position();
     if (Result<void> stored = position.store(); !stored) return stored;
   }

@@ -32,9 +32,10 @@ namespace seshat::cli {
 struct NewClusterOptions {
   std::uint64_t id = 1;  // node id of the cluster's only node
   std::uint64_t shards = 1;
-  bool keeps_database_0 = false;
-  bool has_high_databases = false;  // whether a single shard has keys above database 15
-  bool has_sql = false;             // whether an SQL database was restored, too
+  bool keeps_database_0 = false;  // keep database 0 in one shard instead of splitting it
+  // Whether databases above 15 are needed, even if there is only one shard.
+  bool has_high_databases = false;
+  bool has_sql = false;  // whether the restore includes an SQL database
 };
 
 namespace detail {
@@ -44,7 +45,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
-                         "--node.client_addr=localhost:1",  // placeholder; cleared below
+                         // Dummy address that only passes validation.
+                         "--node.client_addr=localhost:1",
                          "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
   const auto set = [&](const char* key, std::uint64_t value) {
@@ -55,7 +57,7 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
       std::max<std::uint64_t>(options.shards, options.has_high_databases ? 2 : 1));
   set("limits.max_steps_per_write", 100'000'000'000);
   set("limits.min_free_disk_mb", 64);
-  set("limits.request_timeout_secs", 3600);  // a slow disk is no reason to fail
+  set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
   set("storage.memory_mb", std::min(default_memory_mb(), kMemoryMb));
   Settings settings = load_settings(arguments, {});
   // Raise the limits to the highest values that any cluster can have. This is done after
@@ -107,14 +109,14 @@ class NewCluster final : public backup::Sink {
   NewCluster(const NewCluster&) = delete;
   NewCluster& operator=(const NewCluster&) = delete;
 
-  // Returns the staging directory, which holds the node's data and `sql` until finish().
+  // Returns the directory that holds the restored keys and SQL database until finish() moves them.
   [[nodiscard]] std::filesystem::path staging_dir() const { return data_dir_ / "restoring"; }
   [[nodiscard]] Result<void> add(const backup::Record& record) override;
   [[nodiscard]] Result<void> finish() override;
 
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
-  static constexpr std::size_t kMaxBatches = 4;  // limit on batches in flight
+  static constexpr std::size_t kMaxBatches = 4;
   static constexpr std::chrono::seconds kStartTimeout{30};
 
   explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
@@ -172,8 +174,8 @@ class NewCluster final : public backup::Sink {
     thread_.join();
     server_.reset();
   }
-  // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last:
-  // a node refuses a data directory without it, and so never starts on an incomplete one.
+  // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last.
+  // Until then a node refuses to start in `data_dir_`, so it never runs on incomplete data.
   [[nodiscard]] Result<void> move_into_place() {
     if (Result<void> given = backup::chown_to_directory_owner(data_dir_); !given) return given;
     std::error_code error;
@@ -217,8 +219,9 @@ inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string&
   return cluster;
 }
 
-// Starts the node, and reshards if the backup needs a layout that only a reshard can create, such
-// as all databases in one shard. That is quick, because the shards are still empty.
+// Starts the in-process node and waits until it is ready. Then reshards if the backup needs a shard
+// map that no setting can create, such as databases above 15 in a single shard. Resharding is
+// quick, because the shards are still empty.
 inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
   Result<void> done = start(options);
   if (done)
@@ -282,8 +285,9 @@ inline Result<void> NewCluster::poll_until_reply(const Words& words, std::string
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Adds a record to the current batch, and sends the batch when it is full. Batches may run
-// concurrently, so a record that continues a key from an earlier batch waits for that batch.
+// Adds a record to the current batch, and sends the batch when it is full. A large collection spans
+// several records, and batches may run concurrently. So if the record's collection began in an
+// earlier batch, this first waits for the batches in flight.
 inline Result<void> NewCluster::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.line.config.cluster.shards;
   if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kDatabases;

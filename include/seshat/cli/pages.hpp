@@ -35,16 +35,16 @@ inline constexpr std::string_view kGenerate = "generate";
 // The kind of value that a flag takes, for shell completion.
 enum class FlagValue : std::uint8_t {
   kNone,  // the flag takes no value
-  kWords,
+  kWords,  // one of a fixed list of words
   kFile,
   kOther,  // a value that the shell can't complete
 };
 
 struct Flag {
   std::string name;  // for example "--id"
-  std::string comment;
+  std::string comment;  // one-line help text
   FlagValue value = FlagValue::kNone;
-  std::string words = {};  // the possible values for kWords, separated by spaces
+  std::string words = {};  // the values that the shell offers for completion, separated by spaces
 };
 
 // ---- Manual pages -------------------------------------------------------------------------------
@@ -284,7 +284,7 @@ inline std::string fish_flag(const Flag& flag, std::string_view condition) {
   return out + " -d " + quoted(flag.comment, "\\'") + "\n";
 }
 
-// Returns a zsh array for _describe, with one 'name:comment' on each line.
+// Formats `flags` as an array for zsh's _describe function, with one 'name:help text' per line.
 inline std::string zsh_array(const std::vector<Flag>& flags) {
   std::string out = "(\n";
   for (const Flag& flag : flags) {
@@ -381,7 +381,7 @@ inline std::string fish_completion() {
 
 struct GeneratedFile {
   std::string_view name;
-  std::string (*text)();
+  std::string (*text)();  // returns the contents of the file
 };
 
 inline constexpr auto kGeneratedFiles = std::to_array<GeneratedFile>({

@@ -53,8 +53,8 @@ inline bool has_sql(const StoppedNode& node) {
   return std::ranges::count(node.groups, GroupKind::kSql, &StoppedNode::Group::kind) != 0;
 }
 
-// Returns one line with the last log position for each shard and for the SQL group. Returns nothing
-// for a cluster with one shard and no SQL.
+// Returns one line of text per shard and one for the SQL group, each with the group's last Raft log
+// position. Returns an empty string for a cluster with one shard and no SQL.
 inline std::string group_lines(const StoppedNode& node) {
   const bool has_shards =
       std::ranges::count(node.groups, GroupKind::kData, &StoppedNode::Group::kind) > 1;

@@ -71,6 +71,8 @@ inline std::vector<Options> members_of(const Options& options, Client& client) {
   return members;
 }
 
+// Returns the warning that sharding disallows some commands, with counts of how often the members
+// have run such commands.
 inline std::string sharding_warning(const std::vector<Options>& members, bool divides_database_0) {
   std::uint64_t cross_slot_count = 0;
   std::uint64_t cross_database_count = 0;
@@ -106,8 +108,9 @@ inline std::string sharding_warning(const std::vector<Options>& members, bool di
   return text;
 }
 
-// Polls the members until the plan with id `plan` has ended, and returns the last reply of
-// SESHAT.MOVES. Prints the progress at each new copy step, and every five seconds.
+// Polls the members until the resharding plan with the id `plan` has ended, and returns the last
+// reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
+// copy another set of keys.
 inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan,
                          std::uint64_t timeout_ms, std::ostream& err) {
   Deadline deadline = deadline_in_ms(timeout_ms);
@@ -133,7 +136,7 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
     if (!is_new && SteadyClock::now() < next_line) continue;
     next_line = deadline_in_ms(5'000);
     err << progress_text(status.reply) << "\n" << std::flush;
-    // After a problem, poll the next member, because this one may be partitioned from the rest.
+    // If this member reports a problem, poll the next one: this member may be partitioned away.
     if (!cell(status.reply, "problem").empty()) ++member_index;
   }
 }
@@ -148,6 +151,7 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
          "\n";
 }
 
+// Runs `seshat reshard` or `seshat move`, and returns the exit code.
 [[nodiscard]] inline int move_keys(const Options& options, std::ostream& out, std::ostream& err) {
   std::unique_ptr<Client> client;
   detail::Answer answer = detail::ask(options, detail::move_request(options), client, err);

@@ -186,8 +186,8 @@ inline Answer restore_from(const std::string& location, const Options& options, 
   return filled ? Answer{kDone} : refusal(file->name() + ": " + filled.error().text + result);
 }
 
-// Chooses a backup and restores it. A file name tells only when the backup began, so if the chosen
-// one turns out to be newer than --until, the previous one is tried.
+// Chooses a backup and restores it. A file name shows only when its backup began, so the chosen
+// backup may turn out to be newer than --until. In that case the next older backup is tried.
 inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.until_us;;) {
     const Result<std::string> location = choose_backup(options.argument, begun_by_us);

@@ -58,8 +58,9 @@ using Words = std::vector<std::string_view>;
 // whether more elements may remain.
 inline bool commands_for_elements(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
-  // Each element may touch a different page of a large collection, so batches are limited to stay
-  // far below limits.max_steps_per_write. Lists need no limit, because they only grow at the end.
+  // Limit the batch so that its work stays far below the setting limits.max_steps_per_write: each
+  // element may touch a different storage page of a large collection. Lists need no limit, because
+  // they only grow at the end.
   constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kCommands = {"", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
                                     "", "HSET"};  // indexed by backup::Type
@@ -83,8 +84,8 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
   return count == kMaxElementsPerBatch;
 }
 
-// Calls add() for each command that writes a record. If the key has already expired, PEXPIREAT
-// deletes it again at the end of each transaction.
+// Calls `add` with each Redis command that is needed to restore `record`. A collection is written
+// in transactions that each set its expiry time, if any, so an expired key never becomes visible.
 inline void commands_for(const backup::Record& record,
                          const std::function<void(const Words&)>& add) {
   if (record.type == backup::Type::kUser) {
@@ -114,8 +115,9 @@ inline void commands_for(const backup::Record& record,
   }
 }
 
-// Requests that write records into their databases. They expect a connection on which database 0 is
-// selected, and leave it in this state. So they can be sent again on any connection.
+// A batch of RESP requests that write backup records into their databases. The batch expects
+// database 0 to be selected, and selects it again at the end, so it can be resent on any
+// connection.
 class WriteRequests {
  public:
   void add(const backup::Record& record) {
@@ -180,6 +182,7 @@ inline std::vector<DatabaseSize> databases_in(const std::string& info) {
 
 }  // namespace detail
 
+// A client that writes backup records to the leader of a running cluster, with retries.
 class RunningCluster final : public backup::Sink {
  public:
   // Creates a client for the cluster of the node at `options.address`. The login and TLS options
@@ -208,7 +211,7 @@ class RunningCluster final : public backup::Sink {
   }
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
-    if (record.type == backup::Type::kUser) return {};  // the cluster keeps its own ACL users
+    if (record.type == backup::Type::kUser) return {};  // ACL users are not restored here
     backup::Record placed = record;
     if (options_.into_database) placed.database = *options_.into_database;
     requests_.add(placed);
@@ -281,8 +284,9 @@ class RunningCluster final : public backup::Sink {
 
   // ---- The leader
 
-  // Connects to the leader, which is the first node in any known node's reply to CLUSTER SLOTS.
-  // With many shards, it also tells that leader to forward requests for the other shards.
+  // Connects to the leader, which CLUSTER SLOTS lists first. If the cluster has several shards,
+  // also sends SESHAT.FORWARD, so that this node forwards requests for shards that it does not
+  // lead.
   [[nodiscard]] detail::Answer find_leader() {
     if (nodes_.empty()) nodes_ = {options_.address};
     detail::Answer answer;
@@ -351,8 +355,8 @@ class RunningCluster final : public backup::Sink {
             "the cluster is not empty: it has " + std::to_string(key_count) + " keys. " + advice};
   }
 
-  // Checks that the cluster has the database `highest`. If a SELECT failed inside a batch, the keys
-  // after it would overwrite those of another database.
+  // Checks that the database number `highest` exists in the cluster. Otherwise a SELECT would fail
+  // inside a batch, and the keys after it would be written to the wrong database.
   [[nodiscard]] detail::Answer check_database(std::uint32_t highest) {
     if (highest == 0) return {kDone};
     for (const std::uint32_t database : {highest, 0U}) {
@@ -368,7 +372,7 @@ class RunningCluster final : public backup::Sink {
   }
 
   // Checks that the cluster's `setting` is at least `needed_bytes`. The check passes if the server
-  // does not report the setting, as a server other than Seshat may not.
+  // does not report the setting, for example because it is not Seshat.
   [[nodiscard]] detail::Answer check_limit(const char* setting, std::size_t needed_bytes) {
     detail::Answer answer = ask({"CONFIG", "GET", setting});
     if (answer.code == kNotReachable) return answer;
@@ -401,7 +405,8 @@ class RunningCluster final : public backup::Sink {
     return {kDone};
   }
 
-  // Converts an error reply to an Answer: kInProgress if the error is temporary, else kRefused.
+  // Converts an error reply to an exit code and a message. The code is kInProgress if a retry may
+  // succeed, and kRefused otherwise.
   [[nodiscard]] detail::Answer classify_error(const resp::Value& error) const {
     const std::string address = join_address(options_.address.host, options_.address.port);
     constexpr std::array<std::string_view, 5> kRetryablePrefixes = {
@@ -415,7 +420,7 @@ class RunningCluster final : public backup::Sink {
             "the node at " + address + " answered: " + detail::text_for_users(error.text, address)};
   }
 
-  Options options_;  // its `address` is the leader, once that is found
+  Options options_;  // `options_.address` is the leader's address, once the leader is found
   std::ostream& err_;
   std::vector<HostPort> nodes_;     // addresses of the known nodes
   std::unique_ptr<Client> client_;  // null: not connected to the leader

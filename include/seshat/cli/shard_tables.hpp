@@ -22,7 +22,8 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Formats the list field `name` with at most `max_numbers` numbers: "1,2,3" or "1,13,25,...,1021".
+// Formats the list of integers in the field `name` of `row`, as in "1,2,3". A list longer than
+// `max_numbers` is abbreviated, as in "1,13,25,...,1021".
 inline std::string list_cell(const resp::Value& row, std::string_view name,
                              std::size_t max_numbers) {
   const resp::Value* list = field(row, name);
@@ -91,8 +92,8 @@ inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "
     std::string address;
     std::string state;
     std::uint64_t shards = 0;
-    std::uint64_t leads = 0;
-    std::uint64_t lag = 0;
+    std::uint64_t leads = 0;  // number of shards that the node leads
+    std::uint64_t lag = 0;  // committed log entries that the node has not applied yet
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, Sums> nodes;

@@ -76,8 +76,8 @@ namespace seshat::cli {
   return "'" + words[0] + "' is no action";
 }
 
-// Runs `seshat sql`, and returns the exit code. A new password comes from PGPASSWORD or is
-// generated. It is never an argument, because other users of the machine could see it.
+// Runs `seshat sql`, and returns the exit code. An SQL user's new password comes from PGPASSWORD or
+// is generated. The password is never a command-line argument, which other users could see.
 [[nodiscard]] inline int administer_sql(const Options& options, const Environment& environment,
                                         std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};

@@ -32,6 +32,9 @@ class SqlBackup {
  public:
   SqlBackup(const Options& options, backup::Writer& writer) : options_(options), writer_(writer) {}
 
+  // Copies PostgreSQL's base backup and the WAL so far. Then pauses the Redis commands that SQL
+  // transactions queue with `at_commit`, so that the caller can begin a consistent backup of the
+  // keys.
   [[nodiscard]] Result<void> copy_and_pause(std::ostream& err) {
     const detail::Answer begun =
         detail::ask(options_, {"SESHAT.SQL", "BACKUP", "BEGIN"}, client_, err);
@@ -43,6 +46,7 @@ class SqlBackup {
     const Result<std::string> paused = ask("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
+  // Resumes the commands that copy_and_pause() has paused, and copies the WAL up to that pause.
   [[nodiscard]] Result<void> resume_and_finish() {
     if (const Result<std::string> resumed = ask("RESUME"); !resumed) return resumed.error();
     return copy();

@@ -22,34 +22,35 @@ namespace seshat::cli {
 enum ExitCode : int {
   kDone = 0,
   kRefused = 1,       // the cluster refused, or was not ready in time; nothing was done
-  kBadUsage = 2,      // nothing was done
-  kNotReachable = 3,  // nothing was done
-  kInProgress = 4,    // not done yet, but it may still happen
-  kOutputLost = 5,    // done, but the output could not be written
+  kBadUsage = 2,  // the arguments are invalid; nothing was done
+  kNotReachable = 3,  // no node could be reached; nothing was done
+  kInProgress = 4,  // the operation has not completed, but may still take effect
+  kOutputLost = 5,  // the operation succeeded, but its output could not be written
 };
 
 struct Subcommand {
   std::string_view name;
   // The RESP command to send. It is empty for local subcommands, which take the flags of a node.
   std::string_view command;
-  std::string_view argument = {};
+  std::string_view argument = {};  // placeholder for the positional argument, such as "ID"
   bool takes_force = false;
   bool takes_all = false;
   bool takes_yes = false;
   bool takes_shard = false;
-  bool takes_until = false;
+  bool takes_until = false;  // accepts --until, --archive and --without-sql
   bool is_backup = false;
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
-  bool is_import = false;      // implies is_restore, because `import` shares its flags
+  // `seshat import`; it also sets `is_restore`, to accept the flags of `seshat restore`.
+  bool is_import = false;
   bool is_live_view = false;   // shows a continuously refreshed screen; has no --json
-  bool is_sql = false;         // `argument` may have arguments of its own
-  bool moves_keys = false;     // set together with is_reshard or is_move
+  bool is_sql = false;  // `seshat sql`, which takes several positional arguments
+  bool moves_keys = false;  // true for `seshat reshard` and `seshat move`
   bool is_reshard = false;
   bool is_move = false;
   bool is_long_running = false;  // the node may take hours to reply
   std::string_view summary;
-  std::string_view details;
+  std::string_view details;  // the long description in --help and the manual page
   // The success message, with %s for the argument. If it is empty, a table is printed instead.
   std::string_view success_message = {};
 };
@@ -58,9 +59,9 @@ struct Subcommand {
 struct SubcommandFlag {
   std::string_view name;
   std::string_view argument;  // placeholder for the value, such as "FILE"; empty: takes no value
-  std::string_view comment;
-  // The field that must be true for a subcommand to accept this flag. If null, every subcommand
-  // that sends a RESP command accepts the flag.
+  std::string_view comment;  // the flag's help text
+  // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
+  // null, every subcommand that sends a RESP command accepts the flag.
   bool Subcommand::* only_if = nullptr;
 };
 

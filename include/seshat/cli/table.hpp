@@ -36,7 +36,7 @@ namespace seshat::cli {
 
 enum class Align : std::uint8_t { kLeft, kRight };
 
-// The value of a field in json_line(). A reply is formatted by append_json().
+// The value of a field in json_line(). A resp::Value is formatted by append_json().
 using JsonValue = std::variant<bool, std::uint64_t, std::string, const resp::Value*>;
 
 // Appends a reply as JSON: maps become objects, errors and other texts become strings. Bytes that
@@ -220,7 +220,7 @@ class Progress {
     if (is_shown_) err_ << "\r\x1b[K" << std::flush;
   }
 
-  // Returns whether it is time to call show(). On a terminal, that is a few times a second.
+  // Returns whether it is time to call show(): every kInterval on a terminal, otherwise never.
   [[nodiscard]] bool is_due() const {
     return is_terminal_ && Clock::now() - shown_at_ >= kInterval;
   }

@@ -48,17 +48,19 @@
 
 namespace seshat::cli {
 
-// Shows pages until the user presses q. If the output is not a terminal, prints one page.
+// Runs `seshat top`: redraws the cluster's statistics until the user presses q. If the output is
+// not a terminal, prints them once. Returns the exit code.
 [[nodiscard]] int top(const Options& options, std::ostream& out, std::ostream& err);
 
 namespace top_detail {
 
 inline constexpr std::uint64_t kIntervalMs = 1000;
 inline constexpr std::uint64_t kReplyTimeoutMs = 1000;
-inline constexpr std::size_t kRows = 5;  // rows in the tables of commands and of keys
+inline constexpr std::size_t kRows = 5;  // row limit of the command table and the key table
 
 // ---- Calls and their durations ------------------------------------------------------------------
 
+// The number of command calls and their latencies.
 struct Calls {
   std::uint64_t count = 0;
   // Latency histogram: the number of calls in each bucket, by the bucket's upper limit.
@@ -161,7 +163,7 @@ class WatchedNode {
   [[nodiscard]] const std::string& problem() const { return problem_; }
 
   struct Sample {
-    std::string info;
+    std::string info;  // the node's reply to INFO
     CallsByCommand calls = {};  // calls since the last sample; `count` is per second
   };
   [[nodiscard]] std::optional<Sample> sample() {
@@ -279,7 +281,7 @@ class LargestKeys {
     if (sizes.size() != requests.size()) return false;
     for (std::size_t i = 0; i < sizes.size(); ++i) {
       if (sizes[i].kind == resp::Kind::kError) return false;
-      if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted
+      if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted after SCAN
       add({requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
     }
     for (Key& key : largest_so_far_) {
@@ -303,8 +305,8 @@ class LargestKeys {
 
   std::uint64_t key_count_ = 0;
   std::string problem_;         // the error of the last batch; empty: none
-  std::vector<Key> last_pass_;  // the largest keys of the last complete pass, if any
-  // State of the current pass over all keys
+  std::vector<Key> last_pass_;  // the largest keys of the last complete scan, if any
+  // State of the scan that is in progress
   std::vector<Key> largest_so_far_;  // the largest keys so far, in descending size
   std::uint32_t database_ = 0;
   std::string cursor_ = "0";
@@ -329,11 +331,13 @@ inline std::string commands_text(const CallsByCommand& commands) {
   return table.text();
 }
 
+// Builds the pages of `seshat top`. A page is the text of one screen refresh.
 class Pages {
  public:
   explicit Pages(const Options& options) : options_(options) { (void)node_at(options.address); }
 
-  // Queries the cluster and returns the text of the next page. The first page has no rates yet.
+  // Queries the cluster and returns the text of the next screen. The first screen shows no request
+  // rates, because a rate needs two samples.
   [[nodiscard]] std::string next() {
     const std::optional<resp::Value> status = ask_for_status();
     if (!status) return "No node answers: " + node_at(options_.address).problem() + "\n";
@@ -397,7 +401,7 @@ class Pages {
     return std::nullopt;
   }
 
-  // Returns the SQL section of the page, or "" if the cluster has no SQL.
+  // Returns the table of the nodes' SQL status, or "" if the cluster has no SQL.
   [[nodiscard]] std::string sql_text(const resp::Value& status) {
     const bool has_sql = std::ranges::any_of(
         status.elements, [](const resp::Value& row) { return detail::cell(row, "kind") == "sql"; });
@@ -407,8 +411,8 @@ class Pages {
     return "\n" + sql_table(*nodes);
   }
 
-  // Returns the client address of the node in a status row. With TLS, the port is taken from
-  // CLUSTER NODES, the only command that reports it. Its lines begin with "...ID HOST:PORT@".
+  // Returns the client address of the node in a row of SESHAT.STATUS. Only CLUSTER NODES reports
+  // the TLS port, so with TLS the port is parsed from that reply ("...ID HOST:PORT@").
   [[nodiscard]] HostPort address_of(const resp::Value& row) {
     HostPort address = split_address(detail::cell(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
@@ -443,7 +447,8 @@ class Pages {
     cells[4] = all.percentile(50);
     cells[5] = all.percentile(99);
     const std::uint64_t clients = info_number(sample->info, "connected_clients");
-    cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);  // minus our connection
+    // Do not count the connection of `seshat top` itself.
+    cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);
     cells[8] = size_text(info_number(sample->info, "used_memory"));
     if (cells[2] == "leader") leader_ = {&node, sample->info};
     const std::uint64_t applied = info_number(sample->info, "raft_group_1_applied_index");
@@ -454,15 +459,15 @@ class Pages {
   }
 
   const Options& options_;
-  std::map<std::string, WatchedNode> nodes_;  // by address
+  std::map<std::string, WatchedNode> nodes_;  // connections, by "host:port"
   WatchedNode* status_node_ = nullptr;        // the node that last answered SESHAT.STATUS
   LargestKeys largest_;
-  // Data collected for the current page
+  // Data collected during the current call of next()
   CallsByCommand commands_;
   std::string problems_;
   struct Leader {
     WatchedNode* node = nullptr;  // null: no leader has answered
-    std::string info;
+    std::string info;  // the leader's reply to INFO
   } leader_;
 };
 
@@ -487,7 +492,7 @@ class Terminal {
   Terminal(const Terminal&) = delete;
   Terminal& operator=(const Terminal&) = delete;
 
-  // Draws `page` over the previous one. Clearing the screen first would cause flicker.
+  // Draws `page` over the old screen contents. Clearing the screen first would cause flicker.
   static void show(std::string_view page, std::ostream& out) {
     winsize size{};
     const bool is_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;

@@ -35,8 +35,8 @@ struct TracedReply {
   resp::Value trace;  // kNull if the node has no trace of the command
 };
 
-// Runs the command `words` with a trace. The node keeps the trace open until all nodes have
-// answered, at most a second.
+// Runs the command `words` with tracing on, and returns its reply and its trace. Polls for the
+// trace, because the server first waits up to a second for all nodes to answer.
 [[nodiscard]] inline Result<TracedReply> run_traced(Client& client,
                                                     const std::vector<std::string>& words,
                                                     Client::Deadline deadline) {
@@ -62,6 +62,7 @@ struct TracedReply {
 
 namespace trace_detail {
 
+// One step of a trace, shown as one row of the table.
 struct Row {
   std::string name;
   std::uint64_t node = 0;
@@ -100,7 +101,8 @@ inline std::string ms_text(std::uint64_t us) {
   return std::to_string(us / 1000) + "." + std::string(3 - fraction.size(), '0') + fraction;
 }
 
-// Draws the bar of one step on a time axis that ends at `end_us`. A bar has at least one '#'.
+// Returns the bar of '#' characters for `row`, on a time axis that ends at `end_us`. A bar has at
+// least one character.
 inline std::string bar(const Row& row, std::uint64_t end_us) {
   constexpr std::uint64_t kWidth = 40;
   const auto column = [&](std::uint64_t us) {

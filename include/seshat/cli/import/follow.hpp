@@ -36,9 +36,12 @@
 
 namespace seshat::cli::detail {
 
-// Runs `seshat import --follow`. Each step returns an Answer whose code selects the next step:
-// kDone follows the masters' writes, kInProgress copies all keys, kNotReachable waits and then
-// retries the copy, and kRefused stops.
+// Runs `seshat import --follow` as a state machine. Each phase returns an exit code that selects
+// the next phase:
+//   kDone          apply the writes that the source masters replicate
+//   kInProgress    copy all keys
+//   kNotReachable  wait, then copy all keys
+//   kRefused       stop
 class ContinuousImport {
  public:
   ContinuousImport(const Options& options, std::ostream& out, std::ostream& err)
@@ -85,8 +88,9 @@ class ContinuousImport {
   }
   [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(positions_); }
 
-  // Starts a new import, or takes over the one that is recorded in the cluster. The takeover is
-  // retried on a conflict, because the last batch of a killed importer may still arrive.
+  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
+  // takeover is retried on a conflict, because the last batch of a killed importer may still
+  // arrive.
   [[nodiscard]] Answer begin() {
     if (Result<void> opened = target_.open(); !opened) return answer_of(opened);
     if (Result<void> empty = has_begun() ? Result<void>() : require_empty(); !empty)
@@ -159,9 +163,9 @@ class ContinuousImport {
     return answer_of(done);
   }
 
-  // Schedules a new full copy in ten seconds, because slots of the source have moved. The delay
-  // lets the migration finish: slots move one at a time, and each copy makes every master write a
-  // dump.
+  // Schedules a new copy of all keys in ten seconds, because slots have moved in the source
+  // cluster. The delay lets the slot migration finish first. Otherwise each moved slot could cause
+  // another copy, for which every master must write an RDB file.
   [[nodiscard]] Answer schedule_copy_after_slot_move() {
     next_copy_at_ = deadline_in_ms(10'000);
     return {kInProgress, "slots have moved"};
@@ -246,7 +250,7 @@ class ContinuousImport {
   // Runs a FUNCTION command on the target. Ignores "not found" errors, because every master of a
   // Redis Cluster replicates the deletion of the same library.
   [[nodiscard]] Result<void> change_functions(Words words) {
-    if (options_.into_database) {  // the cluster is shared: keep other applications' functions
+    if (options_.into_database) {  // other applications may use the cluster: keep their functions
       if (equals_ignoring_case(words[1], "flush")) return {};
       if (equals_ignoring_case(words[1], "restore")) words.back() = "REPLACE";
     }
@@ -271,6 +275,7 @@ class ContinuousImport {
     }
   }
 
+  // Rereads the shards' import progress records, and fails if another process has changed them.
   [[nodiscard]] Answer check_marks() {
     const Result<bool> has_changed = target_.read_marks();
     if (!has_changed) return refusal(has_changed.error().text);
@@ -278,7 +283,7 @@ class ContinuousImport {
     return {was_replaced_ ? kRefused : kDone};
   }
 
-  // Connects to new masters, and reports the lag.
+  // Connects to each source master that has no replication link, and prints the replication lag.
   [[nodiscard]] Answer check_masters() {
     Result<std::vector<Master>> found = masters();
     next_check_at_ = deadline_in_ms(found ? 500 : 200);
@@ -422,17 +427,19 @@ class ContinuousImport {
   std::ostream& err_;
   ImportSource source_;
   ImportTarget target_;
-  // The next three vectors have one element for each master.
+  // The next three vectors have one element for each master of the source.
   std::vector<StreamPosition> positions_;
   std::vector<std::unique_ptr<ReplicaLink>> links_;  // null: not connected
-  // Each master's replication offset at the last check.
+  // Each master's replication offset, as last seen by check_masters().
   std::vector<std::uint64_t> master_offsets_;
   Deadline next_check_at_;
   Deadline last_check_at_;
-  std::string slots_;  // fingerprint of the masters' slots at the last attempt to copy
+  // Fingerprint of the source's slot assignment when the last full copy was attempted.
+  std::string slots_;
   Deadline next_copy_at_;
   bool has_gaps_ = false;      // whether unsupported keys in the dumps were skipped
-  bool was_replaced_ = false;  // whether another process has changed the import marks
+  // Whether another process has changed the shards' import progress records.
+  bool was_replaced_ = false;
   std::string state_;
   Deadline next_report_at_;
   std::set<std::string> warnings_;
@@ -466,7 +473,7 @@ inline Result<void> check_paused(const std::vector<Master>& masters) {
   return {};
 }
 
-// Returns why the cluster may lack writes of these masters, or an empty string if it has them all.
+// Returns why the target cluster may lack writes of `masters`, or an empty string if it lacks none.
 inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<Master>& masters) {
   const auto is_at_end = [](const StreamPosition& at, const Master& master) {
@@ -474,7 +481,8 @@ inline std::string missing_writes_reason(const ImportTarget& target,
            at.is_continued_by(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
-    if (shard.mark_text.empty()) continue;  // an interrupted --finish has already cleared this mark
+    // Skip shards whose progress record an interrupted --finish has already deleted.
+    if (shard.mark_text.empty()) continue;
     if (!shard.mark.is_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.mark.positions, masters, is_at_end))
       return "some writes are missing: --follow must run, and say \"in sync\"";
@@ -484,7 +492,7 @@ inline std::string missing_writes_reason(const ImportTarget& target,
 
 inline constexpr std::string_view kNotFinished = "the import is not finished: ";
 
-// Waits until the cluster has all writes of the paused masters.
+// Checks that the source masters are paused, and waits until the target has all their writes.
 inline Result<void> await_last_write(const Options& options, ImportTarget& target) {
   const auto refuse = [](const std::string& why) { return Error{std::string(kNotFinished) + why}; };
   ImportSource source(options);
@@ -507,8 +515,8 @@ inline Result<void> await_last_write(const Options& options, ImportTarget& targe
 }
 
 // Runs `seshat import --finish`: waits until the cluster has all writes, then ends the import. With
-// --verify, `check` runs in between, and the import stays open if it fails. On success, the reply
-// text tells the user whether anything is missing.
+// --verify, `check` must succeed before the import is ended. On success, the reply text tells the
+// user whether any writes are missing.
 inline Answer finish_import(const Options& options, std::ostream& err,
                             const std::function<Answer()>& check) {
   ImportTarget target(options, err);
@@ -534,8 +542,8 @@ inline Answer finish_import(const Options& options, std::ostream& err,
     has_gaps = has_gaps || shard.mark.has_gaps;
   }
   if (has_gaps) text += ", but --skip-unsupported has left some out";
-  // Clear the import marks. Retry on a conflict: even a paused master sends PINGs, which advance
-  // the offsets in the marks.
+  // Delete the shards' import progress records. Retry on a conflict with the running importer: even
+  // a paused master sends PINGs, which advance the offsets in those records.
   for (Result<void> ended; !(ended = target.set_marks(ImportMark{}));) {
     if (!target.take_conflict() || !target.read_marks())
       return {kInProgress, ended.error().text + "; repeat the command"};

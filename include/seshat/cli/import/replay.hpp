@@ -21,24 +21,27 @@
 
 namespace seshat::cli {
 
+// What the importer must do with one command from a Redis master's replication stream.
 struct Replay {
   enum class Kind : std::uint8_t {
-    kNothing,
+    kNothing,  // the command is ignored, such as PING
     kSelect,
     kWrite,
     kFunctions,  // a FUNCTION command that changes libraries; safe to repeat
-    kSlotsMove,  // keys move between masters, whose writes have no common order
+    // A slot migration, after which all keys must be copied again, because the writes of two
+    // masters have no common order.
+    kSlotsMove,
     kUnsupported,
   };
   Kind kind = Kind::kNothing;
-  Words words = {};
+  Words words = {};  // the command and its arguments, rewritten for Seshat
   const Command* command = nullptr;  // the command to run if `kind` is kWrite
 };
 
 namespace detail {
 
-// Removes the option `name` and its `values` arguments from `words`, searching from index `from`.
-// `skipped_options` lists the options with one argument that the search must skip over.
+// Removes the option `name` and the `values` arguments after it from `words`. The search starts at
+// index `from`, and skips each option in `skipped_options` along with its one argument.
 inline void remove_option(Words& words, std::size_t from, std::string_view name, std::size_t values,
                           const Words& skipped_options) {
   for (std::size_t i = from; i + values < words.size(); ++i) {
@@ -68,7 +71,7 @@ inline Words xnack_as_xclaim(const Words& words) {
   claim.insert(claim.end(), {"TIME", "0", "JUSTID"});
   if (equals_ignoring_case(words[3], "fatal"))
     claim.insert(claim.end(), {"RETRYCOUNT", "9223372036854775807"});
-  claim.insert(claim.end(), options, words.end());  // RETRYCOUNT and FORCE
+  claim.insert(claim.end(), options, words.end());  // copy RETRYCOUNT and FORCE, if given
   return claim;
 }
 
@@ -91,8 +94,8 @@ inline void order_field_options(Words& words) {
   if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldTimeMs) words[2] = kLatest;
 }
 
-// Rewrites a replicated command into one with the same effect, if Seshat lacks the command or one
-// of its options, or could not split it among shards.
+// Rewrites a replicated command into an equivalent that Seshat can run. This is needed if Seshat
+// lacks the command or one of its options, or can't split the command among shards.
 inline void simplify(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
   if (name == "hpexpireat" && words.size() > 5) order_field_options(words);
@@ -105,7 +108,8 @@ inline void simplify(const std::string& name, Words& words) {
   const Words trimming = {"maxlen", "minid", "limit", "idmpauto"};
   remove_option(words, 2, "idmp", 2, trimming);
   remove_option(words, 2, "idmpauto", 1, trimming);
-  remove_option(words, 2, "limit", 1, trimming);  // the master has made the threshold exact
+  // The LIMIT option is redundant, because a master replicates the exact trimming threshold.
+  remove_option(words, 2, "limit", 1, trimming);
 }
 
 }  // namespace detail

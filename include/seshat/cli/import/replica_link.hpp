@@ -37,8 +37,8 @@ class ReplicaLink {
   struct Status {
     std::optional<StreamPosition> start;  // where the write stream begins; nullopt: not begun yet
     std::uint64_t dump_bytes = 0;
-    // Why the link has ended; nullopt while it runs. The code kNotReachable means that reconnecting
-    // may help, and kInProgress that a new full copy is needed.
+    // Why the replication link has ended; nullopt while it runs. The exit code kNotReachable means
+    // that reconnecting may help. kInProgress means that all keys must be copied again.
     std::optional<detail::Answer> end;
   };
 
@@ -60,11 +60,12 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     return status_;
   }
-  // Returns the received RDB file. Use it only after Status::start is set.
+  // Returns the received RDB file. The file is complete and safe to use once status() reports the
+  // start of the write stream.
   [[nodiscard]] backup::Spool& dump() { return dump_; }
 
-  // Returns the next replicated command and advances `offset` past it. The result is valid until
-  // the next call, and is empty if no complete command has arrived.
+  // Returns the next replicated command and advances `offset` past it. The result is empty if no
+  // complete command has arrived, and stays valid until next() is called again.
   [[nodiscard]] Result<std::span<const std::string_view>> next(std::uint64_t& offset) {
     for (;;) {
       const resp::Status parsed = parser_.parse(std::string_view(writes_).substr(parsed_));
@@ -147,6 +148,7 @@ class ReplicaLink {
     return true;
   }
 
+  // Moves the received bytes of the replication stream to a temporary file.
   [[nodiscard]] bool spool_writes() {
     const std::lock_guard lock(mutex_);
     if (spools_.empty() || spools_.back().size_bytes() >= kSpoolBytes) spools_.emplace_back();
@@ -185,6 +187,7 @@ class ReplicaLink {
     return sent || check(sent.error());
   }
 
+  // Returns whether `result` is a success. Otherwise, stores its error and `code` in `problem_`.
   [[nodiscard]] bool check(const Result<void>& result, ExitCode code = kNotReachable) {
     if (!result)
       problem_ = {code,
@@ -206,7 +209,7 @@ class ReplicaLink {
   std::atomic<bool> is_stopping_ = false;
   mutable std::mutex mutex_;  // guards `status_` and `spools_`
   Status status_;
-  std::deque<backup::Spool> spools_;
+  std::deque<backup::Spool> spools_;  // temporary files with the replicated writes, oldest first
   std::thread thread_;
 };
 

@@ -120,8 +120,8 @@ class RunningServerKeys final : public backup::Source {
     }
   }
 
-  // Returns the position from which continue_at() can resume. Call it only after the last record of
-  // a page. The result is empty at the end of a database.
+  // Returns the scan position from which continue_at() can resume. Call it only after all keys of
+  // the last SCAN reply were read. The result is empty at the end of a database.
   [[nodiscard]] std::string position() const {
     return cursor_ == "0" ? "" : parts_[part_index_].name() + ":" + cursor_;
   }
@@ -132,7 +132,7 @@ class RunningServerKeys final : public backup::Source {
   void continue_at(const std::string& position) {
     const std::size_t colon = position.find(':');
     const auto found = std::ranges::find(parts_, position.substr(0, colon), &Part::name);
-    // Unknown position: start over.
+    // If the position is not recognized, the scan starts from the beginning.
     if (colon == std::string::npos || found == parts_.end()) return;
     part_index_ = static_cast<std::size_t>(found - parts_.begin());
     cursor_ = position.substr(colon + 1);
@@ -143,7 +143,7 @@ class RunningServerKeys final : public backup::Source {
   }
 
  private:
-  // One database of one master.
+  // One database on one source master. Each is scanned separately.
   struct Part {
     std::size_t master = 0;
     std::uint32_t database = 0;
@@ -156,7 +156,7 @@ class RunningServerKeys final : public backup::Source {
     std::size_t size_bytes = 0;
     std::optional<std::uint64_t> expires_at_ms;
     bool is_collection = false;
-    std::string value;  // set by read_values(); for a collection, the DUMP payload
+    std::string value;  // the string, or a collection's DUMP payload; set by read_values()
   };
   // A parser for the elements in the DUMP payload of a collection.
   struct Elements {
@@ -231,9 +231,9 @@ class RunningServerKeys final : public backup::Source {
     return replies ? std::move(replies) : read_error(replies.error().text);
   }
 
-  // Returns each key's expiry time in Unix milliseconds: -1 if it never expires, kKeyMissing if it does
-  // not exist. Before Redis 7, which added PEXPIRETIME, this falls back to PTTL, so the times may
-  // be late by the duration of the request. An error reply makes the call fail.
+  // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires, kKeyMissing
+  // if the key does not exist. Servers before Redis 7 lack PEXPIRETIME, so PTTL is used, and the
+  // times may be late by the duration of the request. Fails on an error reply.
   [[nodiscard]] Result<std::vector<std::int64_t>> expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
@@ -254,7 +254,8 @@ class RunningServerKeys final : public backup::Source {
   [[nodiscard]] std::uint32_t database() const { return parts_[part_index_].database; }
   [[nodiscard]] const Master& server() const { return masters_[parts_[part_index_].master]; }
 
-  // Appends the next keys to keys_. Returns false after the last page.
+  // Sends the next SCAN, and appends the keys that it returns to `keys_`. Returns false when all
+  // databases have been scanned.
   [[nodiscard]] Result<bool> read_page() {
     if (std::exchange(has_begun_, true) && cursor_ == "0" && ++part_index_ == parts_.size()) {
       --part_index_;
@@ -326,7 +327,7 @@ class RunningServerKeys final : public backup::Source {
       if (value.kind == resp::Kind::kError) {
         return read_error("the value of " + keys[i].name + ": " + value.text);
       }
-      if (value.kind == resp::Kind::kNull) continue;  // deleted or expired in the meantime
+      if (value.kind == resp::Kind::kNull) continue;  // the key has vanished since the SCAN
       keys[i].value = std::move(value.text);
       values_.push_back(std::move(keys[i]));
     }
@@ -382,14 +383,17 @@ class RunningServerKeys final : public backup::Source {
   std::vector<std::string> libraries_;  // function libraries that next() has not returned yet
   std::string functions_problem_;
   std::vector<Part> parts_;                        // the databases to scan; at least one
-  std::size_t part_index_ = 0;                     // index of the current element of `parts_`
+  std::size_t part_index_ = 0;  // index in `parts_` of the database that is being scanned
   std::map<std::size_t, std::uint32_t> selected_;  // master index -> its selected database
   std::string cursor_ = "0";
   bool has_begun_ = false;   // whether a SCAN was sent, so that cursor "0" means the end
-  std::vector<Key> keys_;    // keys of this page whose values are unread; taken from the back
-  std::vector<Key> values_;  // keys of this page whose values were read; taken from the back
+  // Keys from the last SCAN whose values have not been fetched yet, consumed from the back.
+  std::vector<Key> keys_;
+  // Keys from the last SCAN whose values have been fetched, consumed from the back.
+  std::vector<Key> values_;
   Key current_;
-  std::unique_ptr<Elements> elements_;  // null unless `current_` has more elements
+  // The parser for the current key's collection; null if no elements remain.
+  std::unique_ptr<Elements> elements_;
   std::string elements_buffer_;         // buffer for the elements of the last record returned
   backup::UnsupportedTypes unsupported_types_;
   std::string reported_;

@@ -81,8 +81,8 @@ struct StreamPosition {
   std::uint64_t offset = 0;
   std::uint32_t database = 0;  // the database that the stream has selected at `offset`
 
-  // Returns whether replication from `master` can resume here: it has the same history up to this
-  // position, and its backlog still holds the later writes.
+  // Returns whether replication from `master` can resume at this position. The master must have the
+  // same replication history up to this offset, and the later writes in its backlog.
   [[nodiscard]] bool is_continued_by(const Master& master) const {
     const std::uint64_t end = id == master.info_value("master_replid")
                                   ? master.offset() + 1
@@ -90,9 +90,10 @@ struct StreamPosition {
     return master.has_history(id) && offset < end &&
            offset + 1 >= master.number("repl_backlog_first_byte_offset");
   }
-  // Returns whether it is safe to replace the copied data with that of `master`. It is unsafe if
-  // the master has another history, or has restarted from an older dump. Unlike a promoted replica,
-  // a restarted master has no backlog from before its new replication id.
+  // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
+  // unsafe if the master has a different replication history, or has restarted from an older RDB
+  // file. The backlog reveals a restart: unlike a promoted replica, a restarted master has no
+  // backlog from before its new replication id.
   [[nodiscard]] bool may_be_replaced_by(const Master& master) const {
     const std::uint64_t end = master.number("second_repl_offset");
     const bool is_older = id == master.info_value("master_replid2") && offset >= end &&
@@ -149,13 +150,13 @@ class ImportSource {
     return server;
   }
 
-  // Connects to all masters of the source, and returns them in the order of their slots. Fails
-  // unless each position in `copied` belongs to one of them, because another server may have taken
-  // over an address.
+  // Connects to all masters of the source, and returns them in the order of their slots. `copied`
+  // holds the replication positions imported so far. Fails if one of those positions matches no
+  // master, because an unrelated server may have taken over an address.
   [[nodiscard]] Result<std::vector<Master>> masters(
       const std::vector<StreamPosition>& copied = {}) {
     std::string problem;
-    for (std::size_t i = 0; i < known_addresses_.size(); ++i) {  // known_addresses_ may grow
+    for (std::size_t i = 0; i < known_addresses_.size(); ++i) {  // the loop may add addresses
       auto server = connect(known_addresses_[i]);
       Result<std::vector<Master>> found =
           server ? masters_of(*std::move(server)) : Error{server.error().problem};
@@ -232,7 +233,7 @@ class ImportSource {
   }
 
   // Returns the addresses of the server's replicas, from INFO lines such as
-  // "slave0:ip=10.0.0.2,port=6379,state=online". Skips importers, which appear with port 0.
+  // "slave0:ip=10.0.0.2,port=6379,state=online". Skips `seshat import` links, which have port 0.
   [[nodiscard]] static std::vector<HostPort> replicas_of(const Master& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
@@ -282,8 +283,8 @@ class ImportSource {
     return Error{node.name() + " knows no master for some slots: see redis-cli --cluster check"};
   }
 
-  // Connects to a master of a Redis Cluster. Fails if its slots are migrating, which only that
-  // master itself reports.
+  // Connects to a master of a Redis Cluster. Fails if any of the master's slots are migrating. The
+  // check is made here because other nodes do not report that migration.
   [[nodiscard]] Result<Master> connect_to_owner(const HostPort& address) const {
     auto master = connect(address);
     if (!master) return Error{master.error().problem + "; it is a master of the cluster"};
@@ -304,8 +305,9 @@ class ImportSource {
 
   const Options& options_;
   const std::uint64_t timeout_ms_;
+  // All source server addresses seen so far. The address that worked last comes first.
   std::vector<HostPort>
-      known_addresses_;  // all server addresses seen; the last one that worked is first
+      known_addresses_;
 };
 
 }  // namespace seshat::cli

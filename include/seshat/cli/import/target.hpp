@@ -3,9 +3,9 @@
 //
 //   add() ──> a queue for each shard ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
 //
-// A shard's mark says up to which offset it has applied the writes of each master. After a crash,
-// shards may differ. The writes are then read again from the lowest offset, and each shard skips
-// those that it has.
+// Each shard's progress record says up to which offset it has applied the writes of each master.
+// After a crash, shards may differ. The writes are then read again from the lowest offset, and each
+// shard skips those that it has.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_TARGET_HPP
@@ -32,7 +32,7 @@
 
 namespace seshat::cli {
 
-// Describes a write for messages: the command name and its first argument, usually the key.
+// Describes a write for error messages: the command name and its first argument, usually the key.
 [[nodiscard]] inline std::string name_of_write(Args args) {
   return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
 }
@@ -40,13 +40,15 @@ inline constexpr std::string_view kFailedWriteAdvice =
     ". If that is a limit, raise it on every node, and run this again. Otherwise, with --force, a "
     "new copy of all keys gets past this write";
 
-// The progress record of an import. Each shard stores one, as text.
+// The progress record of an import. Each shard stores one as text, which SESHAT.IMPORT calls the
+// shard's mark.
 struct ImportMark {
-  bool is_complete = false;  // the shard has the copy, and all writes up to `positions`
-  std::vector<StreamPosition> positions;
-  bool has_gaps = false;  // --skip-unsupported has left something out
+  // Whether the shard has the initial copy of all keys, and all writes up to `positions`.
+  bool is_complete = false;
+  std::vector<StreamPosition> positions;  // the replication position for each source master
+  bool has_gaps = false;  // whether --skip-unsupported has skipped keys or writes
 
-  // Serializes the mark. `batch` is a batch id that makes the text unique.
+  // Serializes this progress record. `batch` is a batch id that makes the text unique.
   [[nodiscard]] std::string text(const std::string& batch) const {
     std::ostringstream out;
     out << (is_complete ? "following " : "copying ") << batch << (has_gaps ? "+gaps" : "");
@@ -70,13 +72,14 @@ class ImportTarget {
  public:
   struct QueuedCommand {
     std::string words;  // RESP bulk strings: database, argument count, then the arguments
-    std::size_t count = 0;
-    std::uint64_t offset = 0;
+    std::size_t count = 0;  // number of bulk strings in `words`
+    std::uint64_t offset = 0;  // replication offset after the command; 0 during the initial copy
     std::uint32_t database = 0;
   };
   struct Shard {
     std::string slot;            // any slot of the shard, used to route requests to it
-    std::string mark_text = {};  // text of the shard's import mark; empty: no import in progress
+    // The shard's serialized progress record; empty: no import is in progress.
+    std::string mark_text = {};
     ImportMark mark = {};
     std::deque<QueuedCommand> queue = {};
     std::size_t max_batch_commands = kBatchCommands;
@@ -88,13 +91,13 @@ class ImportTarget {
   [[nodiscard]] RunningCluster& cluster() { return cluster_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
-  // Returns the number of shards that have an import mark.
+  // Returns the number of shards that store an import progress record.
   [[nodiscard]] std::size_t marked_shard_count() const {
     return static_cast<std::size_t>(std::ranges::count_if(
         shards_, [](const Shard& shard) { return !shard.mark_text.empty(); }));
   }
 
-  // Reads the cluster's shards, limits and import marks. Call it before any other method.
+  // Reads the cluster's shards, size limits and import progress. Call it before any other method.
   [[nodiscard]] Result<void> open() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -126,8 +129,8 @@ class ImportTarget {
     return read ? check_database() : read.error();
   }
 
-  // Fails if an import into a different database is in progress. It finds out by sending an empty
-  // batch.
+  // Fails if an import into a different database is in progress. To find out, it sends the first
+  // shard a batch without commands, which the shard refuses in that case.
   [[nodiscard]] Result<void> check_database() {
     const Shard& shard = shards_.front();
     if (shard.mark_text.empty()) return {};
@@ -145,7 +148,7 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // Such moves are possible until all shards have an import mark.
+  // They can move until every shard stores an import progress record.
   [[nodiscard]] Result<void> check_layout() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -154,7 +157,7 @@ class ImportTarget {
     return Error{"keys have moved to other shards since this command began; start it again"};
   }
 
-  // Reloads the import mark of every shard. Returns whether another process has changed any.
+  // Reloads each shard's import progress record. Returns whether another process has changed any.
   [[nodiscard]] Result<bool> read_marks() {
     bool has_changed = false;
     for (Shard& shard : shards_) {
@@ -166,13 +169,13 @@ class ImportTarget {
     return has_changed;
   }
 
-  // Returns whether a batch was refused because another process changed an import mark, and clears
-  // that flag.
+  // Returns and clears the conflict flag. The flag is set when a shard refuses a batch because
+  // another process has changed the shard's import progress record.
   [[nodiscard]] bool take_conflict() { return std::exchange(has_conflict_, false); }
 
-  // Discards the queued commands, and stores `mark` in all shards. A mark without positions ends
-  // the import. With nullopt, each shard keeps its positions, but refuses late batches of an
-  // earlier importer from now on.
+  // Discards the queued commands, and stores the progress record `mark` in all shards. A record
+  // without replication positions ends the import. If `mark` is nullopt, each shard keeps its
+  // positions, but from now on refuses delayed batches of an earlier importer.
   [[nodiscard]] Result<void> set_marks(const std::optional<ImportMark>& mark) {
     std::vector<Batch> batches;
     for (Shard& shard : shards_) {
@@ -184,8 +187,8 @@ class ImportTarget {
 
   // ---- Commands. Between two calls of flush(), all must come from the same master.
 
-  // Where a write comes from. `offset` is the replication offset after the write, or 0 if the write
-  // is part of the full copy.
+  // The source of a write. `offset` is the master's replication offset after the write, or 0 if the
+  // write belongs to the initial copy of all keys.
   struct Origin {
     std::size_t master = 0;
     std::uint64_t offset = 0;
@@ -226,8 +229,8 @@ class ImportTarget {
     return queued_bytes_ >= kBatchBytes || queued_commands_ >= kBatchCommands;
   }
 
-  // Applies the queued commands, and advances every shard's position for `master` to at least
-  // `reached`. Pass null for commands of the full copy, which have no position.
+  // Sends the queued commands to the shards. Each shard advances its replication position for
+  // `master` to at least `reached`. Pass null during the initial copy, which has no positions.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const StreamPosition* reached = nullptr) {
     queued_commands_ = queued_bytes_ = 0;
@@ -244,6 +247,7 @@ class ImportTarget {
   }
 
  private:
+  // Flattens the slots and databases in a reply of SESHAT.SHARDS into one list, for comparison.
   [[nodiscard]] static std::vector<std::int64_t> layout_of(const resp::Value& shards) {
     std::vector<std::int64_t> numbers;
     for (const resp::Value& shard : shards.elements) {
@@ -264,7 +268,7 @@ class ImportTarget {
     Shard* shard;
     ImportMark mark;
     std::size_t count = 0;  // number of commands, taken from the front of the shard's queue
-    std::string text = {};  // `mark` in serialized form
+    std::string text = {};  // the progress record `mark`, serialized
   };
 
   // Returns the options for the target cluster, with `force` set. With --follow, requests are
@@ -275,8 +279,10 @@ class ImportTarget {
     return options;
   }
 
+  // Queues a command for the shard that owns its keys. A command such as MSET is split if its keys
+  // belong to several shards.
   [[nodiscard]] Result<void> add_by_slots(const Command& command, Args args, const Origin& origin) {
-    const bool has_counted_pairs = command.keys.counted_step() == 2;  // MSETEX
+    const bool has_counted_pairs = command.keys.counted_step() == 2;  // true for MSETEX
     const bool is_divisible = command.reach == Reach::kEachKey || has_counted_pairs;
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
@@ -385,7 +391,7 @@ class ImportTarget {
             std::string(kFailedWriteAdvice)};
   }
 
-  // Words of SESHAT.IMPORT APPLYDB before the commands.
+  // The number of words in a SESHAT.IMPORT APPLYDB request that precede the batched commands.
   static constexpr std::size_t kHeadWords = 6;
   void append_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;

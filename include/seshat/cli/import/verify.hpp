@@ -33,6 +33,7 @@
 
 namespace seshat::cli {
 
+// Compares the keys of an import's source and target by digests of their values.
 class Comparison {
  public:
   enum Side : std::uint8_t { kSource, kTarget };
@@ -41,8 +42,8 @@ class Comparison {
     std::vector<std::string> examples;
   };
 
-  // Reads and digests the records of one side, and returns the number of keys. If `database` is
-  // set, other databases are skipped.
+  // Reads the records of the import's source or target (`side`), stores a digest of each key, and
+  // returns the number of keys. If `database` is set, other databases are skipped.
   [[nodiscard]] Result<std::uint64_t> read(backup::Source& source, Side side,
                                            std::optional<std::uint16_t> database,
                                            Progress& progress) {
@@ -64,8 +65,8 @@ class Comparison {
     return spool_result_.error();
   }
 
-  // Compares the two sides and returns the differences. Ignores keys and fields that have expired
-  // by `now_ms`.
+  // Compares the keys of source and target, and returns the differences. Ignores keys and hash
+  // fields that have expired by `now_ms`.
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
     constexpr std::size_t kExamples = 10;
     if (!spool_result_) return spool_result_.error();
@@ -113,8 +114,8 @@ class Comparison {
     return item;
   }
 
-  // Adds a record to the digest of its key. The digest is a sum of element hashes, because the two
-  // sides may list the elements in different orders.
+  // Adds a record to the digest of its key. The digest is a sum of element hashes, because source
+  // and target may list the elements in different orders.
   void add(const backup::Record& record) {
     const backup::Type type = is_hash(record.type) ? backup::Type::kHash : record.type;
     const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
@@ -142,14 +143,14 @@ class Comparison {
 
   [[nodiscard]] static std::string compared_bytes(backup::Type type, backup::Element element) {
     std::string bytes;
-    element.score += 0.0;  // -0 becomes 0
+    element.score += 0.0;  // normalizes a score of -0 to 0
     auto part = element.is_part ? backup::read_part(element.name) : std::nullopt;
     if (!part) {
       append_element(type, element, bytes);
       return bytes;
     }
     if (part->front() == "XGROUP" && (*part)[1] == "CREATECONSUMER") return {};
-    // Ignore the arguments after the entry id.
+    // Ignore the arguments after the stream entry id: Redis does not always replicate them.
     if (part->front() == "XGROUP" || part->front() == "XCLAIM") part->resize(5);
     return backup::write_part(*part);
   }
@@ -164,11 +165,12 @@ class Comparison {
   }
 
   Side side_ = kSource;
-  // If set, the keys of both sides are compared and reported under this database number.
+  // If set, the keys of source and target are compared and reported under this database number.
   std::optional<std::uint16_t> source_database_;
   std::optional<Item> key_;  // the key whose records are being read
+  // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.
   std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
-  Result<void> spool_result_;
+  Result<void> spool_result_;  // the first error in writing a temporary file, if any
 };
 
 }  // namespace seshat::cli
