@@ -33,13 +33,13 @@
 
 namespace seshat {
 
-// Returns the report of a node that has founded or joined a cluster.
+// Returns the FounderReport with which a cluster member answers join requests.
 [[nodiscard]] inline FounderReport founder_report(const NodeIdentity& node) {
   return {node.id, node.incarnation,         founders_hash(node.origin.founders, node.shards),
           false,   !node.cluster_id.empty(), node.origin.incarnations};
 }
 
-// Finds out whether an empty node is a founder.
+// Decides whether a node without data should found a new cluster with the other initial members.
 class AutoFounding {
  public:
   AutoFounding(FoundingSettings settings, const NodeIdentity& node)
@@ -48,7 +48,7 @@ class AutoFounding {
                     founders_hash(settings_.initial_members, settings_.shards),
                     node.cluster_id.empty(), !node.cluster_id.empty()} {}
 
-  // Returns this node's report, for the reply to a join request from `requester`.
+  // Returns this node's founding state, for the reply to a join request from `requester`.
   [[nodiscard]] FounderReport report_to(NodeId requester) {
     if (requester == first_founder()) has_reported_undecided_ = true;
     return own_report_;
@@ -58,7 +58,8 @@ class AutoFounding {
 
   // Marks the start of a join request. Only one request may be in flight.
   void begin_request() { has_reported_undecided_ = false; }
-  // Handles the reply to a join request. This node becomes a founder if the reply lists it as one.
+  // Handles the reply to a join request. This node becomes a founder if it is in the reply's list
+  // of founders.
   void on_reply(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster();
     if (!reply.founder) return;
@@ -74,18 +75,19 @@ class AutoFounding {
     if (is_listed && own_report_.is_undecided && !has_reported_undecided_)
       become_founder(other.incarnations);
   }
-  // Ends a round of requests to all founders. Returns a text that says what founding still waits
-  // for, or "" if a cluster already exists.
+  // Ends a round in which each initial member was sent a join request. Returns a description of
+  // what this node still waits for, or "" if a cluster already exists.
   [[nodiscard]] std::string end_round(std::uint64_t now_ms);
 
-  // Returns this node's origin once it has become a founder, and nullopt before that.
+  // Returns the record of the cluster's founders, or nullopt until this node has become a founder.
   [[nodiscard]] const std::optional<Origin>& origin() const { return origin_; }
 
  private:
+  // The id of each node's data directory (its incarnation).
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
-  // How long all founders must stay undecided before a cluster is founded. Members of an existing
-  // cluster dial a missing node every second, so even non-founders make contact within this time.
+  // How long all initial members must report that they have no cluster before they found one. An
+  // existing cluster dials its missing nodes every second, so it is noticed within this time.
   static constexpr std::uint64_t kMinStableMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
@@ -96,17 +98,20 @@ class AutoFounding {
 
   FoundingSettings settings_;
   FounderReport own_report_;
-  // Whether this node has told the first founder, during the current request, that it is undecided.
+  // Whether this node has told first_founder() that it has no cluster, since begin_request().
   bool has_reported_undecided_ = false;
-  Incarnations undecided_;        // the nodes that were undecided in this round
-  NodeId mismatched_node_;        // a node that reported different settings in this round
-  Incarnations stable_founders_;  // the undecided founders of all rounds since stable_since_ms_
+  // Nodes that reported in this round of join requests that they have no cluster.
+  Incarnations undecided_;
+  NodeId mismatched_node_;        // a node that reported different founding settings
+  // The initial members that have reported no cluster in every round since `stable_since_ms_`.
+  Incarnations stable_founders_;
   std::uint64_t stable_since_ms_ = 0;
   std::optional<Origin> origin_;
 };
 
-// The replies of one round come from different moments. Only two rounds with equal results prove
-// that all founders were undecided at the same time (invariant 1 above).
+// Evaluates a round of join requests, and may found the cluster. Replies arrive at different times,
+// so only two rounds with equal results prove that there was a moment at which no founder had a
+// cluster (invariant 1 at the top of this file).
 inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   undecided_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
@@ -130,9 +135,9 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   return "a cluster, or all founders" + missing;
 }
 
-// Returns why the member `node` can't be replaced by an empty node now, or nullopt if it can. Call
-// it on the leader. `is_connected` says whether a node is connected to this one. The removal itself
-// makes the further checks of `seshat leave`.
+// Returns why the member `node` can't be replaced by a node without data now, or nullopt if it can.
+// Call it on the leader. `is_connected` says whether a peer is connected to the leader. The checks
+// of `seshat leave` run later, when the old member is removed.
 [[nodiscard]] inline std::optional<std::string> why_not_replace(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string node_name = "node " + std::to_string(node.value);
@@ -146,7 +151,8 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   for (const GroupId shard : placement.shards_on(node)) {
     const NodeId leader = placement.leader(shard);
     const GroupInfo& plan = *placement.planned(shard);
-    // A leader needs an election timeout to notice that it has lost its majority.
+    // Count the running replicas too, because a leader needs an election timeout to notice that it
+    // has lost its majority.
     const bool has_majority =
         leader != NodeId{} && leader != node &&
         2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);

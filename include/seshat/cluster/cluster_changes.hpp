@@ -43,25 +43,25 @@ namespace seshat {
 
 class ClusterChanges {
  public:
-  // What this class needs to know about other nodes. The owner implements it.
+  // The interface through which ClusterChanges queries and calls other nodes.
   class OtherNodes {
    public:
     virtual ~OtherNodes() = default;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the last status that `node` reported, or nullopt if there is no recent one.
     [[nodiscard]] virtual std::optional<NodeStatus> fresh_status(NodeId node) const = 0;
-    // Sends an RPC. `answer` gets the reply, or kNotReady or kInProgress and a reason if none came.
+    // Sends an RPC to `node`. `answer` gets the reply, or an error status if no reply arrives.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
   using Answer = std::function<void(CallReply)>;
 
   struct Options {
     bool auto_promote = true;
-    // After this time the caller gets a reply, even if the change is still in progress.
+    // How long a request may wait for its reply. A recorded change continues after the timeout.
     std::uint64_t answer_timeout_ms = 30'000;
   };
 
-  // `placement` may be null if every group has a replica on every node.
+  // Manages the members of `groups`. `placement` may be null if all groups are on all nodes.
   ClusterChanges(Options options, Membership& membership, const std::map<GroupId, Replica*>& groups,
                  const Clock& clock, OtherNodes& other_nodes, Placement* placement = nullptr)
       : options_(options),
@@ -79,15 +79,15 @@ class ClusterChanges {
   // ---- requests
   // Handles an administrator's request to this node. Forwards it to the leader if necessary.
   void administer(const AdminRequest& request, Answer answer);
-  // Handles a request from another node. Never forwards it.
+  // Handles a join or admin request from another node, without forwarding it to the leader.
   void handle(const CallRequest& request, Answer answer);
 
   // ---- execution
   // Reconfigures the groups that this node leads to match the membership record, and answers
   // waiting requests. Call it every tick.
   void tick();
-  // Answers the requests that wait for this node's removal. Call it when peers report the removal:
-  // this node's own membership record will not show it, because the node receives no more entries.
+  // Records that peers have reported this node's removal, and answers the waiting requests. A
+  // removed node receives no more log entries, so its own membership record can't show the removal.
   void removed() {
     removed_ = true;
     answer_waiting();
@@ -111,12 +111,12 @@ class ClusterChanges {
   static constexpr std::uint64_t kMaxLagMs = 2'000;
   // How often a leaving node is asked to transfer its leadership.
   static constexpr std::uint64_t kRetryTransferMs = 1'000;
-  // How often one request may start a leadership transfer in each group.
+  // The maximum number of leadership transfers that one request may start in each group.
   static constexpr int kMaxTransfers = 3;
 
-  // How far a request has got. kRequested: the change is not in the membership record yet, but may
-  // be in the log. kRecorded: the change will be completed, whichever node leads. kTransferring and
-  // kGivenUp are for leadership transfers, which are not recorded.
+  // The stage of a request. A membership change is kRequested until it is in the membership record.
+  // Then it is kRecorded, and any leader will complete it. A leadership transfer is kTransferring
+  // until it succeeds (kDone) or fails (kGivenUp).
   enum class Progress : std::uint8_t { kRequested, kRecorded, kTransferring, kDone, kGivenUp };
   struct PendingRequest {
     NodeId target_node;
@@ -214,7 +214,7 @@ class ClusterChanges {
   void transfer(const AdminRequest& request, bool everywhere, Answer answer);
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
                                         Transfer& transfer);
-  // Asks `leader` to transfer leadership to `to`. Ignores the reply: callers watch who leads.
+  // Asks `leader` to transfer leadership to `to`, and ignores the reply.
   void request_transfer(NodeId leader, NodeId to) {
     other_nodes_.call(leader, make_call_request({AdminAction::kTransferLeader, to}),
                       [](const CallReply&) {});
@@ -233,7 +233,7 @@ class ClusterChanges {
     return system_raft.current_term() > start.system_term ||
            system_raft.round_received() > start.system_round;
   }
-  // Transfers leadership to the most advanced voter that is not leaving the cluster.
+  // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_to_remaining_voter(Replica& replica) {
     if (replica.plans_transfers()) return replica.request_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
@@ -271,7 +271,7 @@ class ClusterChanges {
   template <class IndexOf>
   [[nodiscard]] bool has_applied(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Before that, it must not vote: if its id was used before, older log entries may say that it is
+  // Until then `node` must not vote: if its id was used before, older log entries may name it as
   // the only voter, and it would elect itself.
   [[nodiscard]] bool knows_members(NodeId node) const {
     return has_applied(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
@@ -279,7 +279,7 @@ class ClusterChanges {
       return raft.configuration_index();
     });
   }
-  // Returns whether `node` knows the members and has applied all that was committed kMaxLagMs ago.
+  // Returns whether `node` has applied the current configurations and lags by at most kMaxLagMs.
   [[nodiscard]] bool has_caught_up(NodeId node) const {
     return knows_members(node) &&
            has_applied(node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
@@ -297,17 +297,17 @@ class ClusterChanges {
              std::find(voters.begin(), voters.end(), node) != voters.end();
     });
   }
-  // Returns whether another node is a voter in every group, or `node` is not a voter. A leaving
-  // leader changes no members, so a group whose only voter leaves could never remove it.
+  // Returns true if `node` is not a voter, or if another node is a voter in every group. A group's
+  // only voter could never be removed, because a leaving leader makes no membership changes.
   [[nodiscard]] bool has_successor(NodeId node) const {
     const std::vector<NodeId> voters = membership_.roles().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
   }
-  // Returns whether a majority of the other voters may vote. A founder that started without data
-  // may not vote until it has applied the membership record that lists it (Membership::may_vote).
-  // If its vote were needed before that, nobody could be elected to send it the record.
+  // Returns whether a majority of the voters other than `node` is allowed to vote. A new founder
+  // may not vote until it has applied the membership record (Membership::may_vote). If an election
+  // needed that founder's vote earlier, there would be no leader to send it the record.
   [[nodiscard]] bool can_elect_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.roles().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -330,7 +330,7 @@ class ClusterChanges {
   [[nodiscard]] bool is_draining(NodeId node) const {
     return placement_ != nullptr && placement_->is_leaving(node);
   }
-  // Returns whether `node` has no replicas left to move before it leaves. Only voters have any.
+  // Returns whether all shard replicas have moved off `node`. Always true for a non-voter.
   [[nodiscard]] bool is_drained(NodeId node) const {
     if (shards_.empty() || membership_.state(node) != MemberState::kActive) return true;
     return is_draining(node) && placement_->shards_on(node).empty();
@@ -365,7 +365,7 @@ class ClusterChanges {
   struct LeadershipStart {
     Term term;
     Term system_term;
-    std::uint64_t system_round = 0;
+    std::uint64_t system_round = 0;  // the last heartbeat round received in the system group
   };
   std::map<GroupId, LeadershipStart> leadership_starts_;
   const Clock& clock_;
@@ -374,7 +374,7 @@ class ClusterChanges {
   // Requests to this leader that are not in the membership record or the shard map yet.
   std::map<NodeId, Hello> joining_;
   std::map<NodeId, RequestedState> requested_states_;
-  // The requested leader of each shard, and the epoch of the map at the time of the request.
+  // For each shard: the requested leader, and the shard map's epoch at the time of the request.
   std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
   std::optional<AdminRequest> move_request_;
   std::optional<std::uint64_t> backup_ms_;
@@ -402,8 +402,8 @@ inline void ClusterChanges::administer(const AdminRequest& request, Answer answe
 inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
   if (request.join) return join(*request.join, std::move(answer));
   const std::string& cluster_id = membership_.cluster_id();
-  // A request without an action only checks whether both nodes belong to the same cluster. During
-  // founding, this node does not know that.
+  // A request without an action only asks whether both nodes belong to the same cluster. This node
+  // can't tell until its cluster has an id.
   const bool knows_cluster = request.admin || !cluster_id.empty();
   if (knows_cluster && request.cluster_id != cluster_id) {
     return answer({CallStatus::kWrongCluster, "the request came from another cluster"});
@@ -431,10 +431,10 @@ inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
       [this, hello] {
         return membership_.joined(hello, 0) ? Progress::kRequested : Progress::kDone;
       },
-      // Another node with this id may have joined first.
+      // Check the join again before replying: another node with this id may have joined first.
       [this, hello, answer = std::move(answer)](CallReply outcome) {
         const bool recorded = outcome.status == CallStatus::kAccepted;
-        if (!recorded) outcome.status = CallStatus::kNotReady;  // so that the node tries again
+        if (!recorded) outcome.status = CallStatus::kNotReady;  // makes the joining node retry
         answer(recorded ? membership_.answer_join(hello) : std::move(outcome));
       });
 }
@@ -564,11 +564,11 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
 }
 
 // Transfers the leadership of the groups in `replicas_` to `request.node`. Asks each group's leader
-// once per term, and waits for groups without a leader. If `everywhere` is false, as for a request
-// from a peer, it transfers only the groups that this node leads.
+// once per term, and waits for groups without a leader. If `everywhere` is false, only the groups
+// that this node leads are transferred.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
-// So a request leaves a group alone once `to` has led it, and after kMaxTransfers attempts.
+// So a request stops trying in a group once the target has led it, or after kMaxTransfers attempts.
 inline void ClusterChanges::transfer(const AdminRequest& request, bool everywhere, Answer answer) {
   const NodeId to = request.node;
   if (!membership_.record()) {
@@ -637,7 +637,7 @@ inline void ClusterChanges::tick() {
   }
   if (leads_system()) replace_leaving_leaders();
   if (leads_system() && placement_ != nullptr && placement_->map()) {
-    // Resume removals that an earlier leader began.
+    // Resume the node removals that an earlier leader began.
     for (const NodeId node : placement_->map()->leaving) {
       if (membership_.state(node) != MemberState::kActive) continue;
       requested_states_.try_emplace(node, RequestedState{MemberState::kLeaving});
@@ -666,12 +666,12 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
     const NodeId node = request->first;
     const MemberState wanted = request->second.state;
     const auto current_state = membership_.state(node);
-    // The record may have changed since the request, through entries of an earlier leader.
+    // Check the request again: an earlier leader's entries may have changed the membership since.
     const bool is_last = membership_.roles().voters == std::vector<NodeId>{node};
     const bool possible = current_state && *current_state != MemberState::kRemoved &&
                           *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);
-    // If not ready, try again in the next tick. FORCE can promote a lagging node, but not one that
-    // does not know the current members.
+    // A request that is not ready is retried in the next tick. FORCE can promote a lagging node,
+    // but only after the node has applied the current configurations.
     const bool ready =
         possible && (wanted != MemberState::kActive || knows_members(node)) &&
         (wanted != MemberState::kLeaving || (has_successor(node) && is_drained(node) &&
@@ -691,13 +691,13 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
   return std::nullopt;
 }
 
-// Moves the configuration of a group that this node leads towards the membership record or the
-// shard map. Changes no members while this node's copy of the record may be outdated.
+// Changes the Raft configuration of a group that this node leads to match the membership record or
+// the shard map. Changes no members while this node's membership record may be stale.
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   if (!membership_.has_seen_all_founders() && !replica.is_placed()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
-    // Records the founding members in the log. From now on, configuration files do not matter.
+    // Write the initial members to the log, so that they no longer depend on the node's settings.
     const raft::Configuration& founders = raft.configuration();
     (void)replica.change_members(founders.voters, founders.learners);
     return;
@@ -717,8 +717,8 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   (void)replica.change_members(std::move(roles.voters), std::move(roles.learners));
 }
 
-// Returns whether `node` has applied each group's log up to the index that `index_of` returns,
-// according to the status that it reports once a second.
+// Returns whether `node` has applied each group's log up to the index that `index_of` returns. The
+// answer is based on the status that `node` reports once a second.
 template <class IndexOf>
 bool ClusterChanges::has_applied(NodeId node, IndexOf index_of) const {
   const auto status = other_nodes_.fresh_status(node);

@@ -27,7 +27,7 @@
 namespace seshat {
 
 enum class EventKind : std::uint8_t {
-  // The state of a node in one group
+  // Events about the Raft state of a node in one group
   kStart,
   kState,
   kFollower,
@@ -47,7 +47,7 @@ enum class EventKind : std::uint8_t {
   kMembers,
   kSnapshot,
   kCompacted,
-  // Messages
+  // Events about Raft messages
   kSent,
   kReceived,
   kLost,
@@ -56,14 +56,14 @@ enum class EventKind : std::uint8_t {
   kStop,
   kPartition,
   kFault,
-  // Clients
+  // Events about client requests
   kRequest,
   kReply,
-  // Events that only a live cluster has
-  kCluster,
-  kFigures,
-  kLeftOut,
-  // A check has failed
+  // Events that only a real cluster emits, not the simulator
+  kCluster,  // the members' addresses and the shards
+  kFigures,  // request rates and latencies, once a second
+  kLeftOut,  // the number of events that the reader has missed
+  // A correctness check has failed
   kViolation,
 };
 
@@ -80,7 +80,7 @@ static_assert(kEventNames.size() == static_cast<std::size_t>(EventKind::kViolati
   return kEventNames[static_cast<std::size_t>(kind)];
 }
 
-// Receives the events.
+// The destination of events, which receives each event as a line of JSON.
 class EventSink {
  public:
   // Returns whether the sink wants an event of this kind now. It is called before the line is
@@ -146,8 +146,8 @@ class EventLine {
     return *this;
   }
 
-  // Closes the JSON object and returns the line. `paper_section`, if not empty, is the section of the Raft
-  // paper that explains the event, or "thesis n".
+  // Closes the JSON object and returns the line. The optional `paper_section` cites the section of
+  // the Raft paper ("5.2") or thesis ("thesis 9.6") that explains the event.
   [[nodiscard]] std::string_view finish(std::string_view paper_section = {}) {
     if (!paper_section.empty()) add("paper", paper_section);
     text_ += '}';

@@ -50,7 +50,7 @@ namespace seshat {
   if (message.term < term || (request.pre_vote && message.term == term)) {
     return "it is already in term " + std::to_string(term.value);
   }
-  // A node that has a current leader refuses votes, except in a transfer (thesis 4.2.3 and 6.4).
+  // A node with a live leader refuses votes, except in a leadership transfer (thesis 4.2.3, 6.4).
   const bool is_transfer = request.transfer && !request.pre_vote;
   if (!is_transfer && raft.withholds_votes(now_ms)) {
     if (raft.is_leader()) return "it leads, and a majority has just answered it";
@@ -81,7 +81,8 @@ namespace seshat {
 // Returns the name of the message's type, such as "RequestVote", "PreVoteReply" or "Heartbeat".
 [[nodiscard]] std::string_view message_name(const raft::Message& message);
 
-// Returns an id that links the events of one message: a hash of its contents, sender and receiver.
+// Returns a hash of a message's contents, sender and receiver. The hash serves as the id that links
+// the message's "sent" and "received" events.
 [[nodiscard]] std::string message_id(GroupId group, const raft::Message& message);
 
 class EventWriter final : public RaftListener {
@@ -108,7 +109,7 @@ class EventWriter final : public RaftListener {
     groups_[group].id = group;
     write_full_state(kind, groups_[group], raft);
   }
-  // Sets the number of the client request that later "appended" events name. 0 means none.
+  // Sets the client request number that is included in later "appended" events. 0 means none.
   void set_client_request(std::uint64_t number) { client_request_ = number; }
 
   // ---- RaftListener
@@ -139,7 +140,7 @@ class EventWriter final : public RaftListener {
   struct Vote {
     NodeId candidate;
     bool pre_vote = false;
-    std::optional<std::string> refusal;
+    std::optional<std::string> refusal;  // why the vote is refused; nullopt: it is granted
   };
   // The state of a group as it was last reported in events.
   struct ReportedGroup {
@@ -148,7 +149,7 @@ class EventWriter final : public RaftListener {
     raft::Role role = raft::Role::kFollower;
     Term term;
     NodeId leader;
-    std::vector<TermRun> log;  // the log as contiguous runs of entries
+    std::vector<TermRun> log;  // the terms of the log's entries, run-length encoded
     Index last;
     Index durable;
     Index committed;
@@ -156,7 +157,7 @@ class EventWriter final : public RaftListener {
     Index first_on_disk;
     Index configuration_index;
     raft::Configuration members;
-    std::vector<Peer> progress;
+    std::vector<Peer> progress;  // the followers' progress as last reported
     std::uint64_t lease_until_ms = 0;  // end of the lease on the Raft core's clock
     std::uint64_t timeout_ms = 0;
     std::uint64_t elapsed_ms = 0;
@@ -164,12 +165,13 @@ class EventWriter final : public RaftListener {
     bool timer_restarted = false;  // the election timer has an unreported restart
     bool is_installing = false;
     bool lost_connection = false;  // the connection to the leader broke
-    std::vector<Peer> peers;       // the followers' progress after the last step
-    // The message that the next step handles, and the vote that it will cause
+    std::vector<Peer> peers;       // the followers' progress at the last on_step()
+    // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message = nullptr;
     std::optional<Vote> vote;
   };
 
+  // The explanation of a role change, with the section of the Raft paper that covers it.
   struct Reason {
     std::string text;
     std::string_view paper_section;
@@ -217,7 +219,7 @@ class EventWriter final : public RaftListener {
   }
   void report_entries(ReportedGroup& reported, const raft::Log& log);
   void report_members(ReportedGroup& reported, const raft::Raft& raft);
-  // Writes a "durable", "committed" or "applied" event if the index has advanced beyond `last`.
+  // Writes a "durable", "committed" or "applied" event and updates `last`, if `now` exceeds `last`.
   void report_index(EventKind kind, ReportedGroup& reported, Index& last, Index now) {
     if (now <= last) return;
     if (!sink_.wants(kind)) return;
@@ -226,13 +228,13 @@ class EventWriter final : public RaftListener {
     write(kind, line.add("last", last), kind == EventKind::kDurable ? "" : "5.3");
   }
   void report_peers(ReportedGroup& reported, const raft::Raft& raft);
-  // Writes an event if a snapshot transfer to `peer` has begun or failed. `peer` is the follower's
-  // state after this step; `reported.peers` has its state before the step.
+  // Writes an event if a snapshot transfer to a follower has begun or failed. `peer` is the
+  // follower's new state, which is compared with its previous state in `reported`.
   void report_snapshot_transfer(const ReportedGroup& reported, const Peer& peer) {
     const auto before = std::ranges::find(reported.peers, peer.id, &Peer::id);
     const bool needed = before != reported.peers.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
-    // A successful transfer moves next_index past the snapshot. A failed one does not.
+    // Only a successful snapshot transfer moves next_index past the snapshot.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
     EventLine line = this->line(EventKind::kSnapshot, reported);
@@ -268,7 +270,7 @@ class EventWriter final : public RaftListener {
   NodeId node_;
   Clock clock_;
   EventSink& sink_;
-  Time now_;  // the time at which the current call began
+  Time now_;  // the timestamp for the events that are being written
   std::map<GroupId, ReportedGroup> groups_;
   std::uint64_t client_request_ = 0;
 };
@@ -303,7 +305,8 @@ inline std::string_view message_name(const raft::Message& message) {
 
 namespace event_detail {
 
-// Adds the details of a message to a line. Returns the section of the Raft paper that explains it.
+// A visitor that adds the fields of a Raft message to `line`. Each overload returns the section of
+// the Raft paper that explains the message.
 struct Details {
   EventLine& line;
 
@@ -481,8 +484,8 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
   report_timer(reported, raft);
 }
 
-// Copies the state of `raft` into `reported`. A state event lacks the lease and the election timer, so
-// these two are reset here, which causes separate events for them.
+// Copies the state of `raft` into `reported`. Resets the reported lease and election timeout, so
+// that both get events of their own: a "state" event does not include them.
 inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.timeout_ms = 0;
@@ -585,7 +588,7 @@ inline EventWriter::Reason EventWriter::why_follower(const ReportedGroup& report
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
   if (reported.vote && !reported.vote->refusal) return {"it votes for another node", "5.2"};
-  // An election timeout restarts the timer. A broken connection does not.
+  // Tell an election timeout from a broken connection: only the timeout restarts the timer.
   const bool has_ended = raft.election_timeout_ms() != reported.timeout_ms ||
                          raft.election_elapsed_ms(now_.raft_ms) < reported.elapsed_ms;
   if (!has_ended) return {event_detail::kLostConnection, ""};

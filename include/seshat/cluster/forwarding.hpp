@@ -52,15 +52,15 @@ class Forwarding {
   static constexpr std::size_t kMaxWaitingSizeBytes = 64U << 20;
   // Total size of the requests that may wait for room in the logs of all groups.
   static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
-  // A request's timeout grows by 1 ms for this many bytes.
+  // A request's timeout grows by 1 ms for every kBytesPerTimeoutMs bytes of its size.
   static constexpr std::size_t kBytesPerTimeoutMs = 4'000;
-  // A node that loses leadership still answers earlier requests. This is how long a follower waits
-  // for these answers after it has learned of a new leader.
+  // How long a follower still waits for replies from the old leader after it has learned of a new
+  // leader. A deposed leader still answers the requests that it has received.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
 
   enum class Sent : std::uint8_t { kYes, kNo, kTooLarge };
 
-  // The node that owns this object.
+  // The services that Forwarding needs from the node that owns it.
   class Host {
    public:
     virtual Sent send_forwarded(NodeId to, Forwarded forwarded) = 0;
@@ -68,29 +68,29 @@ class Forwarding {
     // index. If it is refused, calls waiter.failed() and returns 0.
     virtual Index propose_forwarded(GroupId group, const std::string& operation,
                                     Waiter& waiter) = 0;
-    // Returns whether this node accepts forwarded requests. It does not while it is stopping.
+    // Returns whether this node accepts forwarded requests. Returns false during shutdown.
     [[nodiscard]] virtual bool serves_forwarded() const = 0;
-    // Returns the time with which this node stamps entries as the leader of the group.
+    // Returns the timestamp that this node, as the group's leader, would put into a new log entry.
     [[nodiscard]] virtual std::uint64_t leader_time_ms(GroupId group) const = 0;
-    // Returns the leader of a group that has no replica here, or nullopt if it has a replica here.
+    // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
     [[nodiscard]] virtual std::optional<Leadership> remote_leader(GroupId /*group*/) const {
       return std::nullopt;
     }
-    // ---- RPCs. The reply is Outcome::reply.
+    // ---- RPCs (remote reads and backups). A Waiter gets the reply in Outcome::reply.
     virtual Sent send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) { return Sent::kNo; }
     virtual void serve_rpc(MessageKind /*kind*/, GroupId /*group*/, const std::string& /*body*/,
                            Waiter& waiter) {
       waiter.failed(Refusal::kNotLeader);
     }
-    // Returns whether the send queue to this peer has room for another reply to a remote read.
+    // Returns whether the send queue to node `to` has room for another reply to a remote read.
     [[nodiscard]] virtual bool has_room_for_reply(NodeId /*to*/) const { return true; }
 
    protected:
     ~Host() = default;
   };
 
-  // `timeout_ms` is how long to wait for an answer. `first_id` should be random, so that this
-  // process does not reuse the request ids of an earlier one. `listener` may be null.
+  // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply. `first_id`
+  // should be random, so that request ids are not reused after a restart. `listener` may be null.
   Forwarding(std::map<GroupId, Replica*> replicas, const Clock& clock, std::uint64_t timeout_ms,
              std::uint64_t first_id, Host& host, RaftListener* listener = nullptr)
       : replicas_(std::move(replicas)),
@@ -109,7 +109,8 @@ class Forwarding {
   // the write is refused, calls waiter.failed() and returns 0.
   std::uint64_t propose(GroupId group, std::string operation, Waiter& waiter,
                         OperationType type = OperationType::kCommand);
-  // Calls waiter.readable() when this node's own state is new enough for a linearizable read.
+  // Calls waiter.readable() when the local replica is current enough for a linearizable read.
+  // `after_id` is the id from propose() of a write that the read must see, or 0.
   void read(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool follows_write = has_write_in_flight(after_id);
     ReadBatch& batch = batches_[{group, follows_write}];
@@ -129,8 +130,8 @@ class Forwarding {
          waiter);
   }
   void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
-  // Sets how long requests may wait for a slow leader that still sends heartbeats. The leader's own
-  // clients wait equally long.
+  // Sets the longer timeout that applies while the leader is slow but still sends heartbeats.
+  // Clients that are connected directly to the leader have the same timeout.
   void set_request_timeout_ms(std::uint64_t timeout_ms) { request_timeout_ms_ = timeout_ms; }
   void call_backup(NodeId node, std::string_view body, std::uint64_t timeout_ms, Waiter& waiter) {
     call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
@@ -151,7 +152,7 @@ class Forwarding {
     return answered == answered_index_.end() ? Index{} : answered->second;
   }
   // Returns whether further writes should wait because too many requests are in flight. The limit
-  // is low because the event loop must fail them all in one iteration if the leader is lost.
+  // is low because, if the leader is lost, all these requests fail in one event loop iteration.
   [[nodiscard]] bool is_full(GroupId group) const {
     const auto load = loads_.find(group);
     return load != loads_.end() && (load->second.count >= kMaxWaiting / 16 ||
@@ -206,7 +207,7 @@ class Forwarding {
     std::uint64_t deadline_ms = 0;
     std::size_t size_bytes = 0;
     bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
-    bool is_rpc = false;
+    bool is_rpc = false;  // the request is a remote read or a backup request
     OperationType type = OperationType::kCommand;  // set only for a write
     Waiter* writer = nullptr;                      // the waiter of a write or an RPC
     std::vector<Waiter*> readers{};                // the waiters of a batch of reads
@@ -214,10 +215,10 @@ class Forwarding {
     std::vector<std::pair<std::string, Waiter*>> later_reads{};
   };
   using SentMap = std::map<std::uint64_t, SentRequest>;
-  // Reads of one group that leave in one request. Reads of connections with an unanswered write are
-  // kept separately, because the leader must wait for that write first.
+  // Reads of one group that are sent to the leader as one request. Reads that follow an unanswered
+  // write get a separate batch, because the leader must wait for that write first.
   struct ReadBatch {
-    std::uint64_t after_id = 0;
+    std::uint64_t after_id = 0;  // the id of the last forwarded write that the reads must see
     std::vector<Waiter*> readers;
   };
   // A request from another node. Deleted when it has been answered.
@@ -252,6 +253,7 @@ class Forwarding {
     std::deque<IncomingRequest*> waiting;
     std::size_t running = 0;
   };
+  // A forwarded request that waits for room in the leader's log.
   struct Delayed {
     NodeId from;
     ForwardedRequest request;
@@ -272,7 +274,7 @@ class Forwarding {
     const auto remote = host_.remote_leader(group);
     return remote ? *remote : replicas_.at(group)->leadership();
   }
-  // Returns whether a request that is late should keep waiting, because its leader is only slow.
+  // Returns whether an overdue request should keep waiting, because its leader is slow but alive.
   [[nodiscard]] bool awaits_slow_leader(const SentRequest& request, std::uint64_t now_ms) const {
     if (request.leader_is_gone || !replicas_.contains(request.group) ||
         now_ms + timeout_ms_ >= request.deadline_ms + request_timeout_ms_)
@@ -298,8 +300,8 @@ class Forwarding {
     report(Kind::kAnswered, request.group, *request.writer, &reply.steps);
     report(Kind::kReply, request.group, *request.writer);
   }
-  // Returns the lowest trace threshold among `waiters`, or 0 if none of them is traced. The leader
-  // reports the steps of a request that takes at least this long.
+  // Returns the lowest trace threshold among `waiters`, or 0 if no waiter is traced. The leader
+  // sends trace steps back only for a request that takes at least that many microseconds.
   [[nodiscard]] std::uint32_t steps_from_us(const std::vector<Waiter*>& waiters) const {
     std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
@@ -331,7 +333,8 @@ class Forwarding {
     for (Waiter* reader : request.readers) reader->failed(read_refusal);
   }
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
-    if (!replicas_.contains(group)) return Refusal::kNotLeader;  // a call for a backup has no group
+    // A backup request belongs to no group.
+    if (!replicas_.contains(group)) return Refusal::kNotLeader;
     return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   template <class Predicate>
@@ -343,14 +346,14 @@ class Forwarding {
     return sent_.extract(at);
   }
 
-  // Returns the log index of the last unanswered write with the sender and group of `up_to`, and
-  // with at most its id. Returns 0 if there is none.
+  // Returns the log index of the last unanswered write that node `up_to.from` has forwarded for
+  // `up_to.group`. Ignores writes with ids above `up_to.id`. Returns 0 if there is no such write.
   [[nodiscard]] Index last_write_index(const IncomingKey& up_to) const {
     for (auto position = incoming_writes_.upper_bound(up_to);
          position != incoming_writes_.begin();) {
       const auto& [key, incoming] = *--position;
       if (key.from != up_to.from || key.group != up_to.group) break;
-      // A write that waits for locks has no index yet.
+      // Skip writes that wait for key locks: they have no log index yet.
       if (incoming->index != Index{}) return incoming->index;
     }
     return {};
@@ -390,7 +393,7 @@ class Forwarding {
     reply.time_ms = host_.leader_time_ms(incoming.group);
     send_answer(incoming, std::move(reply));
   }
-  // Sends the reply and deletes the request. If the reply is lost, the sender times out.
+  // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
   void send_answer(IncomingRequest& incoming, ForwardedReply reply) {
     const IncomingKey key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
@@ -412,7 +415,7 @@ class Forwarding {
   Host& host_;
   RaftListener* const listener_;
 
-  // Requests in flight, by id, which is the order of sending.
+  // This node's requests in flight, by id. Ids increase in the order of sending.
   SentMap sent_;
   std::set<std::uint64_t> writes_;  // ids of the writes in sent_
   std::map<GroupId, Load> loads_;   // count and size of requests in `sent_`
@@ -549,9 +552,9 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
   for (Waiter* reader : request.readers) replicas_.at(request.group)->read_at(reply.index, *reader);
 }
 
-// Fails the requests in flight that match a predicate. Writes fail with `write_refusal`. Reads have
-// changed nothing, so they fail with a timeout or for lack of a leader. A waiter may send new
-// requests from failed(); they have higher ids, and this loop does not reach them.
+// Fails the requests in flight for which `matches` is true. Writes fail with `write_refusal`; reads
+// fail with a timeout or a no-leader error. New requests that a waiter sends from its failed()
+// callback are not affected.
 template <class Predicate>
 void Forwarding::fail_where(Predicate matches, Refusal write_refusal) {
   const std::uint64_t last = last_id_;
@@ -569,8 +572,8 @@ void Forwarding::fail_where(Predicate matches, Refusal write_refusal) {
   }
 }
 
-// Forgets the old leader's clock reading, and shortens the deadlines of the requests sent to it.
-// During an election the deadlines stay, because the old leader may be elected again.
+// Forgets the old leader's clock reading, and shortens the deadlines of requests to the old leader.
+// Deadlines do not change until the election ends, because the old leader may be elected again.
 inline void Forwarding::leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
   last_leader_time_ms_.erase(group);
@@ -664,7 +667,7 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
 // Executes queued remote reads, a few at a time and only while their replies can be sent. This
 // bounds memory: a reply may be a million times as large as its request.
 inline void Forwarding::run_remote_reads() {
-  constexpr std::size_t kMaxRunning = 4;  // for each node and group
+  constexpr std::size_t kMaxRunning = 4;  // concurrent reads per requesting node and group
   for (auto& [key, reads] : remote_reads_) {
     while (!reads.waiting.empty() && reads.running < kMaxRunning &&
            host_.has_room_for_reply(key.first)) {

@@ -36,9 +36,9 @@ namespace seshat {
 struct FoundingSettings {
   NodeId id;
   std::string addr;                               // the address for peers; empty: no peer port
-  std::map<NodeId, std::string> initial_members;  // empty: not given
-  std::string join_addr;                          // empty: not given
-  std::uint32_t shards = 1;                       // 1 is also the default if not given
+  std::map<NodeId, std::string> initial_members;  // empty if the setting is absent
+  std::string join_addr;                          // empty if the setting is absent
+  std::uint32_t shards = 1;                       // the number of shards of a new cluster
   bool auto_join = false;
 };
 [[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
@@ -56,22 +56,23 @@ struct FoundingSettings {
 
 // What the data directory records about the node's earlier runs.
 struct StoredFoundingState {
-  Origin origin;
+  Origin origin;  // how the node was first started
   std::string cluster_id;                   // empty: not in a cluster yet
   std::optional<ClusterMembership> record;  // the system group's membership record
   bool is_empty = true;                     // the node has no log and no vote
-  std::size_t shards = 1;                   // 0: not known yet
+  std::size_t shards = 1;                   // the cluster's initial shard count; 0: unknown
 
   [[nodiscard]] bool has_cluster() const { return !cluster_id.empty() || record; }
 };
 
+// The result of resolve_origin().
 struct ResolvedOrigin {
   Origin origin;
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// Returns a hash that founders compare while their cluster has no id. It is FNV-1a over "id=addr,"
-// for each founder, and over the number of shards if there is more than one.
+// Returns a hash of the founding settings, which nodes compare until their cluster has an id. The
+// hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
 [[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
                                                  std::uint32_t shards) {
   std::uint64_t hash = kFnv1aStart;
@@ -80,16 +81,16 @@ struct ResolvedOrigin {
   return shards <= 1 ? hash : fnv1a("shards=" + std::to_string(shards), hash);
 }
 
-// Returns the Origin for a new data directory. With auto_join, a node counts as joining until it
-// becomes a founder.
+// Returns the Origin for a new data directory: whether the node founds a cluster or joins one. With
+// auto_join, a node counts as joining until it becomes a founder.
 [[nodiscard]] inline Origin first_origin(const FoundingSettings& settings) {
   if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
   return {{{settings.id, settings.addr}}, {}};
 }
-// Returns the Origin for an existing data directory, or an error that names the settings that
-// contradict it.
+// Returns how a restarted node was first started (its Origin), with its addresses updated from
+// `settings`. Contradictory settings cause an error, or a warning if the node is in a cluster.
 [[nodiscard]] Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
                                                     const FoundingSettings& settings);
 

@@ -36,7 +36,7 @@ class Joining {
   Joining(AutoFounding founding, SendRpc send_rpc)
       : send_rpc_(std::move(send_rpc)), founding_(std::move(founding)) {}
 
-  // Starts the next attempt to join, if one is due. Call it every tick, with this node's Hello.
+  // Starts the next attempt to join, if one is due. Call it every tick with this node's handshake.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     hello_ = hello;
@@ -61,7 +61,7 @@ class Joining {
 
   // Returns the state of automatic founding, or null if cluster.auto_join is off.
   [[nodiscard]] AutoFounding* founding() { return founding_ ? &*founding_ : nullptr; }
-  // Returns what this node waits for, for the log.
+  // Returns a description of what this node is waiting for, to be used in log messages.
   [[nodiscard]] std::string waits_for() const {
     return founding_ ? waits_for_ : "the node at " + addrs_.front();
   }
@@ -88,7 +88,7 @@ class Joining {
     }
     if (founding_) founding_->on_reply(*answer);
     if (founding_ && founding_->origin()) return;
-    // An undecided founder is not in a cluster either, so try the next address.
+    // The node that replied has no cluster yet either, so try the next address.
     if (answer->founder && answer->founder->is_undecided) return try_next_address();
     switch (answer->status) {
       case CallStatus::kAccepted:

@@ -46,12 +46,13 @@ class Membership {
     bool new_at_start = false;
   };
 
-  // `addresses` is cluster.initial_members, including this node. It is empty on a joining node.
+  // Creates the membership state of the node `self`. `addresses` is cluster.initial_members,
+  // including this node, or is empty on a joining node.
   Membership(Self self, std::map<NodeId, std::string> addresses) : self_(std::move(self)) {
     set_founders(std::move(addresses));
   }
 
-  // Sets the founders' addresses and incarnations, once resolve_origin() has determined them.
+  // Sets the founders' addresses and data directory ids, which come from resolve_origin().
   void set_founders(std::map<NodeId, std::string> addresses,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     agreed_founders_ = std::move(incarnations);
@@ -59,8 +60,8 @@ class Membership {
     set_addresses(std::move(addresses));
   }
 
-  // Keeps this node's recorded address if it is the current one plus a domain, because other nodes
-  // may not resolve the short name. Call it if the address was guessed from the host name.
+  // Keeps this node's recorded address ("a.example.com") if its current address is only the short
+  // form ("a"), which peers may not resolve. Call it if the address was guessed from the host name.
   void keep_qualified_addr() {
     const std::string recorded = addr(self_.node_id);
     const std::optional<HostPort> before = split_address(recorded);
@@ -70,7 +71,7 @@ class Membership {
   }
 
   // ---- handshakes
-  // Returns the Hello that describes this node to its peers.
+  // Returns the handshake message that describes this node to its peers.
   [[nodiscard]] Hello hello(bool log_is_empty, bool voted_for_another) const;
   // Returns why a peer must be refused and how to fix that, or nullopt to accept the peer.
   [[nodiscard]] std::optional<std::string> why_refused(const Hello& hello) const;
@@ -82,6 +83,7 @@ class Membership {
     return member != record_->members.end() && member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
   }
+  // Returns whether a shard recovery has banned the data directory with the id `incarnation`.
   [[nodiscard]] bool is_fenced(std::uint64_t incarnation) const {
     return std::ranges::count(fenced_incarnations_, incarnation) != 0;
   }
@@ -90,13 +92,13 @@ class Membership {
     self_.shards = founding_shards(map);
     set_addresses(addresses_);
   }
-  // Returns whether `peer` has joined so recently that this node does not list it yet. Only a
-  // member can have told the peer the id of the cluster.
+  // Returns whether `peer` has joined so recently that this node does not list it yet. The evidence
+  // is that the peer knows the cluster id, which it can only have learned from a member.
   [[nodiscard]] bool has_just_joined(const Hello& peer) const {
     return is_of_this_cluster(peer) && !was_removed(peer) && !members().contains(peer.node_id);
   }
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
-  // join at the same time refuse each other until their logs have arrived.
+  // join at the same time refuse each other until they have received the newer record.
   [[nodiscard]] bool is_unaware_of_our_join(const Hello& peer) const {
     return is_of_this_cluster(peer) && peer.membership_version < joined_version_;
   }
@@ -113,12 +115,12 @@ class Membership {
   // keep the others from founding the cluster even after it was stopped. Call it once a second on a
   // node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
-  // Returns whether the last accepted peer with this id has this incarnation.
+  // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
   [[nodiscard]] bool is_peer(NodeId id, std::uint64_t incarnation) const {
     const auto found = peers_.find(id);
     return found != peers_.end() && found->second.incarnation == incarnation;
   }
-  // Returns the last accepted Hello of peer `id`, or nullopt if there is none.
+  // Returns the last accepted handshake of peer `id`, or nullopt if there is none.
   [[nodiscard]] std::optional<Hello> peer(NodeId id) const {
     const auto found = peers_.find(id);
     return found == peers_.end() ? std::nullopt : std::optional(found->second);
@@ -140,8 +142,8 @@ class Membership {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return record_ ? record_->cluster_version() : ClusterVersion::k1_0;
   }
-  // Returns the membership record with a higher cluster version, if all members accept that
-  // version. All must be connected, because a member that is down may return with an older release.
+  // Returns the membership record with a higher cluster version, or nullopt unless all members
+  // accept that version and are connected. A member that is down may return with an older release.
   [[nodiscard]] std::optional<ClusterMembership> upgraded(
       const std::function<bool(NodeId)>& is_connected) const;
 
@@ -161,7 +163,7 @@ class Membership {
              return is_unseen(member.second);
            });
   }
-  // Returns whether all members can run scripts. Founders that have not started yet count as able.
+  // Returns whether all members can run Lua scripts. Ignores founders that have never started.
   [[nodiscard]] bool all_have_lua() const {
     return !record_ || std::ranges::none_of(record_->members, [](const auto& member) {
       return is_active_or_joining(member.second) && lacks_lua(member.second.capabilities);
@@ -169,7 +171,8 @@ class Membership {
   }
   // Returns the reply to a node that asks to join. Call it on the leader of the system group.
   [[nodiscard]] CallReply answer_join(const Hello& hello) const;
-  // Returns the membership record with the sender of `hello` added, or nullopt if it is a member.
+  // Returns a copy of the membership record with the sender of `hello` added as a learner. Returns
+  // nullopt if the sender is already a member.
   [[nodiscard]] std::optional<ClusterMembership> joined(const Hello& hello,
                                                         std::uint64_t time_ms) const;
   // Returns a copy of the membership record in which member `id` has `state`.
@@ -193,7 +196,8 @@ class Membership {
     return member != record_->members.end() && member->second.state != MemberState::kRemoved &&
            member->second.incarnation == self_.incarnation;
   }
-  // Returns whether this node has lost its data: the record lists its id with another incarnation.
+  // Returns whether this node has lost its data: the membership record lists its node id with a
+  // different data directory.
   [[nodiscard]] bool was_wiped() const {
     if (!record_) return false;
     const auto member = record_->members.find(self_.node_id);
@@ -233,7 +237,7 @@ class Membership {
     addresses_ = std::move(addresses);
     self_.members_hash = founders_hash(addresses_, self_.shards);
   }
-  // Copies what a node reports in its Hello into its entry of the membership record.
+  // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
     info.incarnation = hello.incarnation;
     info.client_addr = hello.client_addr;
@@ -253,6 +257,7 @@ class Membership {
   [[nodiscard]] static bool is_unseen(const NodeInfo& info) {
     return is_active_or_joining(info) && info.incarnation == 0;
   }
+  // Returns the data directory id that node `id` is known to have, or 0 if none is known.
   [[nodiscard]] std::uint64_t known_incarnation(NodeId id) const {
     if (record_) {
       const auto member = record_->members.find(id);
@@ -285,8 +290,9 @@ class Membership {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !why_other_cluster(hello);
   }
-  // Restarts the timer after which a silent peer is forgotten. A peer that reports a cluster of the
-  // same founders is never forgotten, or this node could found a second cluster while it restarts.
+  // Restarts the timer after which a silent peer is forgotten. A peer that already has a cluster
+  // with the same founders is never forgotten. Otherwise this node could found a second cluster
+  // while that peer restarts.
   void reset_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       silent_secs_.erase(hello.node_id);
@@ -296,16 +302,16 @@ class Membership {
   }
 
   Self self_;
-  bool is_joiner_ = false;            // this node is not a founder
+  bool is_joiner_ = false;            // this node joins a cluster instead of founding it
   std::uint64_t joined_version_ = 0;  // the membership version at which this process joined
   std::map<NodeId, std::string> addresses_;
-  // The founders' incarnations, as agreed through cluster.auto_join.
+  // The ids of the founders' data directories, as agreed through cluster.auto_join.
   std::map<NodeId, std::uint64_t> agreed_founders_;
-  std::map<NodeId, Hello> peers_;  // the last accepted Hello of each peer
+  std::map<NodeId, Hello> peers_;  // the last accepted handshake of each peer
   std::set<NodeId> refused_by_;    // peers that refused this node and have not accepted it since
-  // How long each peer has been silent; only peers listed here can be forgotten.
+  // How long each peer has been silent. forget_silent_peers() considers only these peers.
   std::map<NodeId, std::uint64_t> silent_secs_;
-  // Incarnations of lost nodes, which must be refused.
+  // The data directory ids of nodes that a shard recovery declared lost. These nodes are refused.
   std::vector<std::uint64_t> fenced_incarnations_;
   std::optional<ClusterMembership> record_;
 };
@@ -316,8 +322,8 @@ class Membership {
 
 inline Hello Membership::hello(bool log_is_empty, bool voted_for_another) const {
   Hello hello = self_;
-  // A vote for itself does not count: a founder that stood for election in vain and restarts must
-  // not keep the other founders from voting.
+  // A node that has voted only for itself still counts as empty. Otherwise a founder that restarts
+  // after a failed election would keep the other founders from voting.
   hello.empty = log_is_empty && !voted_for_another;
   hello.log_is_empty = log_is_empty;
   hello.membership_version = record_ ? record_->membership_version : 0;
@@ -377,8 +383,8 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // This node may be a founder that starts late. Another founder has told it the id of the cluster,
-  // which may have new members by now.
+  // Accept the peer if an accepted peer has the same cluster id. This node may be a founder that
+  // started late, after new members had joined.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() && std::any_of(peers_.begin(), peers_.end(), [&](const auto& peer) {
         return peer.second.cluster_id == hello.cluster_id;
@@ -388,8 +394,8 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
          "on every node";
 }
 
-// A refusal usually means that the cluster knows an older incarnation of this node. But a peer that
-// is new itself, and has another list of founders, refuses this node only for its list.
+// Records that a peer has refused this node, which usually means that this node has lost its data.
+// Ignores the refusal if the peer has no data and merely has a different list of founders.
 inline void Membership::note_refusal(const Hello& hello) {
   const bool founds_another =
       hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
@@ -398,7 +404,8 @@ inline void Membership::note_refusal(const Hello& hello) {
   reset_silence_timer(hello);
 }
 
-// Peers may be silent for some seconds, because they restart or the network is interrupted.
+// Forgets the peers that have been disconnected for more than kMaxSilentSecs. The delay allows for
+// a restart or a brief network failure.
 inline void Membership::forget_silent_peers(const std::function<bool(NodeId)>& is_connected) {
   if (record_) return;
   for (auto& [id, silent_secs] : silent_secs_) silent_secs = is_connected(id) ? 0 : silent_secs + 1;
@@ -593,16 +600,18 @@ inline void Membership::set_joined(const ClusterMembership& membership) {
 
 // ---- Voting -------------------------------------------------------------------------------------
 
+// Returns whether this node may vote in `group`, by the following rules.
+//
 // With a membership record:
-// - It lists this incarnation: a leader has accepted this node. It may vote in the system group. In
-//   a data group it may vote only after its promotion, because older log entries may say that it is
-//   the only voter, if its id was used before (ClusterChanges::knows_members).
-// - It does not list this node yet: a leader exists and will add it.
+// - A node that is listed with its current data directory may vote in the system group. In a data
+//   group it may vote only after its promotion: if its id was used before, older log entries may
+//   name it as the only voter (ClusterChanges::knows_members).
+// - A node that is not listed may not vote. A leader exists and will add the node.
 //
 // Without a membership record:
 // - A node that joins a cluster may not vote; a leader will accept it.
-// - A founder may vote if it has data, or if all founders have agreed on its incarnation.
-// - A new founder may vote while all peers that have answered are new, too, and none refuses it.
+// - A founder may vote if it has data, or if all founders have agreed on its data directory id.
+// - A founder without data may vote while no known peer has data or refuses the founder.
 inline bool Membership::may_vote(GroupId group, bool has_voted) const {
   if (record_) {
     const auto member = record_->members.find(self_.node_id);
@@ -621,7 +630,7 @@ inline std::optional<NodeId> Membership::vote_blocked_by() const {
   if (record_) return std::nullopt;
   if (!refused_by_.empty()) return *refused_by_.begin();
   // If no founder has a log entry, there never was a leader, and lost votes do not matter. Without
-  // this rule, founders that voted before the others started would keep them from voting forever.
+  // this rule, a founder that voted early would block the votes of later founders forever.
   const bool had_no_leader =
       std::all_of(addresses_.begin(), addresses_.end(), [&](const auto& founder) {
         const auto peer = peers_.find(founder.first);
@@ -635,7 +644,7 @@ inline std::optional<NodeId> Membership::vote_blocked_by() const {
   return std::nullopt;
 }
 
-// Returns one attribute of node `id`: from its last Hello, or else from the membership record.
+// Returns one attribute of node `id`, from its last handshake or else from the membership record.
 template <class Value>
 Value Membership::node_attribute(NodeId id, Value Hello::* reported,
                                  Value NodeInfo::* recorded) const {

@@ -41,8 +41,8 @@ class MessageOrder {
 
   MessageOrder(const Clock& clock, Deliver deliver) : clock_(clock), deliver_(std::move(deliver)) {}
 
-  // Accepts message `id`, which must follow message `after`. Returns true if the caller must
-  // deliver it now. Otherwise it is queued, and release() delivers it.
+  // Accepts message `id`, which must be delivered after message `after`. Returns true if the caller
+  // must deliver the message now. Otherwise queues the message for release().
   [[nodiscard]] bool admit(MessageId id, MessageId after, bool is_sharded, std::string_view channel,
                            std::string_view text) {
     Source& source = sources_[id.source];
@@ -56,15 +56,16 @@ class MessageOrder {
     may_release_ = may_release_ || size_bytes_ > kMaxBytes;
     return false;
   }
-  // Marks message `id` and all earlier ones of its source as handled, so that none waits for them.
+  // Marks message `id` and all earlier messages of its source as handled. This unblocks the
+  // messages that wait for them.
   void mark_handled(MessageId id) {
     std::uint64_t& handled_up_to = sources_[id.source].handled_up_to;
     handled_up_to = std::max(handled_up_to, id.number);
     may_release_ = size_bytes_ != 0;
   }
 
-  // Returns whether release() may have messages to deliver now. Call release() periodically even if
-  // not, because waiting messages time out.
+  // Returns whether release() may have messages to deliver now. Timeouts are not considered, so
+  // release() must also be called periodically.
   [[nodiscard]] bool may_release() const { return may_release_; }
   // Delivers the messages that need not wait any more.
   void release() {
@@ -83,7 +84,7 @@ class MessageOrder {
  private:
   struct WaitingMessage {
     std::uint64_t number;
-    MessageId after;
+    MessageId after;  // the message that must be delivered first
     std::uint64_t deadline_ms;
     bool is_sharded;
     std::string channel;
@@ -93,11 +94,12 @@ class MessageOrder {
       return sizeof(WaitingMessage) + channel.size() + text.size();
     }
   };
+  // The ordering state for one source of messages: a node, or the log of a group.
   struct Source {
     std::deque<WaitingMessage> waiting;
     std::uint64_t handled_up_to = 0;
-    // The number of a message that never arrived and is no longer awaited. It may be from before a
-    // restart of the source, so it says nothing about lower numbers.
+    // The sequence number of a message that never arrived and is no longer awaited. Lower numbers
+    // are still awaited, because the source may have restarted its numbering.
     std::uint64_t lost_number = 0;
   };
 
@@ -124,8 +126,8 @@ class MessageOrder {
     }
     return size_bytes_ != before_bytes;
   }
-  // Ends the wait of the oldest message if it has timed out or the queues are too large. Returns
-  // whether it did.
+  // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxBytes. Returns
+  // whether a message was unblocked.
   bool give_up_oldest() {
     const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : sources_) {

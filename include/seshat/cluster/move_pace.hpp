@@ -20,20 +20,20 @@ namespace seshat {
 
 // Cumulative counters of the client traffic on a node.
 struct ClientActivity {
-  std::uint64_t requests = 0;    // reads and applied entries, also those of other nodes' clients
+  std::uint64_t requests = 0;    // local reads, plus log entries applied for any node's clients
   std::uint64_t replies = 0;     // replies sent to this node's clients
   std::uint64_t latency_us = 0;  // the total latency of `replies`
 };
 
 class MovePace {
  public:
-  // Counts bytes that the move has sent, for a fixed rate.
+  // Counts bytes that the key migration has sent, for the fixed rate limit of must_pause().
   void count_bytes(std::uint64_t size_bytes) { unpaced_bytes_ += size_bytes; }
-  // Counts an entry of the move that this node applies, so that it is not taken for client traffic.
+  // Counts a log entry of the key migration itself, so that it is not mistaken for client traffic.
   void count_step() { ++steps_; }
 
-  // Returns whether the move must wait before it reads more rows. `mb_per_sec` is a fixed rate, or
-  // 0 to adapt to the clients. activity() must return the current ClientActivity.
+  // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
+  // rate limit, or 0 to adapt to client load. activity() must return the current ClientActivity.
   template <class Activity>
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
     if (mb_per_sec != 0) return exceeds_rate(now_ms * 1000, mb_per_sec);
@@ -49,9 +49,10 @@ class MovePace {
 
  private:
   static constexpr std::uint64_t kWorkMs = 200;
+  // The fraction of their normal speed that clients should keep while keys move.
   static constexpr double kClientShare = 0.8;
 
-  // The client traffic in one period, or a decaying sum over recent periods.
+  // The client traffic in one work period or pause, or a decaying sum over several of them.
   struct Period {
     double ms = 0;
     double requests = 0;
@@ -65,7 +66,7 @@ class MovePace {
     }
     [[nodiscard]] double requests_per_second() const { return 1000 * requests / std::max(ms, 1.0); }
     [[nodiscard]] bool has_clients() const { return requests_per_second() >= 10; }
-    // Returns the mean latency, with a millisecond for the network and the client itself.
+    // Returns the mean latency, plus 1 ms as an estimate for the network and the client itself.
     [[nodiscard]] double round_trip_us() const {
       return 1000 + latency_us / std::max(replies, 1.0);
     }
@@ -82,11 +83,12 @@ class MovePace {
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
-  // Returns the clients' speed while the move works, as a fraction of their speed during pauses. It
-  // compares request rates as well as latencies, because a node can't time the clients of other
-  // nodes, or requests that wait in a socket.
+  // Returns the clients' speed while keys are copied, as a fraction of their speed during pauses.
+  // Compares request rates as well as latencies, because the measured latency covers neither the
+  // clients of other nodes nor the time that requests wait in a socket.
   [[nodiscard]] double client_speed() const {
-    constexpr double kNoise = 50;  // requests a second; short periods can't measure lower rates
+    // Short periods can't measure request rates below this value.
+    constexpr double kNoise = 50;
     return std::min(
         pauses_.round_trip_us() / work_.round_trip_us(),
         (work_.requests_per_second() + kNoise) / (pauses_.requests_per_second() + kNoise));
@@ -100,8 +102,9 @@ class MovePace {
   }
 
   [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
-    constexpr std::uint64_t kCatchUpUs = 100'000;  // a pause may end a tick too late
-    // After a longer pause, MoveSender would be considered stuck.
+    // How much unused time may be made up later, because a pause can end one tick too late.
+    constexpr std::uint64_t kCatchUpUs = 100'000;
+    // The limit for one pause. After a longer pause, MoveSender would be considered stuck.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
     if (now_us < resume_at_us_) return true;

@@ -22,7 +22,7 @@
 namespace seshat::move_plans {
 
 inline constexpr std::string_view kNothingToMove = "nothing has to move";
-// Prefixes of the error messages for refusals that FORCE overrides.
+// The first words of the two error messages that an operator can override with FORCE.
 inline constexpr std::string_view kDividesDatabase0 = "this divides database 0 among shards";
 inline constexpr std::string_view kSeparatesDatabases = "this puts databases into different shards";
 
@@ -36,13 +36,15 @@ inline constexpr std::string_view kSeparatesDatabases = "this puts databases int
   return id;
 }
 
-// Gives a group exactly these keys. Group 1 is in the list of shards while it has keys.
+// Assigns exactly `keys` to group `id`. Group 1, which is on every node, is listed in `map.shards`
+// while it has keys, and otherwise in `map.other_groups`.
 inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
   if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  shard->is_abandoned = false;  // a recovery may find the last copy of keys in an abandoned shard
+  // A recovery may assign keys to an abandoned shard, if only that shard still has their data.
+  shard->is_abandoned = false;
 
   shard->slots = keys.slots;
   shard->databases = keys.databases;
@@ -58,7 +60,7 @@ namespace detail {
   return found == map.shards.end() ? KeySet{} : found->keys();
 }
 
-// Returns the id of a spare shard that is not in `taken`, or else an unused id for a new shard.
+// Returns the id of a reusable empty shard that is not in `taken`, or else an id for a new shard.
 [[nodiscard]] inline GroupId spare_or_new_shard(const ShardMap& map,
                                                 const std::set<GroupId>& taken) {
   for (const GroupInfo& shard : map.shards) {
@@ -68,7 +70,8 @@ namespace detail {
 }
 
 // Divides `count` key units (slots or databases), starting at `first`, evenly among `shards`. Each
-// shard keeps as many of its own units as it can. Adds the units that it must receive to `incoming_keys`.
+// shard keeps as many of its current units as possible. Units that change their shard are added to
+// `incoming_keys`, under the new shard's id.
 inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit count,
                          const std::set<GroupId>& shards,
                          std::map<GroupId, KeySet>& incoming_keys) {
@@ -150,7 +153,8 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
                                      : " to shard " + std::to_string(request.shard.value));
 }
 
-// Returns `map` with a plan for `request`. The map's epoch and the plan's number are set later.
+// Returns `map` with a plan of the key moves that `request` needs. The caller must set the map's
+// epoch and the plan's number.
 [[nodiscard]] inline Result<ShardMap> with_plan(ShardMap map, const AdminRequest& request) {
   map.founding_shards = founding_shards(map);
   for (std::uint32_t i = RoutingTable(map).databases(); i < kMaxDatabases; ++i)
@@ -177,6 +181,7 @@ inline void cancel(MovePlan& plan) {
   plan.is_cancelled = true;
 }
 
+// Gives the plan's next move a new destination shard. Cancels the plan if no group id is left.
 inline void replace_target(ShardMap& map, std::set<GroupId> unusable) {
   unusable.merge(owners_of(map));
   const GroupId other = spare_or_new_shard(map, unusable);
@@ -184,6 +189,7 @@ inline void replace_target(ShardMap& map, std::set<GroupId> unusable) {
   map.plan->targets.front().to = other;
 }
 
+// Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
 inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   constexpr std::uint32_t kMaxHalvings = 10;
   Move& move = *map.move;
@@ -202,8 +208,8 @@ inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
 
 }  // namespace detail
 
-// Returns the reply to a kReshard, kMove or kCancelMoves request, for example "plan 17" if that
-// plan does what was requested. Returns nullopt if the request must be recorded in the map first.
+// Returns the reply to a request to reshard, move keys or cancel moves. The reply names the plan
+// that fulfils the request, as in "plan 17". Returns nullopt if `map` must be changed first.
 [[nodiscard]] inline std::optional<CallReply> answer_to(const ShardMap& map,
                                                         const AdminRequest& request) {
   const bool cancels = request.action == AdminAction::kCancelMoves;
@@ -232,7 +238,8 @@ inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
       change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
 }
 
-// Returns the plan's next move, with `number` and `sender` unset. The plan must have targets.
+// Returns the next key move of `map.plan`, with `number` and `sender` unset. The plan must have
+// keys left to move.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted] = map.plan->targets.front();
   const KeyUnits candidate_units = (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).units();
@@ -255,17 +262,19 @@ inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
 
 // The inputs of advance(): the cluster's state as the leader of the system group sees it.
 struct LeaderView {
-  std::uint64_t epoch = 0;  // the epoch of the next map
-  std::optional<AdminRequest> request;
-  MoveReport report;
-  std::uint64_t finished = 0;  // number of the last move that both of its shards have finished
+  std::uint64_t epoch = 0;  // the epoch (version) that the changed shard map will have
+  std::optional<AdminRequest> request;  // an operator's pending request, if any
+  MoveReport report;  // the latest progress report from the node that sends keys
+  // The number of the last key move that both its source and its destination have finished.
+  std::uint64_t finished = 0;
   std::function<bool(NodeId)> reaches;
   std::function<NodeId(GroupId)> leader_of;
-  std::set<GroupId> unusable = {};  // spare shards that are abandoned, or lack a majority
+  // Shards without keys that can't be reused, because they are abandoned or lack a majority.
+  std::set<GroupId> unusable = {};
 };
 
-// Advances the plan in `map` by one step, if possible. If that adds a shard, the caller must choose
-// its replicas.
+// Advances the resharding plan in `map` by one state transition, if possible. If a shard is added,
+// the caller must choose the new shard's replicas.
 inline void advance(ShardMap& map, const LeaderView& view) {
   if (!view.request && !is_moving(map)) return;
   const KeyScope::Kind rules = key_scope_of(map);
@@ -281,7 +290,8 @@ inline void advance(ShardMap& map, const LeaderView& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_abandoned(map, move.to);
-    // A node whose disk stalls stops leading, and may never learn that it is the sender.
+    // Check that the node chosen to send the keys can still do so. A node whose disk stalls stops
+    // leading, and may never learn that it was chosen.
     const bool has_sender =
         view.reaches(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

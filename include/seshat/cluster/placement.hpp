@@ -57,21 +57,21 @@ class Placement {
     std::function<bool(NodeId)> reaches;  // whether a node is reachable; true for this node itself
     PreferredLeaders::StatusOf status_of;
     std::uint32_t replication_factor = 0;  // used only when a cluster is founded
-    // The replicas of a node move away after it was unreachable for this long; 0: never.
+    // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
     std::uint64_t replace_after_ms = 0;
   };
   // Changes to the shard map that operators have requested.
   struct Overrides {
-    std::map<GroupId, NodeId> leaders = {};
-    std::vector<NodeId> leaving = {};
+    std::map<GroupId, NodeId> leaders = {};  // the requested leader of each shard
+    std::vector<NodeId> leaving = {};  // nodes that were asked to leave the cluster
     bool wants_sql = false;
-    std::optional<AdminRequest> moves = {};
+    std::optional<AdminRequest> moves = {};  // a request to reshard, move keys or cancel moves
   };
 
   explicit Placement(Environment environment)
       : environment_(std::move(environment)), preferred_leaders_(environment_.status_of) {}
 
-  // Registers this node's Replica object of a group. Call it for each group of the map.
+  // Registers this node's Replica object of a group. Call it for each group in the shard map.
   void add(Replica& replica) {
     replicas_[replica.group()] = &replica;
     if (!replica.is_placed()) return;
@@ -83,9 +83,9 @@ class Placement {
   // ---- the map
   void set_map(std::optional<ShardMap> map) { map_ = std::move(map); }
   [[nodiscard]] const std::optional<ShardMap>& map() const { return map_; }
-  // Returns the desired shard map. The system group's leader records it if it differs from map().
+  // Returns the desired shard map, which the system group's leader proposes if map() differs.
   [[nodiscard]] ShardMap wanted_map(const Overrides& overrides) const;
-  // Returns the map's entry for `shard`, or null if no map is recorded yet.
+  // Returns the entry for `shard` in the shard map, or null if no map is recorded yet.
   [[nodiscard]] const GroupInfo* planned(GroupId shard) const {
     return map_ ? &*std::ranges::find(map_->shards, shard, &GroupInfo::id) : nullptr;
   }
@@ -104,8 +104,8 @@ class Placement {
   }
 
   // ---- on the leader of a shard, every tick
-  // Takes the next step to make the shard's members match the map. Call it only while this node's
-  // copy of the map is current.
+  // Starts the next membership change that the shard needs to match the shard map. Call it only
+  // while this node's shard map is up to date.
   void follow_map(Replica& replica);
   // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all
   // groups must reach each other, so a partly partitioned node transfers to a fully connected voter
@@ -113,7 +113,7 @@ class Placement {
   void follow_preference(Replica& replica, bool is_unused) {
     if (!map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
-    // A spare shard may still prefer a node that has to give its replica away.
+    // A shard without keys may still prefer a node that is about to lose its replica.
     NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self();
@@ -128,12 +128,13 @@ class Placement {
                             info != nullptr ? info->preferred_in : 0, must_transfer);
   }
 
-  // Transfers leadership according to node.leader_priority alone. It is used for the SQL group.
+  // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
   void follow_priority(Replica& replica) {
     if (priorities_.differ() && !has_cut_link() && !replica.is_transferring())
       follow_preference(replica, false);
   }
-  // Returns `preferred`, unless node.leader_priority asks for another leader of the group.
+  // Returns the node that should lead the group: `preferred`, unless an eligible node has a higher
+  // node.leader_priority.
   [[nodiscard]] NodeId leader_by_priority(const Replica& replica, NodeId preferred) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
   // true if it did. Call it every tick while the shard has no leader.
@@ -148,18 +149,19 @@ class Placement {
   void note_finished(std::uint64_t move) { finished_move_ = move; }
 
   // ---- reports
-  // Adds the reachable voters and the state of the placed shards to this node's status report.
+  // Adds the reachable voters and the state of the shards to `own`, this node's status report.
   void add_to(NodeStatus& own) const;
   // Records the status that node `from` has reported. Call it for this node's own status, too.
   void heard(NodeId from, const NodeStatus& status);
-  // Returns whether this node's status should be sent now, because something that other nodes may
-  // wait for has changed since the last call.
+  // Returns whether the state that peers wait for (local replicas, their members and leadership)
+  // has changed since the last call. If so, the caller should broadcast this node's status now.
   [[nodiscard]] bool take_dirty();
   // Recomputes this node's view of each shard. Returns the shards for which replica_number() or
   // remote_leader() has changed. Call it every tick, after heard(), and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh();
 
   // ---- what this node knows, for any group
+  // Returns whether `group` is a shard with replicas on selected nodes instead of on all nodes.
   [[nodiscard]] bool is_placed(GroupId group) const {
     return group.value < kMaxGroups && by_id_[group.value] != nullptr;
   }
@@ -176,7 +178,7 @@ class Placement {
       return environment_.reaches(other.first) && has(other.second, node);
     });
   }
-  // Returns whether `node` has enough disk space. That is assumed until it reports a low disk.
+  // Returns whether `node` has enough disk space. Returns true unless it has reported otherwise.
   [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
   // Returns a number that changes each time this node gains a replica of `group`, or 0 while it has
   // no replica.
@@ -188,7 +190,7 @@ class Placement {
   [[nodiscard]] bool is_removed(GroupId group) const {
     return is_placed(group) && shard_state(group).is_removed;
   }
-  // Returns the leader of a group that has no replica here, or nullopt if it has a replica here.
+  // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
     return has_replica(group) ? std::nullopt : std::optional(shard_state(group).remote);
   }
@@ -196,7 +198,7 @@ class Placement {
     return has_replica(group) ? replicas_.at(group)->raft().leader()
                               : shard_state(group).remote.leader;
   }
-  // Returns the usage that the shard's leader last reported. Use it if there is no local replica.
+  // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
   // Adds the shards and their leaders to `topology`.
   void add_to(Topology& topology, bool has_gateway) const;
@@ -205,11 +207,11 @@ class Placement {
   static constexpr std::uint64_t kCheckIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
   static constexpr std::uint64_t kRetryTransferMs = 3'000;
-  // How long a link must be down to count as cut. All nodes notice a dead node within this time, so
-  // they do not mistake it for a cut link.
+  // How long a link must be down before has_cut_link() reports a partial partition. All nodes
+  // notice a crash within this time, so a crash is not mistaken for a partition.
   static constexpr std::uint64_t kCutLinkMs = 3'000;
-  // How long a link must be down to count as cut if there is only one shard. A cut link then makes
-  // no key unavailable, so a brief cut should not change the leader.
+  // The value used instead of kCutLinkMs in a cluster with one shard. It is longer because a
+  // partial partition makes no key of such a cluster unavailable.
   static constexpr std::uint64_t kCutLinkOfOneShardMs = 15'000;
   static constexpr std::uint64_t kAbandonAfterMs = 10'000;
 
@@ -227,7 +229,7 @@ class Placement {
     bool still_leads = false;
     raft::Configuration members;  // the committed configuration
     raft::Position members_at;    // the leader's term and commit index when it reported `members`
-    // The leader's applied index in the system group; 0 while the shard's members are changing.
+    // The system group's applied index on the shard's leader; 0 during a membership change.
     Index leader_system_index;
     ShardUsage usage;
     std::map<NodeId, ReplicaReport> replica_reports;  // nodes that say they have a replica
@@ -236,9 +238,9 @@ class Placement {
     bool has_replica = false;
     bool is_removed = false;
     std::uint64_t replicas_created = 0;
-    Leadership remote;
+    Leadership remote;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
-    // The last time that the shard had a leader, or that the system group had none.
+    // When the shard last had a leader. It is also reset while the system group has no leader.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
     std::uint64_t next_check_ms = 0;
@@ -258,7 +260,7 @@ class Placement {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
   [[nodiscard]] std::uint64_t next_epoch() const { return system_applied().value + 1; }
-  // Returns whether `shard.members` was reported by a leader that knew the current map.
+  // Returns whether `shard.members` was reported by a leader that knew the current shard map.
   [[nodiscard]] bool has_current_report(const Shard& shard) const {
     return shard.leader_system_index != Index{} && shard.leader_system_index >= system_applied();
   }
@@ -269,7 +271,7 @@ class Placement {
   [[nodiscard]] std::vector<NodeId> voters() const;
   [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
   void check_links();
-  // Returns whether the shard has neither keys nor a leader. Nothing waits for such a shard.
+  // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for it.
   [[nodiscard]] bool is_dead_spare(const Shard& shard) const {
     return map_ && leader(shard.id()) == NodeId{} && !planned(shard.id())->has_keys();
   }
@@ -340,8 +342,8 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   return map;
 }
 
-// Marks spare shards as abandoned once they have had no leader for kAbandonAfterMs. Group ids are
-// limited, so it does so only if the shard blocks a move or the removal of a node.
+// Marks shards without keys as abandoned once they have had no leader for kAbandonAfterMs. Group
+// ids are scarce, so a shard is abandoned only if it blocks a key move or a node's removal.
 inline void Placement::abandon_dead_spares(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id) || !is_dead_spare(shard_state(info.id))) continue;
@@ -384,8 +386,8 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   choose_survivors(map, hosts);
 }
 
-// Chooses the replicas and preferred leaders of the placed shards. Rebalancing ignores spare
-// shards, moves one replica at a time, and happens only while the cluster is stable.
+// Chooses the replicas and preferred leaders of the shards that are on selected nodes. Rebalancing
+// ignores shards without keys, moves one replica at a time, and needs a stable cluster.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = owners_of(map);
   ShardMap used{{}, map.replication_factor};
@@ -411,16 +413,16 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
                                : !map_ || map.shards != map_->shards || owners != owners_of(*map_);
   if (has_changed) balance_leaders(used.shards);
   for (GroupInfo& shard : used.shards) {
-    if (is_placed(shard.id)) continue;  // the shard already runs, so its founders are fixed
+    if (is_placed(shard.id)) continue;  // a running shard keeps its initial members
     for (const NodeId node : shard.replicas)
       shard.founders[node] = environment_.membership.record()->members.at(node).incarnation;
   }
   copy_back(used);
 }
 
-// Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`, provided
-// that the shards have leaders and `needed` usable hosts remain. A dead node stays a member. When
-// it returns, it gets replicas as a new node does.
+// Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`. Removes no
+// host if a shard with keys has no leader, or if fewer than `needed` hosts are usable. A dead node
+// stays a cluster member, and gets new replicas when it returns.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
   const auto is_led = [this](const Shard& shard) {
@@ -505,8 +507,9 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
   }
 }
 
-// The replica may have missed changes, so its members may include nodes that have left, or that
-// have given their replica away.
+// Makes this node the shard's only voter once the shard map names it as the survivor and bans the
+// lost nodes. The local Raft configuration may be stale, so the check skips members that have left
+// the cluster or no longer have a replica.
 inline bool Placement::recover(GroupId id) {
   Shard& shard = *by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
@@ -527,7 +530,8 @@ inline bool Placement::recover(GroupId id) {
 
 // ---- The leader of a shard ----------------------------------------------------------------------
 
-// A leader that removed itself would lose the writes in flight, so it transfers leadership first.
+// Adds the shard's new nodes as learners, and changes the voters once those have caught up. A
+// leader that is to be removed transfers leadership first, so that it loses no writes in flight.
 inline void Placement::follow_map(Replica& replica) {
   Shard& shard = *by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
@@ -556,8 +560,8 @@ inline void Placement::follow_map(Replica& replica) {
   (void)replica.change_members(voters, {});
 }
 
-// If several nodes have the highest priority, placed shards are distributed among them. All other
-// groups choose the first of these nodes.
+// Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
+// shards are distributed among them, but groups that are on every node all choose the first node.
 inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes = replica.is_placed() ? planned(replica.group())->replicas : voters();
   std::erase_if(nodes, [&](NodeId node) {
@@ -570,8 +574,9 @@ inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId prefe
   return best[replica.is_placed() ? replica.group().value % best.size() : 0];
 }
 
-// Returns a voter without a cut link, or else this node. The choice changes every second, because a
-// voter may lag too much to take over. A disk that has stalled lately is the last choice.
+// Returns a voter that is not partly partitioned, or this node if there is none. The choice rotates
+// every second, because a voter may lag too much to take over. A voter whose disk has recently
+// stalled is chosen only as a last resort.
 inline NodeId Placement::well_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
   NodeId last_choice = self();
@@ -588,7 +593,8 @@ inline NodeId Placement::well_connected_voter(const Replica& replica) const {
              : healthy_voters[environment_.clock.now_ms() / 1000 % healthy_voters.size()];
 }
 
-// Returns the sorted members that have caught up and have applied the entries that let them vote.
+// Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
+// `required` and it has applied the shard's configuration and the system group's log.
 inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, GroupId id,
                                                     Index required) const {
   std::vector<NodeId> ready = {self()};
@@ -702,8 +708,8 @@ inline std::vector<GroupId> Placement::refresh() {
     const bool is_member = raft.is_leader() || raft.configuration().has(self());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
     Leadership remote = has_replica ? Leadership{} : reported_leadership(shard);
-    // Clients do not retry after NOQUORUM, and connections may still be opening. So report a lost
-    // quorum only after an election timeout, as a replica does.
+    // Report a lost quorum only after an election timeout, as a replica does. Peer connections may
+    // still be opening, and clients do not retry after a NOQUORUM error.
     if (!remote.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote.lacks_quorum = now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
     if (has_replica == shard.has_replica && remote == shard.remote) continue;
@@ -721,7 +727,7 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, environment_.reaches));
-  // Peers disconnect a leaving node, so it can't tell whether the shard has lost its quorum.
+  // A leaving node can't tell whether the shard has lost its quorum, because peers disconnect it.
   const bool is_remaining_voter = !is_leaving(self()) && has(this->voters(), self());
   return {{},
           shard.term,

@@ -39,9 +39,9 @@ inline NodeId least_busy(const std::vector<GroupInfo>& shards, const std::vector
   return std::ranges::min(nodes, {}, [&](NodeId node) { return preference_count(shards, node); });
 }
 
-// Moves one leader preference from the last node of `path` to a node that is preferred for at most
-// `max_count` shards. If the two share no shard, it searches for a chain of nodes that each take one
-// preference and give up another. Returns whether it succeeded.
+// Makes `path.back()` the preferred leader of one shard fewer, and gives one more shard to a node
+// that is preferred for at most `max_count` shards. If the two nodes share no shard, searches for
+// an augmenting path through other nodes. Returns whether it succeeded.
 inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                              std::ptrdiff_t max_count) {
   const NodeId from = path.back();
@@ -66,9 +66,9 @@ inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>
 
 }  // namespace leaders_detail
 
-// Balances the preferred leaders with few changes. Afterwards each shard prefers one of its
-// replicas, and the nodes' counts differ by at most one, as far as the placement allows. Each shard
-// must have at least one replica.
+// Balances the preferred leaders over the nodes, with few changes. Afterwards each shard prefers
+// one of its replicas, and the numbers of shards per node differ by at most one, as far as the
+// placement allows. Each shard must have at least one replica.
 inline void balance_leaders(std::vector<GroupInfo>& shards) {
   for (GroupInfo& shard : shards) {
     const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
@@ -87,9 +87,10 @@ inline void balance_leaders(std::vector<GroupInfo>& shards) {
   } while (std::ranges::any_of(nodes, try_offload));
 }
 
-// The node.leader_priority of all nodes, from their reports.
+// Tracks the setting node.leader_priority of every node, as given in the nodes' status reports.
 class LeaderPriorities {
  public:
+  // Records the priority and health that `node` has reported.
   void heard(NodeId node, const NodeStatus& status) {
     const bool can_lead =
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
@@ -137,8 +138,8 @@ class PreferredLeaders {
 
   // Transfers leadership to `preferred` once that node is ready. Call it every tick for each shard.
   // `is_unused` means that no client has written to the shard, so a transfer disturbs nobody.
-  // `preferred_in` is the epoch in which an operator last chose the leader. `is_urgent` treats the
-  // transfer as if an operator had requested it.
+  // `preferred_in` is the shard map epoch in which an operator last chose the leader. `is_urgent`
+  // skips the waiting period, as an operator's request does.
   void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
@@ -181,13 +182,14 @@ class PreferredLeaders {
 
   struct TransferState {
     NodeId preferred;
+    // The shard map epoch in which an operator last chose the leader.
     std::uint64_t preferred_in = 0;
     std::uint64_t healthy_since_ms = 0;
     std::uint64_t next_check_ms = 0;
-    bool is_new_choice = false;
+    bool is_new_choice = false;  // `preferred` has changed since the last transfer attempt
     bool is_requested = false;  // an operator has requested the transfer
-    // The index that the preferred node must have applied: an earlier commit index, which is
-    // advanced every kMaxLagMs.
+    // The index that the preferred node must have applied to count as caught up. It is an earlier
+    // commit index, and is replaced by `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};
     Index next_required_index = {};
     std::uint64_t advance_required_at_ms = 0;

@@ -43,13 +43,13 @@
 
 namespace seshat {
 
-// The clients of this node that have subscribed to something.
+// The interface to this node's Pub/Sub subscribers.
 class LocalSubscribers {
  public:
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Answers a request that another node has passed to Publishing::ask().
+  // Returns this node's subscriber counts, for a request that a peer sent with Publishing::ask().
   [[nodiscard]] virtual std::string answer(std::string_view /*request*/) const { return {}; }
 
  protected:
@@ -58,23 +58,24 @@ class LocalSubscribers {
 
 class Publishing {
  public:
-  // How long a subscription waits for nodes that do not answer.
+  // How long a new subscription waits for peers to confirm that they send messages again.
   static constexpr std::uint64_t kResumeTimeoutMs = 1'000;
+  // The interval at which a pause or resume request to a peer is repeated.
   static constexpr std::uint64_t kRepeatMs = 250;
-  // A node whose last subscriber has left still receives messages for this long, because the next
+  // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kKeepReceivingMs = 10'000;
-  // A node asks its peers to pause only if it receives more unwanted messages than this in a
-  // second. Pausing has a cost: programs often publish right after sending SUBSCRIBE to another
-  // node, without waiting for the reply, and a paused node would miss that message.
+  // The message rate above which a node without subscribers asks its peers to stop sending. Pausing
+  // has a cost: programs often publish right after sending SUBSCRIBE to another node, without
+  // waiting for the reply, and the subscriber would miss that message.
   static constexpr std::uint64_t kMaxUnwantedPerSec = 1'000;
   static constexpr std::uint64_t kAnswerTimeoutMs = 1'000;
-  // The maximum number of messages that wait for deliver(). Beyond it, they are delivered at once.
+  // The maximum number of messages that wait for deliver(). A longer queue is delivered at once.
   static constexpr std::size_t kMaxReceived = 4096;
 
   using Answers = std::vector<std::string>;
 
-  // The node that owns this object.
+  // The services that Publishing needs from the node that owns it.
   class Host {
    public:
     // Queues a message for node `to`. The message may be lost.
@@ -94,8 +95,8 @@ class Publishing {
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Delivers a message that a log entry has published to the subscribers of this node. `after` is
-  // the message that it must follow; see last_sent().
+  // Delivers a message to this node's subscribers. The log entry `entry` has published the message.
+  // `after` identifies a message that must be delivered first; see last_sent().
   void publish_locally(GroupId group, Index entry, MessageId after, bool is_sharded,
                        std::string_view channel, std::string_view text) {
     const MessageId id{log_source_id(group), entry.value};
@@ -106,17 +107,18 @@ class Publishing {
     }
   }
 
-  // Sends a message to the other nodes that want messages. Returns true if the caller must deliver
-  // it to the local subscribers, and false if it waits for a script's message and is delivered
-  // later. It is ordered after the scripts of `shard`; 0 means the shard where one last published.
+  // Sends a message to all peers that have not asked for a pause. Returns true if the caller must
+  // deliver it to the local subscribers now, or false if it is queued for later delivery. The
+  // message is ordered after the messages published by scripts in `shard`. The default is the shard
+  // in which a script published most recently.
   bool publish(bool is_sharded, std::string_view channel, std::string_view text,
                GroupId shard = {});
 
-  // Returns the id of the last message that this node has published, if that was recently. The
-  // messages of a script that is proposed now must follow it.
+  // Returns the id of the last message that this node has published, or an empty id if that message
+  // is old. A script that is proposed now must order its own messages after that message.
   [[nodiscard]] MessageId last_sent() const { return id_if_recent(last_sent_); }
-  // Records that the script in `entry` has published, so that later messages are ordered after it.
-  // Call it when a client of this node gets the script's reply.
+  // Records that the script in log entry `entry` has published messages, which later messages must
+  // not overtake. Call it when a client of this node gets the script's reply.
   void published_in(GroupId group, Index entry) {
     SentMessage& last = last_script_messages_[group];
     last = {{log_source_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
@@ -130,7 +132,8 @@ class Publishing {
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
   // Call it before a client subscribes. If it returns false, retry when take_all_resumed() is true.
   [[nodiscard]] bool try_resume_all_peers();
-  // Returns true, once, when a call of try_resume_all_peers() that returned false would now succeed.
+  // Returns true if a failed call of try_resume_all_peers() would now succeed. Returns true only
+  // once for each wait.
   [[nodiscard]] bool take_all_resumed() {
     if (!is_awaiting_resume_) return false;
     is_awaiting_resume_ = std::ranges::any_of(
@@ -158,11 +161,11 @@ class Publishing {
   void tick();
 
  private:
-  // A node that was asked to stop sending messages. It counts as paused until it answers a kResume.
+  // A peer that was asked to stop sending messages, and has not yet confirmed that it has resumed.
   struct PausedPeer {
-    std::uint64_t last_request_ms = 0;  // when the last kPause or kResume was sent
-    std::uint64_t number = 0;           // the request number of the kResume; 0: none was sent
-    std::uint64_t resumed_ms = 0;       // when the first kResume was sent
+    std::uint64_t last_request_ms = 0;  // when the last pause or resume request was sent
+    std::uint64_t number = 0;           // identifies the resume request; 0: none was sent
+    std::uint64_t resumed_ms = 0;       // when the resume request was first sent
   };
 
   struct SentMessage {
@@ -170,7 +173,7 @@ class Publishing {
     std::uint64_t at_ms = 0;
   };
 
-  // A request to all nodes that is in flight. It ends when `awaited` is empty, or at `deadline_ms`.
+  // A request in flight to all peers. It ends when all have answered, or at `deadline_ms`.
   struct Request {
     std::set<NodeId> awaited;
     Answers answers;
@@ -202,11 +205,12 @@ class Publishing {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_unwanted(now_ms)) return;
     const auto [position, is_new] = paused_.try_emplace(node);
-    // Do not repeat kPause at once: messages in flight keep arriving for a moment.
+    // Do not repeat the pause request at once: messages in flight keep arriving for a moment.
     if (!is_new && now_ms < position->second.last_request_ms + kRepeatMs) return;
     position->second = {now_ms};
     host_.send_published(node, {PublishedKind::kPause});
   }
+  // Counts a message that arrived without subscribers. Returns whether its sender should pause.
   [[nodiscard]] bool count_unwanted(std::uint64_t now_ms) {
     if (now_ms >= unwanted_since_ms_ + 1'000) {
       unwanted_since_ms_ = now_ms;
@@ -222,8 +226,8 @@ class Publishing {
     request->second.answers.push_back(std::move(answer));
     end_requests(number);
   }
-  // Completes the requests, starting at `number`, that have all answers or have timed out. Their
-  // `done` callbacks may call ask().
+  // Completes the requests that have all their answers or have timed out. Skips requests numbered
+  // below `number`. The `done` callbacks may call ask().
   void end_requests(std::uint64_t number = 0) {
     for (auto each = requests_.lower_bound(number); each != requests_.end();) {
       number = each->first;
@@ -246,11 +250,12 @@ class Publishing {
   std::map<GroupId, SentMessage> last_script_messages_;
   GroupId group_of_last_script_ = kFirstDataGroup;
   std::vector<std::pair<NodeId, Published>> received_;  // messages that wait for deliver()
-  std::set<NodeId> paused_by_;                          // peers that asked this node to pause
+  std::set<NodeId> paused_by_;  // peers that want no messages from this node
   std::map<NodeId, PausedPeer> paused_;
   std::map<std::uint64_t, Request> requests_;
   std::uint64_t last_request_number_ = 0;
-  std::uint64_t unwanted_count_ = 0;  // messages without a subscriber, since unwanted_since_ms_
+  // The number of messages that arrived without subscribers in the current one-second window.
+  std::uint64_t unwanted_count_ = 0;
   std::uint64_t unwanted_since_ms_ = 0;
   std::optional<std::uint64_t> had_subscribers_ms_;  // when this node last had subscribers
   bool is_awaiting_resume_ = false;                  // try_resume_all_peers() has returned false
@@ -345,7 +350,7 @@ inline bool Publishing::try_resume_all_peers() {
   return !is_waiting;
 }
 
-// Repeats each kResume until it is answered, because it or the answer may be lost.
+// Handles timeouts, and repeats unanswered resume requests, because messages may be lost.
 inline void Publishing::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   end_requests();
@@ -357,7 +362,8 @@ inline void Publishing::tick() {
   }
 }
 
-// The peer stays in `paused_`, because it may not have noticed that a stream broke.
+// Resets the state for a disconnected peer. The peer stays in `paused_`, because it may not have
+// noticed the disconnection and may still withhold its messages.
 inline void Publishing::peer_down(NodeId peer) {
   deliver();  // handle the messages of the ended stream before resetting the peer's state
   order_.forget(peer);

@@ -27,12 +27,12 @@ namespace seshat {
 struct RaftEvent {
   enum class Kind : std::uint8_t {
     kProposed,       // the leader appended entry `last` to its log in memory
-    kWriting,        // entries `first` to `last` go to the disk, in the write `write_id`
+    kWriting,        // disk write `write_id` of entries `first` to `last` has begun
     kSynced,         // the write `write_id` and all earlier ones are on disk
     kCommitted,      // entries `first` to `last` are committed
-    kApplied,        // everything up to `last` is applied
-    kLeaderChanged,  // the leader or the term that this node knows has changed
-    // Kinds that RaftRecorder uses for the messages passed to on_sending() and on_received().
+    kApplied,        // all entries up to `last` are applied
+    kLeaderChanged,  // this node has learned of a change of leader or term
+    // A message was sent to a follower, or its reply arrived. Only RaftRecorder uses these kinds.
     kSent,
     kAnswered,
   };
@@ -43,7 +43,7 @@ struct RaftEvent {
   std::uint64_t write_id = 0;
 };
 
-// A client's request whose steps are recorded.
+// Identifies the trace of a client request. Converts to false if the request is not traced.
 struct Traced {
   std::uint64_t id = 0;      // 0: this request is not traced
   std::uint32_t min_us = 1;  // keep the trace only if the request takes at least this long
@@ -54,24 +54,24 @@ struct Traced {
 
 struct RequestEvent {
   enum class Kind : std::uint8_t {
-    // Each of the following kinds begins a step of the trace, which lasts until the next one.
+    // Each of the following kinds ends the current step of the trace and begins a new step.
     kForward,      // a write was sent to the leader
     kAskLeader,    // a read asks the leader which entry this node must have applied
-    kAskMajority,  // a read asks a majority of the nodes whether this one still leads
+    kAskMajority,  // a read waits for a majority to confirm that this node still leads
     kCatchUp,      // a read waits until this node has applied earlier writes
     kExpire,       // a read has found an expired key, and waits for the log entry that removes it
     kReadMemory,
     kReadDisk,
     kReply,
-    // The following kinds add details to the current step.
+    // The following kinds add details to the current step of the trace.
     kConfirmed,  // a majority has answered heartbeat `round`
     kAnswered,   // the leader has answered, perhaps with its own trace steps
   };
   Kind kind = Kind::kReply;
-  std::uint64_t request = 0;  // Traced::id; 0: the request is not traced
+  std::uint64_t request = 0;  // the request's Traced::id; 0: the request is not traced
   GroupId group = {};
-  std::uint64_t round = 0;
-  // The leader's trace steps, with kAnswered; valid only during on_request().
+  std::uint64_t round = 0;  // the heartbeat round, if `kind` is kConfirmed
+  // The trace steps in the leader's reply, or null. The pointer is valid only during on_request().
   const std::vector<TraceStep>* steps = nullptr;
 };
 
@@ -82,15 +82,15 @@ class RaftListener {
 
   virtual void on_event(const RaftEvent& /*event*/) {}
   virtual void on_request(const RequestEvent& /*event*/) {}
-  // Called when the Raft core has handled an input or is about to hand out results. `raft` stays
-  // valid until the last call for its group.
+  // Called when the Raft core has handled an input or produced output. The listener may keep the
+  // reference `raft` for as long as it gets calls for `group`.
   virtual void on_step(GroupId /*group*/, const raft::Raft& /*raft*/) {}
   // Called when `message` has arrived, before Raft handles it.
   virtual void on_received(GroupId group, const raft::Message& message) = 0;
-  // Called before `message` is sent. The listener may fill in its times (raft::FollowerTimes).
+  // Called before `message` is sent. The listener may add timing data (raft::FollowerTimes) to it.
   virtual void on_sending(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
-  // steps if the request takes at least `min_us`. A call of end_forwarded() must follow.
+  // trace only if the request takes at least `min_us`. A call of end_forwarded() must follow.
   [[nodiscard]] virtual Traced begin_forwarded(std::uint32_t /*min_us*/) { return {}; }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
   [[nodiscard]] virtual std::vector<TraceStep> end_forwarded(const Traced& /*request*/,

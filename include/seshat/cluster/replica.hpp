@@ -53,7 +53,7 @@ class Replica {
     Applier& applier;
     SnapshotSender& snapshots;
     LeadershipObserver& observer;
-    RaftListener* listener = nullptr;   // may be null
+    RaftListener* listener = nullptr;   // receives events for tracing; may be null
     GroupKind kind = GroupKind::kData;  // the group's kind in the shard map
     bool is_placed = false;             // the group has replicas on selected nodes only
   };
@@ -62,8 +62,8 @@ class Replica {
           std::uint64_t request_timeout_ms, Environment environment);
 
   // ---- clients
-  // Appends `data` to the log and returns its index, for reads that must come after it. If the
-  // proposal is refused, calls waiter.failed() and returns 0.
+  // Appends `data` to the log and returns the entry's index, which later reads pass as `after`. If
+  // the proposal is refused, calls waiter.failed() and returns 0.
   Index propose(std::string data, Waiter& waiter);
   // Returns whether a linearizable read may access the state machine now. `after` is the index of
   // the caller's last write, which the read must see. The clock is read after the request has
@@ -75,8 +75,8 @@ class Replica {
   }
   // Calls waiter.readable() as soon as readable(after) is true.
   void read(Index after, Waiter& waiter);
-  // Calls waiter.readable() as soon as everything up to `index` is applied here. For reads on a
-  // follower, which got the index from the leader.
+  // Calls waiter.readable() as soon as this replica has applied all entries up to `index`. A
+  // follower uses it to serve a read, with an index that it got from the leader.
   void read_at(Index index, Waiter& waiter);
 
   // ---- events
@@ -106,7 +106,8 @@ class Replica {
   // Hooks for an owner that must prepare for a leadership transfer. request_transfer() calls
   // `request`, and the owner calls transfer_leadership() when it is ready.
   struct TransferPlanner {
-    std::function<void(NodeId)> request;  // takes the new leader; with 0, the owner chooses one
+    // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
+    std::function<void(NodeId)> request;
     std::function<bool()> is_requested;
     std::function<bool(NodeId)> can_take_over;
   };
@@ -121,6 +122,7 @@ class Replica {
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
+  // Reports another group's write to the same disk, so that the delay is not taken for a stall.
   void expect_busy_disk(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
   void probe_disk() { raft_.probe_disk(); }
   void on_synced(std::uint64_t write_id) {
@@ -141,10 +143,13 @@ class Replica {
         .status;
   }
 
+  // Bootstraps the group with this node as its only voter; see raft::Raft::found_alone.
   void found_alone() { raft_.found_alone(); }
   void bootstrap(std::vector<NodeId> voters) { raft_.bootstrap(std::move(voters)); }
+  // Makes this node the only voter of a group that has lost its majority for good.
   void recover_alone() { raft_.recover_alone(environment_.clock.now_ms()); }
   [[nodiscard]] GroupKind kind() const { return environment_.kind; }
+  // Returns whether the group has replicas on selected nodes instead of on all nodes.
   [[nodiscard]] bool is_placed() const { return environment_.is_placed; }
 
   // ---- compaction and snapshots; see raft::Raft
@@ -169,7 +174,7 @@ class Replica {
   }
 
   // Passes Raft's pending output to the disk, the network and the state machine. With
-  // `hold_proposals`, new proposals are held back, so that more of them share a write.
+  // `hold_proposals`, new proposals are held back, so that more of them share one disk write.
   void pump(bool hold_proposals = false);
   // Refuses all waiting and future requests. Call it when the disk has failed. pump() must not be
   // called afterwards.
@@ -181,7 +186,7 @@ class Replica {
   // ---- state
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
-  // Limits the log's memory to the limits in `total` divided by `parts`.
+  // Gives this group's log an equal share, 1/`parts`, of the memory limits in `total`.
   void share_memory(const raft::Config& total, std::size_t parts) {
     raft_.limit_log(total.max_log_memory_size_bytes / parts, total.applied_tail_size_bytes / parts);
   }
@@ -207,7 +212,7 @@ class Replica {
   [[nodiscard]] std::uint64_t leader_changes() const { return leader_changes_; }
 
  private:
-  // A proposal's timeout grows by 1 ms for this many bytes.
+  // A proposal's timeout grows by 1 ms for every kBytesPerTimeoutMs bytes of its size.
   static constexpr std::size_t kBytesPerTimeoutMs = 4'000;
 
   struct Proposal {
@@ -218,9 +223,10 @@ class Replica {
   };
   struct Read {
     std::uint64_t deadline_ms;
-    Index after;
+    Index after;  // the index of the client's last write, which the read must see
     Waiter* waiter;
-    std::optional<Index> awaited_index = {};  // the index to wait for, once the read is confirmed
+    // The index that must be applied before the read runs; unset until leadership is confirmed.
+    std::optional<Index> awaited_index = {};
   };
 
   [[nodiscard]] bool has_listener() const {
@@ -295,7 +301,7 @@ class Replica {
     if (!is_redirect) ++failed_proposals_;
     proposal.failed(refusal);
   }
-  // Fails all waiting requests. Runs when leadership is lost, so that none waits for its timeout.
+  // Fails all waiting requests at once, for example when leadership is lost.
   void fail_all_waiting() { fail_all_waiting(refusal()); }
   void fail_all_waiting(Refusal read_refusal) {
     for (const Proposal& proposal : std::exchange(proposals_, {})) {
@@ -305,9 +311,9 @@ class Replica {
     for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(read_refusal);
   }
   void check_leadership_change();
-  // Returns whether this node has lost leadership since the last pump(). It may even have been
-  // elected, accepted a proposal and been deposed in that time. The entry that is applied at the
-  // proposal's index may then be another leader's.
+  // Returns whether this node has lost leadership since the last pump(). This includes a node that
+  // was elected, accepted a proposal and was deposed between two calls: another leader's entry may
+  // have replaced that proposal.
   [[nodiscard]] bool lost_leadership() const {
     const bool leading = raft_.is_leader();
     if (was_leader_ && (!leading || raft_.current_term() != seen_term_)) return true;
@@ -324,7 +330,7 @@ class Replica {
   std::deque<Proposal> proposals_;       // proposals not yet applied, in index order
   std::map<std::uint64_t, Read> reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>>
-      confirmed_reads_;  // confirmed reads, by the index that has to be applied
+      confirmed_reads_;  // (index that must be applied, read id) of each confirmed read
   std::uint64_t next_read_id_ = 1;
   bool abandoned_ = false;
   std::uint64_t failed_proposals_ = 0;
@@ -390,7 +396,8 @@ inline void Replica::read_at(Index index, Waiter& waiter) {
   await_applied(id, index);
 }
 
-// Calls pump() first, so that earlier writes reach the disk before the snapshot replaces the log.
+// Begins to install `snapshot`. Calls pump() first, so that earlier writes reach the disk before
+// the snapshot replaces the log.
 inline bool Replica::begin_install(const raft::Snapshot& snapshot) {
   if (abandoned_) return false;
   pump();
@@ -408,8 +415,8 @@ inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes
   while (!proposals_.empty() && proposals_.front().index <= last) {
     const Proposal proposal = proposals_.front();
     proposals_.pop_front();
-    // There are no proposals of an earlier term: their waiters were called when leadership was
-    // lost.
+    // The proposal belongs to the current term, because older proposals were failed when this node
+    // lost leadership.
     raft::require(proposal.index >= first, "an entry that somebody waits for was never applied");
     if (proposal.waiter != nullptr) proposal.waiter->done(outcomes[proposal.index - first]);
   }
@@ -431,8 +438,8 @@ inline void Replica::pump(bool hold_proposals) {
     for (const NodeId peer : ready.snapshots) environment_.snapshots.send_snapshot(group_, peer);
     for (const raft::ReadResult& result : ready.reads) confirm_read(result);
   }
-  // Until the next call, new proposals are held back. Otherwise a few at a time would be sent with
-  // each answer to a peer.
+  // Hold new proposals back until the next pump(). Otherwise they would be sent in small batches,
+  // one with each answer to a peer.
   raft_.hold_proposals(true);
   check_leadership_change();
   serve_applied_reads();

@@ -24,9 +24,9 @@
 
 namespace seshat {
 
-// A node that may have replicas.
+// A node on which replicas can be placed.
 struct ReplicaHost {
-  std::string zone = {};  // empty: the node shares no zone with other nodes
+  std::string zone = {};  // the failure domain, such as a rack; empty: a zone of its own
   bool is_reachable = true;
   bool has_room = true;  // the node has enough free disk space
 };

@@ -24,25 +24,25 @@ namespace seshat {
 class LogStore {
  public:
   virtual ~LogStore() = default;
-  // Makes `write` durable. Replica::on_synced(write.id) follows. The writes of a group keep their
-  // order.
+  // Starts to write `write` to disk. Replica::on_synced(write.id) is called once it is durable. The
+  // writes of one group complete in order.
   virtual void append(GroupId group, raft::Write write) = 0;
-  // Reads entries that are no longer in memory. Replica::on_fetched follows.
+  // Starts to read log entries from disk. The entries are passed to Replica::on_fetched().
   virtual void fetch(GroupId group, raft::Fetch fetch) = 0;
 };
 
 class Transport {
  public:
   virtual ~Transport() = default;
-  // Sends the message soon, or loses it: Raft repeats what matters. Never blocks.
+  // Queues `message` for sending, without blocking. The message may be lost, because Raft retries.
   virtual void send(GroupId group, raft::Message message) = 0;
 };
 
 class SnapshotSender {
  public:
   virtual ~SnapshotSender() = default;
-  // Sends `peer` a snapshot of the group, as soon as there is one. Replica::on_sending_snapshot and
-  // on_snapshot_ended follow.
+  // Sends `peer` a snapshot of the group as soon as one is available. Reports the transfer's start
+  // to Replica::on_sending_snapshot() and its end to Replica::on_snapshot_ended().
   virtual void send_snapshot(GroupId group, NodeId peer) = 0;
 };
 
@@ -51,18 +51,18 @@ struct Outcome {
   enum class Kind : std::uint8_t {
     kOk = 0,
     kInteger = 1,
-    // The result is `reply`, in RESP3; for a transaction, the replies to all its commands.
+    // The result is in `reply`, as RESP3. For a transaction, `reply` has all its commands' replies.
     kReply = 2,
     kNone = 3,      // a transaction was not executed, because a watched key has changed
-    kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
-    // Nothing was done, because a key is locked or has moved (kv/shards/guard.hpp). `reply` returns
-    // the operation, so that its proposer need not keep a copy.
+    kTooLarge = 4,  // a transaction was not executed, because it would exceed a Limit
+    // The operation was not executed, because a key is locked or has moved to another shard
+    // (kv/shards/guard.hpp). `reply` holds the operation, so the proposer can retry it from there.
     kRetry = 5,
   };
-  // The limit that a kTooLarge outcome has exceeded. These numbers must never change.
+  // The resource limit that an operation has exceeded. These numbers must never change.
   enum Limit : std::int64_t {
     kOutOfMemory = 0,
-    kOutOfSteps = 1,
+    kOutOfSteps = 1,  // the budget for computation, such as a script's instructions
     kOutOfDisk = 2,
     // The following values exist since cluster version 1.1.
     kKeyTooLarge = 3,
@@ -72,23 +72,25 @@ struct Outcome {
     kReplyTooLarge = 7,
   };
 
-  // The detail of kNone when a transaction step was refused because an import owns the database.
+  // Indicates that a multi-shard transaction was refused because an import has made the database
+  // read-only. The outcome's `kind` is kNone.
   struct Importing {
     friend bool operator==(Importing, Importing) = default;
   };
-  // The detail of kRetry for a kCommit step: the coordinator must retry with a stamp above this.
+  // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
+  // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortedUntil : std::uint64_t {};
-  // The detail of kReply for a move's kFinish step: what has become of the rows of the keys that
-  // the shard does not own.
+  // The state of the data that a shard stores but does not own at the end of a key move: deleted,
+  // being deleted, or kept. The outcome's `kind` is kReply.
   enum class OldRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
-  // Extra information about an outcome. An Index is the entry's own log index. It comes with
-  // kRetry, or with kReply if a script has published a message.
+  // Extra information about an outcome. The Index alternative is the entry's own log index. It is
+  // set if the operation must be retried, or if a script has published a Pub/Sub message.
   using Detail = std::variant<std::monostate, Index, Limit, Importing, AbortedUntil, OldRows>;
 
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // the result if `kind` is kInteger
   std::string reply = {};
-  bool was_slow = false;    // other entries had to wait for this one
+  bool was_slow = false;    // applying this entry delayed other entries
   std::string called = {};  // the commands that a script called (kv/called_commands.hpp)
 
   Detail detail = {};
@@ -102,8 +104,8 @@ struct Outcome {
   friend bool operator==(const Outcome&, const Outcome&) = default;
 };
 
-// Encodes `outcome.integer` or `outcome.detail` as the single number that the peer protocol has for
-// both.
+// Encodes `outcome.integer` or `outcome.detail` as one number, because the two share a field in the
+// peer protocol.
 [[nodiscard]] inline std::int64_t wire_number_of(const Outcome& outcome) {
   if (std::holds_alternative<Outcome::Importing>(outcome.detail)) return 1;
   return outcome.integer + outcome.get<Outcome::Limit>() +
@@ -134,18 +136,19 @@ inline void set_wire_number(Outcome& outcome, std::int64_t number, OperationType
 // The entries whose Outcome a client waits for. Replies to other entries need not be produced.
 struct AwaitedEntries {
   Index from = {};                 // the first awaited entry
-  std::vector<Index> except = {};  // entries that nobody waits for, in ascending order
+  std::vector<Index> except = {};  // later entries that no client waits for, in ascending order
 
   [[nodiscard]] bool includes(Index index) const {
     return index >= from && !std::binary_search(except.begin(), except.end(), index);
   }
 };
 
+// The state machine, to which a Replica passes committed entries.
 class Applier {
  public:
   virtual ~Applier() = default;
-  // Applies `entries`, or a prefix of them, in order. Replica::on_applied follows with an Outcome
-  // for each entry that was applied. The replica passes the remaining entries again.
+  // Starts to apply `entries`, or a prefix of them, in order. Replica::on_applied() then receives
+  // an Outcome for each applied entry. The replica passes the remaining entries in a later call.
   virtual void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) = 0;
   // Applies all `entries` synchronously and returns their outcomes, if that takes little time and
   // no disk access. Otherwise it does nothing and returns nullopt.
@@ -169,8 +172,8 @@ enum class Refusal : std::uint8_t {
   kUnknown = 6,          // leadership, disk or connection was lost; the write may still take effect
   kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
   kReplyTooLarge = 8,    // the request was executed, but its reply is too large to send
-  kRequestTooLarge = 9,  // nothing was appended: too large for another node
-  kRetry = 10,           // nothing was done: a key is locked, or has moved
+  kRequestTooLarge = 9,  // nothing was appended: the request is too large to forward
+  kRetry = 10,           // nothing was done: a key is locked, or has moved to another shard
 };
 
 [[nodiscard]] constexpr bool is_outcome_unknown(Refusal refusal) {
@@ -178,17 +181,19 @@ enum class Refusal : std::uint8_t {
 }
 
 // Receives the result of one request. Exactly one of done(), readable() and failed() is called,
-// once, perhaps before propose() or read() returns. That call may propose and read again. The
-// object must live until then.
+// once, perhaps before propose() or read() returns. The Waiter must live until that callback, which
+// may start new proposals and reads.
 class Waiter {
  public:
-  virtual void done(const Outcome& outcome) = 0;  // a proposal was committed and applied
-  virtual void readable() = 0;                    // a read may look at the state machine now
+  // Called when the proposal has been committed and applied.
+  virtual void done(const Outcome& outcome) = 0;
+  // Called when the read may access the state machine.
+  virtual void readable() = 0;
   virtual void failed(Refusal refusal) = 0;
-  // Returns whether done() needs the reply. It does not if the client has disconnected.
+  // Returns whether done() needs Outcome::reply. Returns false if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }
-  // Returns whether the client is assumed to follow MOVED, because it has asked which nodes exist.
-  // This matters with client.on_follower = "auto".
+  // Returns whether the client is assumed to follow MOVED redirects, because it has queried the
+  // cluster topology. The result matters only with client.on_follower = "auto".
   [[nodiscard]] virtual bool follows_moved() const { return false; }
   // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool is_forwarded() const { return false; }
@@ -199,7 +204,7 @@ class Waiter {
   ~Waiter() = default;
 };
 
-// Who leads a group, as far as one node knows.
+// The leader and term of a group, as far as one node knows.
 struct Leadership {
   NodeId leader;  // 0: unknown
   Term term;

@@ -85,8 +85,8 @@ class SnapshotExchange final : public SnapshotSender {
   void tick();
   // Returns whether some log is due for compaction, so that tick() should be called soon.
   [[nodiscard]] bool has_long_log() const;
-  // Takes and keeps a snapshot of every group that has applied an entry. `done` receives the
-  // result.
+  // Builds a snapshot of every group that has applied an entry, and pins these snapshots so that
+  // they are not removed when unused. `done` receives their total size, or the first error.
   void snapshot_all_groups(const std::function<void(CallReply)>& done);
   // Removes all snapshots that no member needs, to free the disk space of deleted data.
   void release_unused() {
@@ -103,7 +103,9 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
   // ---- the follower: see PeerEvents and StoreEvents
+  // Handles a leader's offer of a snapshot: refuses the offer, or starts or resumes the transfer.
   void offered(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
+  // Starts installing a snapshot whose rows have all arrived. `done` receives the final reply.
   void received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                 std::function<void(SnapshotReply)> done);
   void on_connection_lost(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
@@ -111,31 +113,32 @@ class SnapshotExchange final : public SnapshotSender {
   void on_receive_failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                          const std::string& reason);
   void installed(GroupId group);
-  // Deletes this node's keys and log of a shard from which it was removed, by installing an empty
-  // snapshot. Call it every tick, because the deletion may be delayed or fail.
+  // Deletes the local keys and log of a shard from which this node was removed, by installing an
+  // empty snapshot. Call it every tick, because the deletion may be delayed or fail.
   void drop_replica(GroupId group);
   // Returns whether this node is receiving or installing a snapshot of the group.
   [[nodiscard]] bool is_restoring(GroupId group) const { return incoming_.contains(group); }
 
  private:
-  // When more than this many times snapshot_interval_entries could be compacted, applied changes
-  // are flushed early to allow it. Flushing later is cheaper, because later changes replace earlier
-  // ones.
+  // How many times snapshot_interval_entries may be ready for log compaction before the applied
+  // changes are flushed to disk to allow it. Flushing late is cheaper, because newer changes
+  // overwrite older ones in memory.
   static constexpr std::uint64_t kMaxUnflushedIntervals = 8;
   static constexpr std::uint64_t kRetryMs = 1'000;
   static constexpr std::uint64_t kQuickRetries = 30;
   static constexpr std::uint64_t kDropPauseMs = 250;
   static constexpr std::uint64_t kIdleSnapshotTimeoutMs =
-      60'000;  // how long an unused snapshot is kept
+      60'000;
 
   using Route = std::pair<GroupId, NodeId>;
   struct Outgoing {
-    std::uint64_t attempt = 0;  // identifies the attempt, so that stale callbacks are ignored
-    Index index;
+    std::uint64_t attempt = 0;  // id of this attempt to send; callbacks of others are ignored
+    Index index;  // last log index that the snapshot includes
     std::shared_ptr<SnapshotTransfer> transfer;
-    std::optional<std::uint64_t> retry_at_ms;  // set after a failure
+    std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
-  // A member that was sent a snapshot and has not caught up yet. The log is kept for it.
+  // A reason to let the log exceed its size limit: a member was sent a snapshot, and still needs
+  // the entries that follow the snapshot.
   struct LogHold {
     std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t reachable_at_ms = 0;
@@ -146,8 +149,9 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> done;
 
-    // Returns whether no stream uses the writer. It also checks the reference count, because the
-    // end of an old stream may be reported after a newer stream has taken over the writer.
+    // Returns whether the transfer is interrupted, so that no connection uses `writer`. The
+    // reference count is checked because the loss of an old connection may be reported after a new
+    // connection has taken over `writer`.
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
@@ -166,7 +170,7 @@ class SnapshotExchange final : public SnapshotSender {
     for (const auto& [route, sending] : std::map(outgoing_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
       outgoing_.erase(route);
-      find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a new one
+      find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a snapshot again
     }
   }
   void drop_abandoned_incoming() {
@@ -183,9 +187,9 @@ class SnapshotExchange final : public SnapshotSender {
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether early_compaction_bytes() of large entries have become removable within a second of
-  // the log's last compaction. Compacting it now, and not a few seconds later, lets RocksDB drop these
-  // entries from memory instead of writing them to disk again.
+  // Returns whether large entries fill the log quickly: within a second of the last compaction,
+  // more than early_compaction_bytes() can be removed again. Compacting such a log at once lets
+  // RocksDB drop the entries from memory instead of writing them to disk again.
   [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log, Index compactable) const {
     const auto cut_at_ms = cut_at_ms_.find(group);
     return cut_at_ms != cut_at_ms_.end() &&
@@ -220,9 +224,9 @@ class SnapshotExchange final : public SnapshotSender {
       at = renew_hold(at->first, at->second) ? std::next(at) : log_holds_.erase(at);
     }
   }
-  // Returns whether extra log must still be kept for a peer that was sent a snapshot. It is kept
-  // until the peer's last entry would survive a compaction to max_log_size_bytes, because
-  // AppendEntries needs the term of that entry.
+  // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
+  // sent a snapshot. The hold lasts until the peer's last entry would survive a compaction to
+  // max_log_size_bytes, because AppendEntries needs the term of that entry.
   [[nodiscard]] bool renew_hold(Route route, LogHold& hold) const {
     const raft::Raft& raft = find(route.first)->raft();
     const auto peer = status_of(route);
@@ -248,8 +252,8 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
   using BuildCallback = std::function<void(const Result<SnapshotMetadata>&)>;
-  // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is sent to
-  // the members that wait for it.
+  // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is
+  // sent to the members that wait for it.
   void build(GroupId group, const BuildCallback& on_result) {
     building_.insert(group);
     const ClusterMembership membership =
@@ -303,9 +307,9 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void remove_unused();
 
-  // Returns the lowest index that a snapshot for this peer must include. For a placed shard, that
-  // is the last membership change (see "Empty replicas" in raft.hpp). Returns nullopt if the peer
-  // must wait until that change is applied.
+  // Returns the lowest log index that a snapshot for this peer must include. If the shard has
+  // replicas on only some members, the snapshot must include the last membership change (see "Empty
+  // replicas" in raft.hpp). Returns nullopt if the peer must wait until that change is applied.
   [[nodiscard]] std::optional<Index> min_snapshot_index_for(Route route) const {
     const raft::Raft& raft = find(route.first)->raft();
     if (!find(route.first)->is_placed()) return Index{};
@@ -337,8 +341,8 @@ class SnapshotExchange final : public SnapshotSender {
   Environment environment_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> requested_cut_index_;  // index of the last compaction request
-  std::map<GroupId, std::uint64_t> cut_at_ms_;    // time of the last compaction request
+  std::map<GroupId, Index> requested_cut_index_;  // last index requested for compaction
+  std::map<GroupId, std::uint64_t> cut_at_ms_;
 
   std::uint64_t next_attempt_ = 1;
   std::map<Route, Outgoing> outgoing_;
@@ -352,7 +356,7 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupId, Incoming> incoming_;
   struct Dropping {
     raft::Snapshot position;
-    std::optional<std::uint64_t> retry_at_ms = {};  // set after a failure
+    std::optional<std::uint64_t> retry_at_ms = {};  // when to retry a failed deletion
   };
   std::map<GroupId, Dropping> dropping_;
   std::uint64_t next_drop_ms_ = 0;
@@ -427,8 +431,9 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   const Route route{group, peer};
   if (const auto sending = outgoing_.find(route); sending != outgoing_.end()) {
     if (!sending->second.retry_at_ms) {
+      // Remind Raft of the running transfer, which Raft may have forgotten.
       find(group)->on_sending_snapshot(peer,
-                                       sending->second.index);  // Raft may have lost this state
+                                       sending->second.index);
     }
     return;
   }
@@ -530,8 +535,8 @@ inline void SnapshotExchange::on_transfer_ended(Route route, std::uint64_t attem
   if (!outcome) {
     if (progress.unreadable) remove_damaged(group, found->second.index);
     send_again_later(route, outcome.error().text);
-    // Repeated failures suggest a lasting cause, such as a full disk. Then wait longer, and remove
-    // the snapshot to free its space until the next attempt.
+    // Repeated failures suggest a lasting cause, such as a full disk. So wait longer before the
+    // next attempt, and remove the snapshot to free its disk space.
     if (++failures_[route] % kQuickRetries != 0) return;
     found->second.retry_at_ms = environment_.clock.now_ms() + kIdleSnapshotTimeoutMs;
     return remove_newest(group);
@@ -545,7 +550,8 @@ inline void SnapshotExchange::on_transfer_ended(Route route, std::uint64_t attem
   remove_if_unused(group);
 }
 
-// Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a restart.
+// Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a
+// restart.
 inline void SnapshotExchange::remove_unused() {
   if (environment_.store.disk_nearly_low()) release_unused();
   const std::uint64_t now_ms = environment_.clock.now_ms();
@@ -568,7 +574,7 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
     std::size_t groups_left;
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
-    std::string problem = {};  // the first error
+    std::string problem = {};
   };
   std::map<GroupId, Replica*> nonempty_replicas = replicas_;
   std::erase_if(nonempty_replicas, [](const auto& group) {
@@ -716,16 +722,16 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
 // ---- Dropping a replica -------------------------------------------------------------------------
 
 inline void SnapshotExchange::drop_replica(GroupId group) {
-  // Discard a broken transfer, because no leader resumes it for a removed node. An empty replica
-  // keeps what it has received, because it may be rejoining the shard.
+  // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. An
+  // empty replica keeps the received rows, because it may be rejoining the shard.
   const auto incoming = incoming_.find(group);
   if (incoming != incoming_.end() && incoming->second.is_idle() &&
       !find(group)->raft().is_empty()) {
     drop_incoming(group);
   }
   if (incoming_.contains(group) || building_.contains(group)) return;
-  // Each deletion stops the writes of all groups for a moment. Many in a row would look like a
-  // stalled disk.
+  // Pause between deletions of replicas. Each deletion briefly stops the writes of all groups, so
+  // many in a row would look like a stalled disk.
   if (!dropping_.empty()) next_drop_ms_ = environment_.clock.now_ms() + kDropPauseMs;
   if (environment_.clock.now_ms() < next_drop_ms_) return;
   const std::optional<raft::Snapshot> position = find(group)->begin_drop();

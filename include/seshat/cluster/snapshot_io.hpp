@@ -30,9 +30,9 @@ struct LogStats {
   std::uint64_t size_bytes = 0;  // approximate size of the log's entries
 };
 
-// The logs and snapshots of a node's groups. The owner (the loop) makes every call; none waits for
-// the disk. `done` is called on any thread. Use and destroy readers and writers on a thread that
-// may wait for the disk, and before the store is destroyed.
+// The storage for the logs and snapshots of a node's groups. Only the event loop calls its
+// functions, and no call waits for the disk. `done` callbacks run on any thread. Use and destroy
+// snapshot readers and writers on a thread that may block, and before the store is destroyed.
 class SnapshotStore {
  public:
   virtual ~SnapshotStore() = default;
@@ -45,7 +45,7 @@ class SnapshotStore {
   // Removes the applied entries up to and including `to`, once the applied state is durable. The
   // store then calls on_log_cut().
   virtual void cut_log(GroupId group, Index to) = 0;
-  // Writes applied changes of the group to disk now, so that its log can be compacted.
+  // Starts flushing the group's applied changes to disk, so that the group's log can be compacted.
   virtual void write_soon(GroupId group) = 0;
   // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
@@ -55,8 +55,8 @@ class SnapshotStore {
   using Built = std::function<void(Result<SnapshotMetadata>)>;
   using Opened = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
   using ReceiveCallback = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
-  // Builds a snapshot and replaces the previous one, unless that is just as new. `membership` is
-  // stored with it.
+  // Builds a snapshot of the group, and stores `membership` in it. The new snapshot replaces the
+  // previous one, unless the previous one is equally recent.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, Built done) = 0;
   // Returns the group's newest snapshot, which may date from before a restart.
   [[nodiscard]] virtual std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const = 0;
@@ -70,15 +70,15 @@ class SnapshotStore {
   // must have succeeded. Until on_installed(), the caller may append only hard state to the group,
   // and must not apply entries or install another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
-  // Destroys the writer, and with it what it has received, on a thread that may wait for the disk.
+  // Destroys a snapshot writer and deletes the rows it has received, on a thread that may block.
   virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) = 0;
 };
 
 // ---- The network --------------------------------------------------------------------------------
 
-// The answer to an offered snapshot. kContinue comes with a writer, and the sender resumes after its
-// last_key(). kInstalled comes with the index up to which the receiver has everything. kRefused
-// comes with a reason.
+// The receiver's answer to a snapshot offer. If the receiver accepts (kContinue), the sender
+// resumes after writer->last_key(). If the receiver already has the data (kInstalled), `reply` has
+// its log index. If the receiver refuses (kRefused), `reply` has the reason.
 struct SnapshotAnswer {
   SnapshotReply reply;
   std::shared_ptr<SnapshotWriter> writer = {};
@@ -90,17 +90,17 @@ struct SnapshotTransferOptions {
 };
 
 struct SnapshotProgress {
-  std::uint64_t sent_bytes = 0;   // total over all attempts
+  std::uint64_t sent_bytes = 0;   // bytes sent over all connections of this transfer
   std::uint64_t connections = 0;  // number of connection attempts
-  bool unreadable = false;        // the reader failed; a retry would not help
+  bool unreadable = false;        // whether reading the snapshot failed, so a retry is useless
 };
 
 // The transfer of one snapshot to one node. Any thread may use it.
 class SnapshotTransfer {
  public:
   virtual ~SnapshotTransfer() = default;
-  // Ends the transfer with an error, if it has not ended yet. One call to the reader may still be
-  // running.
+  // Ends the transfer with an error, if it has not ended yet. One call to the SnapshotReader may
+  // still be running when cancel() returns.
   virtual void cancel() = 0;
   [[nodiscard]] virtual SnapshotProgress progress() const = 0;
 };

@@ -24,17 +24,18 @@ struct ApplyOptions {
   // The size limit for the replies and rows of one batch. The batch ends with the entry that
   // exceeds it.
   std::uint64_t max_batch_bytes = 8U << 20;
-  // Whether the calling thread must not take long. If so, exceeding max_batch_bytes is an error.
+  // Whether the calling thread must not be held up. If true, apply() fails instead of doing slow
+  // work or exceeding max_batch_bytes.
   bool is_urgent = false;
 };
 
 class StateMachine {
  public:
   virtual ~StateMachine() = default;
-  // Applies `entries`, which follow the last applied entry, and returns an Outcome for each one
-  // applied. It may stop early, but applies at least one. After an error, the state is unchanged
-  // and the batch must be discarded. The same entries would fail on every replica with the same
-  // data, unless the cause was a failed read or `is_urgent`.
+  // Applies `entries`, which follow the last applied entry, and returns an Outcome for each applied
+  // entry. It may stop early, but applies at least one entry. After an error, the state is
+  // unchanged and the batch must be discarded. Errors are the same on every replica, except those
+  // caused by a failed disk read or by ApplyOptions::is_urgent.
   [[nodiscard]] virtual Result<std::vector<Outcome>> apply(Batch& batch,
                                                            const std::vector<raft::Entry>& entries,
                                                            const ApplyOptions& options) = 0;
@@ -42,13 +43,13 @@ class StateMachine {
                                                    const std::vector<raft::Entry>& entries) {
     return apply(batch, entries, {});
   }
-  // Loads and returns the state stored in `map`, which is all zero for an empty map. Call
+  // Loads and returns the MachineState stored in `map`, or a zeroed state if `map` is empty. Call
   // committed() once readers use this map.
   [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
   virtual void committed() {}
-  // Returns the keys of the rows that `entries` will probably read. It may be called while apply()
-  // reads.
+  // Returns the keys of the rows that applying `entries` will probably read, for prefetching. It
+  // may be called while apply() is reading a row.
   [[nodiscard]] virtual std::vector<std::string> rows_to_read(
       const std::vector<raft::Entry>& /*entries*/) const {
     return {};

@@ -20,6 +20,7 @@
 
 namespace seshat {
 
+// The data on the disk of a node that has survived the loss of its cluster's majority.
 struct Survivor {
   struct Group {
     const OrderedMap* rows = nullptr;
@@ -36,10 +37,12 @@ struct Survivor {
 
   NodeIdentity identity;
   std::map<GroupId, Group> groups;  // all groups on the node's disk
-  std::string sql_copy = {};  // the encoded sql::Copy; empty: the node has no PostgreSQL files
+  // The metadata of this node's PostgreSQL files (an encoded sql::Copy); empty if it has no files.
+  std::string sql_copy = {};
 };
 
-// The data that a recovery loses, in addition to the last writes of each group.
+// The data that is lost when a cluster is rebuilt from one surviving node, in addition to the most
+// recent writes of each group.
 struct RecoveryLosses {
   enum class Sql : std::uint8_t {
     kNothing,
@@ -49,12 +52,15 @@ struct RecoveryLosses {
   // A multi-shard command whose changes survived in only some of its shards.
   struct TornCommand {
     std::vector<std::string> keys;     // some of the keys that the command changed
-    std::vector<GroupId> lost_shards;  // shards whose part is lost
+    std::vector<GroupId> lost_shards;  // shards whose changes by the command are lost
   };
 
-  KeySet keys;                          // keys of which no shard has a complete copy
-  std::vector<GroupId> missing_shards;  // owners of lost keys that have no replica on this node
-  KeySet outdated;  // moved keys whose only copy is the old one, in an abandoned shard
+  KeySet keys;                          // slots and databases that no shard has completely
+  // The shards that own lost keys and have no replica on this node.
+  std::vector<GroupId> missing_shards;
+  // Keys that moved to another shard, and of which this node has only the copy from before the
+  // move.
+  KeySet outdated;
   std::vector<TornCommand> torn;
   Sql sql = Sql::kNothing;
 
@@ -73,11 +79,13 @@ struct RecoveryPlan {
 
   NodeIdentity identity;
   std::map<GroupId, Restart> restarts;
-  // The entry to append for each group that is not in `restarts`. It commits the group's log.
+  // For each group that is not in `restarts`, a log entry to append. This entry commits all earlier
+  // entries of the group.
   std::map<GroupId, raft::Entry> last_entries;
-  std::string sql_copy;  // new value of Survivor::sql_copy; empty: unchanged
+  // The new metadata of the PostgreSQL files (an encoded sql::Copy); empty if it does not change.
+  std::string sql_copy;
   RecoveryLosses losses;
-  std::vector<GroupId> lagging_shards;  // shards that have missed the end of a move
+  std::vector<GroupId> lagging_shards;  // shards that missed the end of a key move between shards
 };
 
 // Returns the newest shard map in the rows or in the log of the system group.
@@ -94,8 +102,9 @@ struct RecoveryPlan {
   return with_missing_groups(map->value_or(founding_map(survivor.identity.shards)));
 }
 
-// Plans the new cluster, and changes nothing. `cluster_id` is 32 random hex digits, and `now_ms` is
-// Unix time. Returns an error if some rows or entries can't be read.
+// Plans how to form a new cluster from the surviving node's data, without changing that data.
+// `cluster_id` is 32 random hex digits, and `now_ms` is Unix time. Returns an error if some rows or
+// log entries can't be read.
 template <class = void>
 [[nodiscard]] Result<RecoveryPlan> plan_recovery(const Survivor& survivor,
                                                  const std::string& cluster_id,

@@ -27,8 +27,8 @@ struct ClusterNode {
   std::uint16_t port = 0;
   std::uint16_t peer_port = 0;
   bool connected = false;
-  std::uint16_t tls_port = 0;  // 0: none known
-  std::string http_addr = {};  // empty: none known
+  std::uint16_t tls_port = 0;  // TLS port for clients; 0: none is known
+  std::string http_addr = {};  // address of the HTTP endpoint; empty: none is known
 
   // Returns the port to report to a client. As in Redis, a TLS client gets the TLS port if the node
   // has one.
@@ -39,25 +39,27 @@ struct ClusterNode {
 
 struct ClusterShard {
   std::vector<SlotRange> slots;
-  // The leader, or the last known one during an election; 0 if none was ever known. Redis also
-  // keeps listing a failed master, because clients that find no node for a slot forget the cluster.
+  // The shard's leader, or its last known leader during an election; 0 if none was ever known.
+  // Redis also keeps listing a failed master, because clients that find no node for a slot forget
+  // the cluster.
   NodeId leader;
   bool is_led = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
   GroupId id = kFirstDataGroup;
-  NodeId preferred_leader = {};              // 0: none
-  std::vector<NodeId> wanted_replicas = {};  // differs from `replicas` while a replica is moved
-  bool is_placed = false;  // whether its replicas are on chosen members, instead of on all
+  NodeId preferred_leader = {};              // 0: no node is preferred
+  // The nodes that should have a replica. They differ from `replicas` while a replica is moved.
+  std::vector<NodeId> wanted_replicas = {};
+  bool is_placed = false;  // whether only chosen members have a replica, instead of all
 };
 
-// The last reshard or move that an operator has requested.
+// The progress of an operator's last request to move slots or databases between shards.
 struct MoveStatus {
-  std::uint64_t plan = 0;  // id of the plan; 0: nothing was requested
+  std::uint64_t plan = 0;  // id of the requested plan of moves; 0: nothing was requested
   std::string goal;
   bool is_active = false;
   bool is_cancelled = false;
   std::uint32_t percent = 0;  // share of the plan's slots and databases that have moved
-  // The progress of the current move.
+  // What the current move is doing, as text: "copying ... from shard 1 to shard 2".
   std::string step;
   std::uint64_t sent_bytes = 0;
   std::string problem;  // why the move is waiting; empty: it is not waiting
@@ -65,12 +67,12 @@ struct MoveStatus {
 
 struct Topology {
   NodeId self;
-  Term epoch;
-  bool ok = false;  // some shard has a leader
+  Term epoch;  // Redis' config epoch: the sum of the Raft terms of all shards
+  bool ok = false;  // whether at least one shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
-  // The single shard shown to cluster clients if nodes forward requests. It is the first data
-  // group, listed as if it had all slots.
+  // The only shard that Redis Cluster clients see if nodes forward requests to the right leader. It
+  // is the first data group, listed as if it owned all slots.
   std::optional<ClusterShard> gateway = {};
   MoveStatus moves = {};
 
@@ -129,11 +131,11 @@ struct MemberStatus {
   NodeInfo info;
   bool connected = false;  // whether the member is this node or is connected to it
   bool is_self = false;
-  std::optional<NodeStatus> status = {};  // the last report; nullopt: none has arrived
+  std::optional<NodeStatus> status = {};  // the member's last report; nullopt: none has arrived
   std::uint64_t status_age_ms = 0;
 };
 
-// The members that the system group lists, each with its last report.
+// The status of the cluster: all members, each with its last status report.
 struct ClusterStatus {
   std::vector<MemberStatus> members;
 };
@@ -153,8 +155,8 @@ struct ClusterStatus {
 
 // ---- What a node has heard from its peers -------------------------------------------------------
 
-// The last status report of each peer, and the refusals that were logged.
-// The peer channel knows which peers are connected (Network::is_connected).
+// The last status report of each peer, and the last logged reason why a connection with the peer
+// was refused. Network::is_connected() tells which peers are connected.
 class PeerStatuses {
  public:
   struct StatusReport {
@@ -173,12 +175,14 @@ class PeerStatuses {
   }
   [[nodiscard]] const std::map<NodeId, std::string>& dialed() const { return dialed_; }
 
+  // Stores a status report from `node`. Reports from nodes that are not dialed are ignored.
   void heard(NodeId node, NodeStatus status, std::uint64_t now_ms) {
     const auto found = states_.find(node);
     if (found != states_.end()) found->second.report = StatusReport{std::move(status), now_ms};
   }
-  // Records that this node refused `node`, or was refused by it. Returns true if the reason is new
-  // and should be logged. A refused node retries every second, which would flood the log.
+  // Records that a connection between this node and `node` was refused. Returns true if the reason
+  // is new and should be logged. A refused node retries every second, so logging every refusal
+  // would flood the log.
   bool record_refusal(NodeId node, const std::string& reason) {
     const auto found = states_.find(node);
     constexpr std::size_t kMaxNonMembers = 16;
@@ -189,7 +193,8 @@ class PeerStatuses {
         found == states_.end() ? non_members_refused_[node] : found->second.logged_refusal;
     return std::exchange(logged_reason, reason) != reason;
   }
-  // Records that this node and `node` accept each other, so that the next refusal is logged again.
+  // Records a successful handshake with `node`, so that the next refused connection is logged
+  // again.
   void accepted(NodeId node) {
     const auto found = states_.find(node);
     if (found != states_.end()) found->second.logged_refusal.clear();
@@ -200,7 +205,8 @@ class PeerStatuses {
     const State* state = find(node);
     return state != nullptr && state->report ? &*state->report : nullptr;
   }
-  // Returns the last status of `node`, or nullopt if there is none or it is older than kMaxStatusAgeMs.
+  // Returns the last status of `node`, or nullopt if there is none or it is older than
+  // kMaxStatusAgeMs.
   [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node, std::uint64_t now_ms) const {
     const State* state = find(node);
     if (state == nullptr || !state->report) return std::nullopt;
@@ -214,7 +220,7 @@ class PeerStatuses {
 
   struct State {
     std::optional<StatusReport> report;
-    std::string logged_refusal;  // the last logged reason for a refusal
+    std::string logged_refusal;  // last logged reason why a connection was refused
   };
 
   [[nodiscard]] const State* find(NodeId node) const {
@@ -223,8 +229,9 @@ class PeerStatuses {
   }
 
   std::map<NodeId, std::string> dialed_;
-  std::map<NodeId, State> states_;                     // one for each dialed peer
-  std::map<NodeId, std::string> non_members_refused_;  // last logged refusal of each non-member
+  std::map<NodeId, State> states_;                     // has an entry for each dialed peer
+  // For each node that is not a member, the last logged reason why its connection was refused.
+  std::map<NodeId, std::string> non_members_refused_;
 };
 
 }  // namespace seshat
