@@ -42,38 +42,44 @@
 
 namespace seshat::collections {
 
+// The order of the elements in a collection's tree.
 enum class Order : std::uint8_t {
-  kHash,      // hashes and sets
-  kPosition,  // lists
-  kScore,     // sorted sets: keys are a score of kScoreBytes and a member
-  kKey,       // streams: the keys as they are
+  kHash,      // by the hash of the element's key; for hashes and sets
+  kPosition,  // by position alone; for lists
+  kScore,     // by score, then by member; for sorted sets
+  kKey,       // by the bytes of the element's key; for streams
 };
 
-// The header of a large collection, which is stored with its key.
+// The header of a large collection. It is stored as the value of the collection's Redis key, and
+// locates the collection's pages.
 struct Header {
   CollectionId id;
   PageNumbers numbers;
   TreeRoot root;
   TreeRoot members;       // a sorted set's second tree, which maps members to scores
-  std::string head = {};  // see Collection::head()
+  std::string head = {};  // metadata of a stream, or the expiry times of a hash's fields
 
   friend bool operator==(const Header&, const Header&) = default;
 };
 
+// The first byte of a stored collection, which says what follows: all elements (packed), the Header
+// of a tree, or metadata (the head) and then one of the other two forms.
 inline constexpr char kPackedForm = '\x00';
 inline constexpr char kTreeForm = '\x01';
 inline constexpr char kHeadForm = '\x02';
 inline constexpr std::size_t kScoreBytes = 8;
 inline constexpr std::size_t kHashBytes = 6;
-// The fixed cost of a search in a packed collection, for OrderedMap::count_work(). Elements that
-// are compared one by one cost extra.
+// The work that is charged to a request's budget for one search in a packed (single-row)
+// collection. A linear search is also charged for each element that it compares.
 inline constexpr std::uint64_t kSearchCostBytes = 64;
 
-// Decodes a header. Returns nullopt if the collection is packed, or the data is damaged.
+// Decodes the header of a collection. Returns nullopt if `data` is damaged, or if the collection is
+// packed into one row and so has no header.
 [[nodiscard]] std::optional<Header> read_header(std::string_view data);
 [[nodiscard]] std::string write_header(const Header& header, Order order);
-// Returns `data` with the database number in its header replaced by `number`. A packed collection
-// is returned unchanged. `data` must have no head (see Collection::head()).
+// Returns the stored collection `data` with the database number in its header replaced by `number`.
+// A packed collection has no header and is returned unchanged. `data` must not begin with metadata
+// (Collection::head()).
 [[nodiscard]] inline std::string with_database_number(std::string_view data, std::uint32_t number) {
   const std::optional<Header> header = read_header(data);
   if (!header) return std::string(data);
@@ -100,8 +106,8 @@ class Collection {
   // collection. The map must outlive this object.
   Collection(const OrderedMap& map, std::string_view data, Order order)
       : Collection(map, nullptr, data, order, {}) {}
-  // Opens a collection for writing. `new_id` is called if the collection becomes a tree. The batch
-  // must outlive this object.
+  // Opens a collection for writing. `new_id` is called to allocate an id if the collection outgrows
+  // one row and becomes a tree. The batch must outlive this object.
   Collection(Batch& batch, std::string_view data, Order order, NewId new_id)
       : Collection(batch, &batch, data, order, std::move(new_id)) {}
   Collection(const Collection&) = delete;
@@ -113,8 +119,8 @@ class Collection {
     return damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
   }
 
-  // Charges work to the request's budget (see OrderedMap::count_work()). If that is exceeded, marks
-  // the collection as failed and returns false.
+  // Charges `bytes` of work to the request's budget. If the budget is exceeded, marks the
+  // collection as failed and returns false.
   bool count_work(std::uint64_t bytes) {
     is_over_budget_ = is_over_budget_ || !map_.count_work(bytes);
     return !is_over_budget_;
@@ -125,42 +131,45 @@ class Collection {
   [[nodiscard]] bool is_packed() const { return !tree_; }
   [[nodiscard]] std::uint64_t size() const { return tree_ ? tree_->size() : page_.entries.size(); }
   [[nodiscard]] bool empty() const { return size() == 0; }
-  // Returns the data to store with the key. An empty collection is not stored, unless it is a
-  // stream.
+  // Returns the encoded collection, to be stored as the value of its Redis key. Callers do not
+  // store an empty collection, unless it is a stream.
   [[nodiscard]] std::string encoded();
-  // Returns the metadata that a stream, or a hash with expiring fields, stores with its key.
+  // Returns the head: metadata that is stored before the elements or the header. Only streams and
+  // hashes with expiring fields have a head.
   [[nodiscard]] std::string_view head() const { return header_.head; }
   void set_head(std::string head) { header_.head = std::move(head); }
 
-  // Looks up a key and returns its rank. If the key is absent, this is the rank at which it would
-  // be inserted.
+  // Looks up an element's key and returns its rank (its position, from 0). For an absent key,
+  // returns the rank at which the key would be inserted.
   [[nodiscard]] Tree::Position find(std::string_view key);
-  // Returns the value of the element that find() has found. It is valid until the next call.
+  // Returns the value of the element that find() has found. The next operation on this collection
+  // invalidates the returned view.
   [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : value_; }
-  // Visits a range of ranks, as Tree::visit() does. An element is valid only during its callback.
+  // Calls visit(element) for `count` elements from rank `first` on, until it returns false. An
+  // element is valid only during its callback. Returns false if a row can't be read.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
   // Visits about `count` elements from `cursor` on, in hash order, or fewer if they are large.
-  // Returns the next cursor, or 0 at the end. A scan visits every element that exists from its
-  // first call to its last.
+  // Returns the next cursor, or 0 at the end. As in Redis, a full scan visits every element that
+  // exists throughout the scan.
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
-  // These functions change elements, as those of Tree do. Their arguments must not point into this
-  // collection.
+  // The next five functions insert, replace or erase elements, like the functions of Tree with the
+  // same names. Their arguments must not point into this collection.
   bool put(std::string_view key, std::string_view value);
   bool erase(std::string_view key);
   void insert_at(std::uint64_t rank, std::string_view key, std::string_view value);
   void replace_at(std::uint64_t rank, std::string_view value);
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // These functions change many elements at once, which is much faster. For streams and sorted
-  // sets, the keys must ascend. If a key is repeated, its last value is stored. put_all() returns
-  // how many elements are new, and erase_all() how many were erased.
+  // The next three functions change many elements at once, much faster than one by one. For streams
+  // and sorted sets, the keys must ascend. If a key is repeated, its last value is stored.
+  // put_all() returns how many elements are new, and erase_all() how many were erased.
   std::uint64_t put_all(std::span<const Element> elements);
   std::uint64_t erase_all(std::span<const std::string_view> keys);
   void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // lists only
 
-  // Returns a sorted set's tree from members to scores, or null while the set is packed.
+  // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
   [[nodiscard]] Tree* members() { return members_ ? &*members_ : nullptr; }
   [[nodiscard]] static std::string hashed(std::string_view field) {
     std::string key;
@@ -190,16 +199,18 @@ class Collection {
   const NewId new_id_;
   std::string data_;
   bool damaged_ = false;
-  bool is_over_budget_ = false;  // OrderedMap::count_work() has returned false
+  bool is_over_budget_ = false;  // whether the request has exceeded its work budget
   bool has_shrunk_ = false;
-  bool has_made_tree_ = false;  // the tree is new, so no stored value refers to its pages yet
-  // The state of a packed collection.
+  // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
+  bool has_made_tree_ = false;
+  // The next four fields are used while the collection is packed into one row.
   Page page_;
   std::size_t page_bytes_ = 0;
   std::forward_list<std::string>
       owned_bytes_;  // owns the keys and values that were added to `page_`
   std::string_view value_;
-  // The state of a collection that is a tree.
+  // The remaining fields are used while the collection is a tree of pages. header_.head is also
+  // used while the collection is packed.
   Header header_;
   std::optional<PageRows> rows_;
   std::optional<Tree> tree_;
@@ -213,8 +224,8 @@ class Collection {
 
 namespace collection_detail {
 
-// Removes the head (see Collection::head()) from the front of `data` and returns it. Damaged data
-// becomes empty.
+// Removes the metadata (Collection::head()) from the front of a stored collection, `data`, and
+// returns the metadata. If the metadata is damaged, `data` becomes empty.
 inline std::string_view take_head(std::string_view& data) {
   if (data.empty() || data.front() != kHeadForm) return {};
   ByteReader in(data.substr(1));
@@ -340,9 +351,9 @@ inline void Collection::unpack_if_large() {
   owned_bytes_.clear();
 }
 
-// Converts a tree back to the packed form if it is small enough. Its pages become garbage. If the
-// stored value refers to them, the caller drops them when it replaces that value. Otherwise this
-// function drops them.
+// Packs a tree back into one row if it is small enough. The tree's pages become garbage. If the
+// stored value refers to the pages, the caller drops them when it replaces that value. Otherwise
+// this function drops them.
 inline void Collection::pack_if_small() {
   if (size() > kMinTreeBytes / 2 || failed()) return;
   Page page;
@@ -405,7 +416,8 @@ bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direc
   return !failed();
 }
 
-// Elements with equal hashes are visited together, because a cursor can't tell them apart.
+// Visits the next batch of a cursor scan, and returns the next cursor. Elements with equal hashes
+// are visited in the same batch, because a cursor can't tell them apart.
 template <class Visit>
 std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit visit) {
   if (!tree_) {

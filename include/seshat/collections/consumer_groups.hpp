@@ -39,8 +39,8 @@
 namespace seshat::collections {
 
 struct Consumer {
-  std::uint32_t number = 0;
-  std::uint64_t seen_ms = 0;
+  std::uint32_t number = 0;  // id of the consumer, unique within its stream
+  std::uint64_t seen_ms = 0;  // when the consumer was last seen, as in XINFO CONSUMERS
   std::uint64_t active_ms = 0;  // when the consumer last received an entry; 0: never
 
   [[nodiscard]] static Consumer read(std::string_view value) {
@@ -49,7 +49,7 @@ struct Consumer {
   }
 };
 
-// An entry that was delivered and not acknowledged.
+// A stream entry that was delivered to a consumer and is not acknowledged yet.
 struct PendingEntry {
   std::uint32_t consumer = 0;
   std::uint64_t delivered_ms = 0;
@@ -87,7 +87,7 @@ class ConsumerGroup {
   // Returns the id of the last entry that was delivered.
   [[nodiscard]] const StreamId& last_id() const { return last_id_; }
   [[nodiscard]] const EntriesRead& entries_read() const { return entries_read_; }
-  // Creates the group, or changes it.
+  // Stores the group's last delivered id and entries-read counter. Creates the group if needed.
   void set(const StreamId& last_id, const EntriesRead& entries_read);
   // Erases the group with all its consumers and pending entries.
   void erase();
@@ -98,7 +98,7 @@ class ConsumerGroup {
     return Consumer::read(elements_.value());
   }
   // Creates the consumer if needed, records that it was seen at `now_ms`, and returns its number.
-  // An `active_ms` of 0 keeps the stored value.
+  // `active_ms` is when the consumer last received an entry; 0 keeps the stored time.
   std::uint32_t add_consumer(std::string_view name, std::uint64_t now_ms,
                              std::uint64_t active_ms = 0);
   // Erases a consumer and its pending entries. Returns the number of these entries.
@@ -119,13 +119,14 @@ class ConsumerGroup {
     return PendingEntry::read(elements_.value());
   }
   [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
-  // Calls visit(id, entry) for ids from `first` to `last`, until it returns false. visit() may read
-  // the stream, but must not change it.
+  // Calls visit(id, entry) for the pending entries with ids from `first` to `last`, until it
+  // returns false. visit() may read the stream, but must not change it.
   template <class Visit>
   void visit_pending(const StreamId& first, const StreamId& last, ConsumerFilter consumer,
                      Visit visit, Direction direction = Direction::kForward);
 
-  // Makes entries pending for this consumer, and no longer for any other. The ids must ascend.
+  // Records the entries `ids` as pending for `consumer`, and removes them from any other consumer.
+  // The ids must ascend.
   void deliver(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
   // Adds or changes one pending entry. `before` must be the current result of pending(id).
   void assign(const StreamId& id, const PendingEntry& entry,
@@ -144,8 +145,8 @@ class ConsumerGroup {
     return true;
   }
 
-  // Decodes an element of a group, and calls on_consumer(name, consumer) or on_pending(id, entry).
-  // Skips elements that are only index entries.
+  // Decodes one stored record of a consumer group, and calls on_consumer(name, consumer) or
+  // on_pending(id, entry). Skips the records of secondary indexes.
   template <class OnConsumer, class OnPending>
   static void decode_element(const Element& element, OnConsumer on_consumer, OnPending on_pending);
 
@@ -168,7 +169,7 @@ class ConsumerGroup {
     if (consumer) append_big_endian(key, *consumer, 4);
     return key;
   }
-  // Removes these entries from the pending lists of their current consumers.
+  // Removes the entries `ids` from the pending lists of their current consumers.
   void unassign(std::span<const StreamId> ids);
 
   Stream& stream_;
@@ -222,7 +223,7 @@ inline void ConsumerGroup::erase() {
   const Stream::Range range = stream_.with_prefix(std::move(group_prefix));
   elements_.erase_range(range.first, range.count);
   elements_.erase(Stream::kGroupKey + name_);
-  stream_.set_dirty();  // wakes clients that wait in this group
+  stream_.set_dirty();  // wakes clients that are blocked in XREADGROUP on this group
   number_ = 0;
 }
 

@@ -36,9 +36,9 @@ inline constexpr std::uint64_t kMaxFieldTimeMs = (1ULL << 46) - 1;
 struct FieldTimes {
   std::uint64_t first_ms = 0;  // when the first field expires
   std::uint64_t last_ms = 0;   // when the last field expires; 0: some field never expires
-  std::string_view sorted_set = {};
+  std::string_view sorted_set = {};  // encoded sorted set of the fields, scored by expiry time
 
-  // Decodes the times from the data stored with a hash's key. Returns nullopt if no field expires.
+  // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
   [[nodiscard]] static std::optional<FieldTimes> of(std::string_view data) {
     const std::string_view head = collection_detail::take_head(data);
     if (head.empty()) return std::nullopt;
@@ -56,7 +56,8 @@ struct FieldTimes {
   }
 };
 
-// A hash that hides its expired fields. Functions without a comment work as in Collection.
+// A Redis hash that hides its expired fields. Member functions without a comment behave like those
+// of Collection with the same name.
 class Hash {
  public:
   // Opens a hash for reading. Fields that expire at `now_ms` or earlier are treated as absent.
@@ -78,8 +79,8 @@ class Hash {
     if (stored->first_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
 
-  // Lets visit() search for the live fields, instead of skipping expired ones, if nearly all have
-  // expired. The hash must not change afterwards.
+  // Allows visit() to search for the unexpired fields if nearly all fields have expired, instead of
+  // skipping the expired ones one by one. The hash must not change afterwards.
   void allow_live_field_search() { may_search_ = true; }
 
   // Returns the stored fields, including expired ones.
@@ -133,7 +134,7 @@ class Hash {
       if (!is_expired(field.key)) visit(field);
     });
   }
-  // Sets the value of a field. A live field keeps its expiry time.
+  // Sets the value of a field. A field that has not expired keeps its expiry time.
   void put(std::string_view field, std::string_view value) {
     if (is_expired(field)) set_expiry(field, std::nullopt);
     fields_.put(field, value);
@@ -146,8 +147,8 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many it erased. It leaves expired fields alone, because callers
-  // store the hash only if the result is above 0.
+  // Erases fields and returns how many were erased. Expired fields are not erased: they would not
+  // be counted, and callers store the changed hash only if the count is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
@@ -179,7 +180,7 @@ class Hash {
     if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
     times_->add_all(times);
   }
-  // Returns whether a field that is live now will have expired by the time `ms`.
+  // Returns whether a field that has not expired yet will have expired by the time `ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
     return times_ && count_expired_by(ms) > expired_count_;
   }
@@ -214,8 +215,8 @@ class Hash {
     });
     return static_cast<std::uint64_t>(found);
   }
-  // Converts a rank among the live fields to a rank among all stored fields. The hash must not
-  // change between calls.
+  // Converts a rank among the unexpired fields to a rank among all stored fields. The hash must not
+  // change between calls, because the ranks of the expired fields are cached.
   [[nodiscard]] std::uint64_t stored_rank(std::uint64_t rank) {
     if (expired_count_ != 0 && gaps_.empty()) {
       times_->visit(0, expired_count_, Direction::kForward, [&](std::string_view field, double) {
@@ -228,7 +229,8 @@ class Hash {
     return rank + static_cast<std::uint64_t>(std::ranges::upper_bound(gaps_, rank) - gaps_.begin());
   }
 
-  // Fills live_ranks_ and returns true, unless it is cheaper to skip the expired fields one by one.
+  // Collects the ranks of all unexpired fields in live_ranks_, and returns true. Returns false
+  // instead if the search is not allowed, or if skipping the expired fields is cheaper.
   bool find_few_live_ranks() {
     constexpr std::uint64_t kFieldsPerSearch = 32;
     if (!may_search_ || expired_count_ <= kFieldsPerSearch * size() || fields_.is_packed() ||
@@ -243,9 +245,9 @@ class Hash {
     std::ranges::sort(live_ranks_);
     return true;
   }
-  // Adds the ranks of the fields that never expire to live_ranks_, by bisection. The members of
-  // times_ have the same order as the fields. So a range of fields contains one that never expires
-  // if it is longer than the matching range of members.
+  // Adds the ranks of the fields that never expire to live_ranks_, by bisection. fields_ and the
+  // member tree of times_ are in the same order. So the range [from, to) contains a field without
+  // an expiry time if it is longer than the matching range [members_from, members_to).
   void find_persistent(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
                        std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
@@ -265,13 +267,16 @@ class Hash {
   Batch* const batch_ = nullptr;
   const Collection::NewId new_id_;
   std::unique_ptr<SortedSet> times_;
-  std::uint64_t expired_count_ = 0;  // number of expired fields; they come first in times_
-  std::vector<std::uint64_t> gaps_;  // for each expired field, the number of live fields before it
+  std::uint64_t expired_count_ = 0;  // number of fields that have expired but are still stored
+  // For each expired field, the number of unexpired fields before it in fields_.
+  std::vector<std::uint64_t> gaps_;
   bool may_search_ = false;
-  std::vector<std::uint64_t> live_ranks_;  // ranks in fields_; empty: not searched yet
+  // The ranks in fields_ of the unexpired fields; empty until find_few_live_ranks() fills it.
+  std::vector<std::uint64_t> live_ranks_;
 };
 
-// Copies the pages of a hash's expiry times, and makes `data` refer to the copy. See copy_pages().
+// Copies the pages that hold the expiry times of a hash's fields, and makes the stored hash,
+// `data`, refer to the new pages. Returns kFound, or why a page could not be read.
 [[nodiscard]] inline Lookup copy_time_pages(Batch& batch, std::string& data,
                                             const Collection::NewId& new_id) {
   const auto times = FieldTimes::of(data);

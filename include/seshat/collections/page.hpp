@@ -29,27 +29,27 @@
 
 namespace seshat::collections {
 
-// These constants decide which rows a replica has, so they must be the same on all replicas. They
-// change only with a new record version.
-inline constexpr std::size_t kSplitBytes = 2048;      // a page that is larger is split
+// Size thresholds of the page layout. They decide which rows are written, so they must be the same
+// on all replicas. Changing one requires a new version of the record format.
+inline constexpr std::size_t kSplitBytes = 2048;      // a larger page is split in two
 inline constexpr std::size_t kMergeBelowBytes = 512;  // a smaller page may be merged with a sibling
 inline constexpr std::size_t kMaxMergedBytes = 1536;  // the largest page that a merge may produce
 inline constexpr std::size_t kMaxInlineBytes = 512;   // a larger element has a row of its own
-inline constexpr std::size_t kKeyPrefixBytes = 128;   // key prefix of a large element in its page
+inline constexpr std::size_t kKeyPrefixBytes = 128;   // key bytes that a large element keeps inline
 inline constexpr std::size_t kMaxPackedBytes = 4096;  // a larger collection becomes a tree
-inline constexpr std::size_t kMinTreeBytes = 1024;    // a smaller tree is packed again
+inline constexpr std::size_t kMinTreeBytes = 1024;    // a smaller tree is packed into one row
 
-// An element of a leaf, or a child of an inner page. The views point into the bytes of the page or,
-// for new and changed entries, into buffers of the caller.
+// An entry of a B+ tree page: an element in a leaf, or a child pointer in an inner page. The string
+// views point into the page's bytes or, for new and changed entries, into buffers of the caller.
 struct Entry {
   std::string_view key = {};    // an element's key (only a prefix if large), or a child's separator
-  std::string_view value = {};  // empty for a large element
+  std::string_view value = {};  // empty if the value is in an overflow row
   std::uint64_t row = 0;        // a child's page, or a large element's overflow row; otherwise 0
-  std::uint64_t count = 1;      // number of elements below a child; 1 for an element
+  std::uint64_t count = 1;      // number of elements in a child's subtree; 1 for an element
   std::size_t key_bytes = 0;    // size of the full key, even if `key` is only a prefix
   std::size_t value_bytes = 0;
   // The bytes from which an element was decoded; empty for children and new elements. encode()
-  // copies them, so to change a decoded element, replace the whole Entry.
+  // copies these bytes and ignores the other fields, so to change an element, replace its Entry.
   std::string_view encoded = {};
 };
 
@@ -70,8 +70,8 @@ struct Page {
 void encode(const Page& page, std::string& out);
 // Decodes `bytes` into `page`. Returns false if they are damaged.
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
-// Overwrites the count of a child in the `bytes` from which it was decoded. Returns false and
-// changes nothing if the new count needs a varint of a different length.
+// Overwrites the element count of `child` in `bytes`, the encoded page from which `child` was
+// decoded. Returns false and changes nothing if the new count needs a varint of a different length.
 [[nodiscard]] bool set_count(const Entry& child, std::uint64_t count, std::string& bytes);
 
 // ---- Numbers ------------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ inline void encode(const Page& page, std::string& out) {
       at = page_detail::write_entry(at, *entry++, page.is_leaf());
       continue;
     }
-    // Elements that are still adjacent are copied together.
+    // Copy a run of unchanged elements at once if their encoded bytes are adjacent.
     const char* const begin = entry->encoded.data();
     const char* end = begin;
     for (; entry != page.entries.end() && entry->encoded.data() == end; ++entry)
@@ -238,9 +238,9 @@ inline void encode(const Page& page, std::string& out) {
   }
 }
 
-// `flatten` keeps the reader in registers, also with -O1.
+// Decodes `bytes` into `page`. gnu::flatten keeps the ByteReader in registers, even with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  constexpr std::size_t kInitialEntries = 12;  // small blocks are much cheaper to allocate
+  constexpr std::size_t kInitialEntries = 12;  // low, because small allocations are much cheaper
   ByteReader in(bytes);
   const std::string_view level = in.bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());

@@ -36,12 +36,14 @@ struct CollectionId {
 
   friend bool operator==(const CollectionId&, const CollectionId&) = default;
 };
-inline constexpr std::size_t kCollectionKeyBytes = 15;  // prefix, slot, database, number
+// The size of a collection_key(): prefix (1 byte), slot (2), database (4) and number (8).
+inline constexpr std::size_t kCollectionKeyBytes = 15;
 
-// Returns the common start of a collection's page keys or garbage keys, depending on `prefix`.
+// Returns the key prefix that all rows of a collection share. `prefix` selects the rows: pages
+// (kPagePrefix) or garbage markers (kGarbagePrefix).
 [[nodiscard]] std::string collection_key(char prefix, const CollectionId& id);
 void append_page(std::string& key, std::uint64_t page);
-// Returns the key of a page, or of its garbage row.
+// Returns the row key of a page (with kPagePrefix) or of its garbage marker (with kGarbagePrefix).
 [[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
   std::string key = collection_key(prefix, id);
   append_page(key, page);
@@ -49,16 +51,16 @@ void append_page(std::string& key, std::uint64_t page);
 }
 // Marks all pages of a collection as garbage, for sweep() to remove.
 inline void drop_all_pages(Batch& batch, const CollectionId& id) {
-  // The value is a placeholder, because the store reads empty rows twice.
+  // The value "1" has no meaning. An empty value would make the store read the row twice.
   batch.put(collection_key(kGarbagePrefix, id), "1");
 }
 
-// The page numbers that a collection may use next, stored in its header. They have 64 bits because
-// few are reused, and none from a dropped subtree. A stream that is constantly trimmed may need a
-// billion of them each week.
+// The state of a collection's page number allocator, stored in the collection's header. Page
+// numbers have 64 bits because most are never reused; for example, the numbers in a deleted subtree
+// are lost. A stream that is constantly trimmed may use a billion numbers each week.
 struct PageNumbers {
-  // The longest free list. It is enough for a queue of constant length, which frees one page for
-  // each new one.
+  // The maximum length of the free list. A short list is enough for a queue of constant length,
+  // which frees one page for each page that it allocates.
   static constexpr std::size_t kMaxFree = 8;
   std::uint64_t next = 1;
   std::vector<std::uint64_t> free = {};
@@ -66,7 +68,8 @@ struct PageNumbers {
   friend bool operator==(const PageNumbers&, const PageNumbers&) = default;
 };
 
-// Costs for each element, which OrderedMap::count_work() is charged in addition to the bytes read.
+// The work that a request's budget is charged for each element, in addition to the bytes that are
+// read. The unit is the time to read one byte (base/budget.hpp).
 inline constexpr std::uint64_t kDecodeCostBytes = 10;  // cost of decoding or encoding an element
 inline constexpr std::uint64_t kVisitCostBytes = 50;   // cost of visiting an element
 inline constexpr std::uint64_t kSortCostBytes = 600;   // cost of hashing and sorting an element
@@ -81,7 +84,7 @@ class PageRows {
   }
 
   [[nodiscard]] bool failed() const { return problem_ != Lookup::kFound; }
-  // Returns kFound, or why a row could not be read.
+  // Returns why a row could not be read, or kFound if all reads have succeeded.
   [[nodiscard]] Lookup problem() const { return problem_; }
   // Records the first failure. Always returns false, so that callers can write `return fail()`.
   bool fail(Lookup why = Lookup::kFailed) {
@@ -89,7 +92,7 @@ class PageRows {
     return false;
   }
 
-  // These return the total size of the rows that were read, and of those that were written.
+  // Return the total size of the rows that this object has read and written, respectively.
   [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
   [[nodiscard]] std::uint64_t written_bytes() const { return written_bytes_; }
 
@@ -114,7 +117,7 @@ class PageRows {
   [[nodiscard]] std::uint64_t allocate();
   // Marks a page and its subtree as garbage, for sweep() to remove.
   void drop(std::uint64_t page) {
-    // The value is a placeholder, because the store reads empty rows twice.
+    // The value "1" has no meaning. An empty value would make the store read the row twice.
     batch_->put(page_key(kGarbagePrefix, id_, page), "1");
   }
   // Marks all pages of the collection as garbage.
@@ -128,7 +131,7 @@ class PageRows {
   }
 
   const OrderedMap& map_;
-  Batch* batch_ = nullptr;  // null: only for reading
+  Batch* batch_ = nullptr;  // null if the collection is open only for reading
   PageNumbers* numbers_ = nullptr;
   std::string key_;  // buffer for row_key()
   CollectionId id_;
@@ -148,12 +151,15 @@ class PageRows {
 
 struct Sweep {
   std::vector<std::string> rows;  // keys of the rows to remove
-  bool is_complete = false;       // `rows` ends with the garbage row itself; if false, sweep again
+  // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call sweep()
+  // again.
+  bool is_complete = false;
 };
 
-// Finds up to `max_rows` rows that `garbage_row` marks for removal. Returns kFound, or why a row could
-// not be read. A subtree is swept from its leaves upwards, so that an interrupted sweep can resume.
-// `swept_until` is the last row that the previous call found for this garbage row.
+// Finds up to `max_rows` rows to delete for the garbage marker whose key is `garbage_row`. Returns
+// kFound, or why a row could not be read. A subtree is swept from its leaves upwards, so that an
+// interrupted sweep can resume. `swept_until` is the last row that the previous call found for the
+// same marker.
 [[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row,
                            std::size_t max_rows, Sweep& found, std::string_view swept_until = {});
 
@@ -234,7 +240,7 @@ inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::si
   const std::string_view page = garbage_row.substr(kCollectionKeyBytes);
   Lookup lookup = Lookup::kFound;
   if (page.empty()) {
-    const std::string end = collection + std::string(9, '\xff');  // after every page number
+    const std::string end = collection + std::string(9, '\xff');  // sorts after every page key
     const std::string_view from = swept_until.empty() ? collection : swept_until;
     lookup = map.scan(from, end, [&](std::string_view row, std::string_view) {
       found.rows.emplace_back(row);

@@ -91,7 +91,8 @@ class SortedSet {
   // hash order, which makes it fast to look up the members in other large sets.
   template <class Visit>
   bool visit_by_name(Visit visit);
-  // Calls visit(member, score) for one step of a scan, as in Collection::scan().
+  // Calls visit(member, score) for about `count` members from `cursor` on, as ZSCAN does. Returns
+  // the next cursor, or 0 at the end.
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
@@ -113,15 +114,15 @@ class SortedSet {
   // Erases `count` members from rank `first` on. It costs O(log n) for each erased member, or for
   // each remaining member if fewer remain.
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // Makes erase_range() read fewer members at a time if they are large. This affects which pages
-  // are written, so all replicas must make the same choice.
+  // Limits erase_range() to about 16 MB of members in memory at a time. The limit affects which
+  // pages are written, so either all replicas must call this function, or none.
   void limit_memory() { max_batch_bytes_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kMaxMembersPerBatch = 65'536;
-  // These remove a range of members from the member-to-score tree, or add it. They return how many
-  // members they processed, which may be fewer than `count`.
+  // unindex_members() removes a range of members from the member-to-score tree, and index_members()
+  // adds a range. Both return how many members they processed, which may be fewer than `count`.
   std::uint64_t unindex_members(std::uint64_t first, std::uint64_t count);
   std::uint64_t index_members(std::uint64_t first, std::uint64_t count);
   // Inserts pairs of hashed member and encoded score into the member-to-score tree.
@@ -193,7 +194,9 @@ inline void SortedSet::put(std::string_view member, double score,
   if (before) elements_.erase(score_key(*before, member));
   const bool has_member_tree = elements_.members() != nullptr;
   elements_.put(score_key(score, member), {});
-  if (!has_member_tree) return;  // if put() has unpacked the set, both trees have the member
+  // A packed set has no member tree. If put() has just converted the set to trees, the new member
+  // tree already contains the member.
+  if (!has_member_tree) return;
   elements_.members()->put(Collection::hashed(member), score_key(score, {}));
 }
 

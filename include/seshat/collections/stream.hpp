@@ -48,7 +48,7 @@ struct StreamId {
 inline constexpr StreamId kLastStreamId{std::numeric_limits<std::uint64_t>::max(),
                                         std::numeric_limits<std::uint64_t>::max()};
 
-// These return the id directly after or before `id`, or nullopt if there is none.
+// next() and previous() return the id directly after or before `id`, or nullopt if there is none.
 [[nodiscard]] inline std::optional<StreamId> next(const StreamId& id) {
   if (id == kLastStreamId) return std::nullopt;
   if (id.sequence == kLastStreamId.sequence) return StreamId{id.time_ms + 1, 0};
@@ -69,7 +69,7 @@ class Fields {
   explicit Fields(std::string_view value)
       : in_(value), count_(std::min<std::uint64_t>(in_.number(), value.size())) {}
   [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(count_); }
-  // Returns the next field or value, as a view into the encoded entry. It is empty at the end.
+  // Returns the next field or value as a view into the encoded entry, or an empty view at the end.
   [[nodiscard]] std::string_view next() { return in_.bytes(in_.number()); }
   [[nodiscard]] static std::string write(std::span<const std::string_view> fields);
 
@@ -84,12 +84,13 @@ class Stream {
   // its tree, which have 100 entries by default.
   static constexpr std::uint64_t kTrimBlockEntries = 100;
 
+  // The metadata of a stream, which is stored in the row of its Redis key.
   struct Head {
     StreamId last_id = {};     // the highest id ever added, unless XSETID has changed it
     StreamId deleted_id = {};  // the highest id that XDEL has removed
     std::uint64_t added = 0;   // number of entries ever added
     std::uint64_t length = 0;
-    std::uint32_t next_number = 1;  // number for the next consumer group or consumer
+    std::uint32_t next_number = 1;  // id for the next consumer group or consumer that is created
 
     friend bool operator==(const Head&, const Head&) = default;
   };
@@ -108,12 +109,13 @@ class Stream {
   // Returns whether the stream has changed in a way that should wake blocked readers.
   [[nodiscard]] bool is_dirty() const { return is_dirty_; }
   void set_dirty() { is_dirty_ = true; }
-  // Returns the data to store with the key. Unlike other collections, an empty stream is stored.
+  // Returns the encoded stream, to be stored as the value of its Redis key. Unlike other
+  // collections, a stream is stored even if it is empty.
   [[nodiscard]] std::string encoded();
 
   // ---- Entries
   [[nodiscard]] std::uint64_t length() const { return head_.length; }
-  // These return the id of the first and of the last entry, or 0-0 if the stream is empty.
+  // Return the id of the first and the last entry, respectively, or 0-0 if the stream is empty.
   [[nodiscard]] StreamId first_id() { return id_at(0); }
   [[nodiscard]] StreamId last_entry_id() { return id_at(head_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. The common cases, reading
@@ -125,8 +127,8 @@ class Stream {
     return rank - std::min(rank, group_element_count());
   }
   [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(key_of(id)).found; }
-  // Returns an entry's encoded fields (see Fields), or nullopt if there is no such entry. They are
-  // valid until the next call.
+  // Returns an entry's encoded fields (see Fields), or nullopt if there is no such entry. The next
+  // operation on this stream invalidates the returned view.
   [[nodiscard]] std::optional<std::string_view> fields_of(const StreamId& id) {
     if (!contains(id)) return std::nullopt;
     return elements_.value();
@@ -177,7 +179,7 @@ class Stream {
 
   // ---- How far a reader has come
   // Returns whether XDEL has left a gap at or after `id`. Gaps before the first entry do not count.
-  // With a gap, the lag of a consumer group can't be computed from its counter.
+  // With a gap, a consumer group's lag can't be computed from its entries-read counter.
   [[nodiscard]] bool has_gap_from(const StreamId& id) {
     return head_.length > 0 && head_.deleted_id != StreamId{} && id <= head_.deleted_id &&
            first_id() <= head_.deleted_id;
@@ -185,8 +187,8 @@ class Stream {
   // Returns how many entries were ever added with this id or a lower one, or nullopt if unknown.
   [[nodiscard]] std::optional<std::uint64_t> added_up_to(const StreamId& id);
 
-  // Calls visit(element) for the elements of consumer groups, from position `first` on, until it
-  // returns false.
+  // Calls visit(element) for the stored records of all consumer groups (groups, consumers, pending
+  // entries), from position `first` on, until visit() returns false.
   template <class Visit>
   bool visit_group_elements(std::uint64_t first, Visit visit) {
     return elements_.visit(first, group_element_count() - std::min(first, group_element_count()),
@@ -198,7 +200,7 @@ class Stream {
   [[nodiscard]] Range with_prefix(std::string prefix) {
     const std::uint64_t first = elements_.find(prefix).rank;
     while (prefix.back() == '\xff') prefix.pop_back();
-    ++prefix.back();  // now it is greater than every key with the prefix
+    ++prefix.back();  // `prefix` is now greater than every matching key
     const std::uint64_t end = elements_.find(prefix).rank;
     return {first, end - std::min(first, end)};
   }
@@ -218,7 +220,8 @@ class Stream {
  private:
   void read_head();
   [[nodiscard]] StreamId id_at(std::uint64_t position);
-  // Returns the number of elements of consumer groups, which come before the entries.
+  // Returns how many elements of the collection hold consumer group data. These elements sort
+  // before the stream's entries.
   [[nodiscard]] std::uint64_t group_element_count() const {
     return elements_.size() - std::min(elements_.size(), head_.length);
   }
@@ -276,8 +279,7 @@ inline std::string Stream::encoded() {
 
 // ---- Entries ------------------------------------------------------------------------------------
 
-// Returns the id of the entry at `position`, or 0-0 if there is none. For an empty stream, last_entry_id()
-// passes 2^64 - 1.
+// Returns the id of the entry at `position`, or 0-0 if `position` is out of range.
 inline StreamId Stream::id_at(std::uint64_t position) {
   StreamId found;
   if (position >= head_.length) return found;
@@ -288,7 +290,8 @@ inline StreamId Stream::id_at(std::uint64_t position) {
   return found;
 }
 
-// The results match those of Redis. Redis stores the first id, whereas first_id() looks it up.
+// Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
+// match those of Redis, although Redis stores the first id and first_id() looks it up.
 inline std::optional<std::uint64_t> Stream::added_up_to(const StreamId& id) {
   if (head_.added == 0) return 0;
   if (head_.length == 0 && id <= head_.last_id) return head_.added;

@@ -29,17 +29,18 @@ namespace seshat::collections {
 
 class String {
  public:
-  // These sizes decide which rows a replica has. They change only with a new record version.
+  // The size of a page, and the size above which a changed string is split into pages. Both decide
+  // which rows are written, so changing them requires a new version of the record format.
   static constexpr std::uint64_t kPageBytes = 4096;
   static constexpr std::uint64_t kMaxUnpagedBytes = 2 * kPageBytes;
 
-  // Opens a string from the `data` stored with its key. Unless `is_paged`, `data` must outlive this
-  // object. `new_id` is called if the string is split into pages. Without `new_id`, it is never
-  // split.
+  // Opens a string from `data`, the stored value of its Redis key. If `is_paged` is false, `data`
+  // must outlive this object. `new_id` allocates an id when the string is split into pages. Without
+  // `new_id`, the string is never split.
   String(const OrderedMap& map, std::string_view data, bool is_paged,
          Collection::NewId new_id = {});
 
-  // Returns kFound, or why a page could not be read.
+  // Returns why a page could not be read, or kFound if all reads have succeeded.
   [[nodiscard]] Lookup problem() const { return problem_; }
   [[nodiscard]] bool is_paged() const { return header_.has_value(); }
   [[nodiscard]] std::uint64_t size() const {
@@ -49,9 +50,9 @@ class String {
   [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
 
   // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error.
-  // They are valid until the next call.
+  // The next read or change of this string invalidates the returned view.
   [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t count);
-  // Returns up to `count` bytes from the start of a paged string, by moving out the read buffer.
+  // Returns the first `count` bytes of a paged string, or the whole string if it is shorter.
   [[nodiscard]] std::string read_first(std::uint64_t count) {
     (void)read(0, count);
     return std::move(result_);
@@ -61,10 +62,11 @@ class String {
   void grow(std::uint64_t size_bytes) {
     if (size_bytes > size()) prepare_change(size_bytes);
   }
-  // Replaces the bytes from `offset` on. The string grows if they do not fit.
+  // Overwrites the string with `bytes` from `offset` on, and extends the string if needed.
   void write(std::uint64_t offset, std::string_view bytes);
   [[nodiscard]] bool is_changed() const { return header_ ? is_changed_ : unpaged() != stored_; }
-  // Writes the changed pages, and returns what to store with the key. Call it once, at the end.
+  // Writes the changed pages, and returns the value to store under the string's Redis key. Call it
+  // once, after the last change.
   [[nodiscard]] std::string save(Batch& batch);
   // Copies the pages of an unchanged, paged string. Returns the header of the copy.
   [[nodiscard]] std::string copy_to(Batch& batch, const CollectionId& id);
@@ -77,22 +79,23 @@ class String {
 
   [[nodiscard]] std::string_view unpaged() const { return changed_ ? *changed_ : stored_; }
   void read_page(std::uint64_t page, std::string& bytes);
-  // Reads a page and keeps it, because one BITFIELD may use it thousands of times.
+  // Returns a page, and caches it because one BITFIELD command may use it thousands of times.
   LoadedPage& load(std::uint64_t page) {
     const auto [at, is_new] = pages_.try_emplace(page);
     if (is_new) read_page(page, at->second.bytes);
     return at->second;
   }
-  // Sets the size, which must not shrink, and splits the string into pages if it is large enough.
+  // Marks the string as changed and extends it to `size_bytes`, which must be at least size().
+  // Splits the string into pages if it has become large enough.
   void prepare_change(std::uint64_t size_bytes);
 
   const OrderedMap& map_;
   const Collection::NewId new_id_;
   Lookup problem_ = Lookup::kFound;
-  // The state of a string without pages.
+  // The next two fields are used while the string is stored in a single row.
   std::string_view stored_;
   std::optional<std::string> changed_;
-  // The state of a paged string.
+  // The remaining fields are used while the string is split into pages.
   std::optional<Header> header_;
   std::uint64_t stored_size_bytes_ = 0;  // size before any change; pages beyond it have no rows yet
   std::map<std::uint64_t, LoadedPage> pages_;
@@ -114,8 +117,9 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
   stored_size_bytes_ = size();
 }
 
-// Reads a page into `bytes`, which is empty if the page has no row. Implicit zeros are charged to
-// the budget too, because a small request can ask for megabytes of them.
+// Reads a page into `bytes`, which is left empty for an all-zero page that has no row. Zeros that
+// are not stored still count against the request's work budget, because a small request can ask for
+// megabytes of zeros.
 inline void String::read_page(std::uint64_t page, std::string& bytes) {
   Lookup lookup = problem_;
   if (lookup == Lookup::kFound) {

@@ -49,7 +49,7 @@ enum class Direction : std::uint8_t { kForward, kBackward };
 
 class Tree {
  public:
-  // Opens a tree. `rows` and `root` must outlive it. Changes update `root`.
+  // Opens a tree. `rows` and `root` must outlive the tree, which updates `root` when it changes.
   Tree(PageRows& rows, TreeRoot& root);
   ~Tree();
   Tree(const Tree&) = delete;
@@ -61,7 +61,7 @@ class Tree {
     std::uint64_t rank = 0;  // rank of the first element whose key is not less than the search key
     bool found = false;      // whether an element has exactly the search key
   };
-  // Looks up a key. value() then returns its value, which is valid until the next call.
+  // Looks up a key. value() then returns a view of its value, valid until the tree is used again.
   [[nodiscard]] Position find(std::string_view key);
   [[nodiscard]] std::string_view value() { return element().value; }
 
@@ -77,31 +77,31 @@ class Tree {
   void replace_at(std::uint64_t rank, std::string_view value);
   // Erases the element with this key. Returns whether it existed.
   bool erase(std::string_view key);
-  // Erases `count` elements from rank `first` on. Whole subtrees are only marked as garbage.
+  // Erases `count` elements from rank `first` on. Whole subtrees are marked for later deletion.
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // These put, erase or insert many elements, whose keys must ascend. All changes to a leaf are
-  // written together, and an unchanged leaf is not written. put_all() returns how many elements are
-  // new, and erase_all() how many were erased.
+  // Bulk versions of put(), erase() and insert_at(). The keys must ascend. All changes to a leaf
+  // are written together, and an unchanged leaf is not written. put_all() returns how many elements
+  // are new, and erase_all() how many were erased.
   std::uint64_t put_all(std::span<const Element> elements);
   std::uint64_t erase_all(std::span<const std::string_view> keys);
   void insert_all_at(std::uint64_t rank, std::span<const Element> elements);
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
-  static constexpr std::size_t kMinSplitSize = 4;  // an inner page with fewer entries is not split
+  static constexpr std::size_t kMinSplitSize = 4;  // a smaller inner page is not split
 
-  // A page on the path from the root to a leaf, and the position of the entry on that path.
+  // One page on the search path from the root to a leaf.
   struct Node {
     std::uint64_t number = 0;
     std::string bytes = {};
     Page page = {};
-    std::size_t at = 0;
-    // Whether `bytes` matches `page`, so that neither needs converting. Only load_level() sets it.
+    std::size_t at = 0;  // index of the entry in `page` that the search path goes through
+    // Whether `bytes` is the current encoding of `page`. Only load_level() sets it to true.
     bool is_encoded = false;
   };
 
-  // Buffers that a tree passes on to the next tree on its thread, as each command creates its own
-  // trees. This saves allocations, and load_level() need not decode an unchanged page again.
+  // Buffers that a destroyed Tree leaves for the next Tree on the same thread. Each command creates
+  // its own trees, so reuse saves allocations and the decoding of unchanged pages.
   struct Buffers {
     std::vector<Node> path;
     std::string encoded;
@@ -115,13 +115,13 @@ class Tree {
     path_.reserve(kMaxLevels);
     return path_.emplace_back();
   }
-  // Reads a page into path_[level]. A leaf ends the path. Returns false if the read fails.
+  // Reads page `number` into path_[level], and ends path_ at a leaf. Returns false on failure.
   bool load_level(std::size_t level, std::uint64_t number);
   bool read(std::uint64_t number, Node& node);
   bool decode_page(Node& node);
   void write(Node& node);
   [[nodiscard]] int compare(const Entry& entry, std::string_view key);
-  // Searches from the root, and sets path_, rank_ and found_. Returns false if a read fails.
+  // Finds `key` from the root, and sets path_, rank_ and found_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
@@ -140,15 +140,15 @@ class Tree {
   [[nodiscard]] static bool has_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
   }
-  // These put, insert or erase the leading elements that belong to the current leaf. They return
-  // how many elements they consumed.
+  // Each of these three functions processes the longest prefix of its input that fits the current
+  // leaf, and returns the length of that prefix.
   [[nodiscard]] std::size_t put_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t insert_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t erase_in_leaf(std::span<const std::string_view> keys,
                                           std::uint64_t& erased);
 
-  // Writes the leaf of the path after a change, and updates the pages above. Splits and merges
-  // pages if needed.
+  // Writes the changed leaf at the end of path_, and updates its ancestors. Splits and merges pages
+  // if needed. `added` is the change in the number of elements.
   void rebalance(std::int64_t added, bool check_all = false);
   static void set_count_in(Node& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.at];
@@ -172,16 +172,16 @@ class Tree {
 
   PageRows& rows_;
   TreeRoot& root_;
-  std::vector<Node> path_;  // must never reallocate, because its pages point into its strings
+  std::vector<Node> path_;  // root-to-leaf path; a reallocation would invalidate its views
   std::uint64_t rank_ = 0;
   bool found_ = false;
-  bool is_after_find_ = false;                 // path_ is still valid from the last find()
-  std::forward_list<std::string> separators_;  // separators created by the current change
+  bool is_after_find_ = false;                 // whether path_ is still that of the last find()
+  std::forward_list<std::string> separators_;  // separator keys created by the current change
   std::string encoded_;
-  std::string large_;     // buffer for a large element, which has an overflow row
-  std::string compared_;  // buffer for a large element that is compared
-  std::string replaced_;  // buffer for a large element whose value changes
-  std::string overflow_;  // buffer for an overflow row that is written
+  std::string large_;     // holds an element that was read from its overflow row
+  std::string compared_;  // holds a large element while its key is compared
+  std::string replaced_;  // holds a large element while its value is replaced
+  std::string overflow_;  // holds an overflow row while it is written
 };
 
 // =================================================================================================
@@ -198,7 +198,7 @@ inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
 
 inline Tree::~Tree() {
   constexpr std::size_t kMaxSpare = 2;                     // a sorted set has two trees
-  constexpr std::size_t kMaxKeptBytes = 16 * kSplitBytes;  // long keys make larger pages
+  constexpr std::size_t kMaxKeptBytes = 16 * kSplitBytes;  // larger buffers are freed
   std::size_t size_bytes = encoded_.capacity();
   for (const Node& node : path_) size_bytes += node.bytes.capacity();
   if (rows_.failed() || size_bytes > kMaxKeptBytes || spare_buffers().size() == kMaxSpare) return;
@@ -219,8 +219,8 @@ inline bool Tree::decode_page(Node& node) {
   return rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
 }
 
-// The upper pages are usually those of the last search. They are still read again, because each
-// read counts towards the work limit of a log entry.
+// Reads page `number` into path_[level]. The page is read even if the last search left it there,
+// because every replica must charge the same reads to a log entry's work budget.
 inline bool Tree::load_level(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)rows_.fail();
   if (!rows_.read(number, encoded_)) return false;
@@ -295,8 +295,8 @@ inline void Tree::find_in_leaf(std::string_view key) {
   found_ = at != entries.end() && compare(*at, key) == 0;
 }
 
-// By reusing the leaf, ascending searches read each leaf once, and a change after find() needs no
-// read.
+// Searches for `key`, in the leaf of the preceding find() if possible. So searches in ascending
+// order read each leaf once, and a change after find() needs no read.
 inline bool Tree::seek(std::string_view key) {
   if (!std::exchange(is_after_find_, false) || path_.empty()) return descend_to_key(key);
   const std::vector<Entry>& entries = path_.back().page.entries;
@@ -308,7 +308,7 @@ inline bool Tree::seek(std::string_view key) {
   return rows_.count_searches();
 }
 
-// Points the path at the element with this rank, or past the last element if `rank` is size().
+// Points path_ at the element with this rank, or past the last element if `rank` is size().
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page == 0) path_.clear();
   rank_ = rank;
@@ -388,7 +388,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Returns a leaf entry. A large element is written to the overflow `row`, or a new row if it is 0.
+// Builds a leaf entry. Writes a large element to the overflow row `row` (0: allocates a new row).
 inline Entry Tree::make_entry(std::string_view key, std::string_view value, std::uint64_t row) {
   if (key.size() + value.size() <= kMaxInlineBytes) {
     if (row != 0) rows_.erase(row);
@@ -594,7 +594,7 @@ inline void Tree::rebalance(std::int64_t added, bool check_all) {
       changed = path_[level - 1].at;
       continue;
     }
-    check_all = true;  // the page above has changed
+    check_all = true;  // the parent page has changed
   }
   collapse_root();
 }
@@ -609,8 +609,8 @@ inline void Tree::remove_empty(std::size_t level) {
   parent.page.entries.erase(parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.at));
 }
 
-// Returns the position at which to split a page. A page that grows at an end of the tree is left
-// full, so that a list has few pages.
+// Returns the position at which to split a page. If the page grows at either end of the tree, the
+// old entries stay together, so that pushes to a list leave full pages.
 inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) const {
   const Page& page = path_[level].page;
   const std::size_t size = page.entries.size();
@@ -671,8 +671,8 @@ inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
   return separators_.emplace_front(high.substr(0, common + 1));
 }
 
-// Joins a small page with the next or the previous one, if both are small enough. To avoid reads of
-// large pages, the other page's size is first estimated from its number of elements.
+// Merges a small page with a sibling if both are small enough, and returns whether it did. To avoid
+// reading a large sibling, the sibling's size is first estimated from its element count.
 inline bool Tree::merge(std::size_t level) {
   Node& node = path_[level];
   Node& parent = path_[level - 1];
@@ -730,12 +730,12 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
   }
   if (!cut_range(root_.page, first, count)) return;
   root_.count -= count;
-  // The pages at both sides of the gap may be nearly empty now.
+  // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
   if (first > 0 && descend_to_rank(first - 1)) rebalance(0, true);
   if (first < root_.count && descend_to_rank(first)) rebalance(0, true);
 }
 
-// Removes a range of elements from the subtree of page `number`. At least one must remain.
+// Removes a range of elements from the subtree of page `number`, which must not become empty.
 inline bool Tree::cut_range(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
   Node node;
   if (!read(number, node)) return false;
@@ -765,7 +765,8 @@ inline bool Tree::cut_range(std::uint64_t number, std::uint64_t first, std::uint
   return !rows_.failed();
 }
 
-// Frees entries cut from a page. Subtrees get a common parent, so one garbage row covers them all.
+// Frees the overflow rows or subtrees of entries that were removed from a page. Several subtrees
+// get a new common parent, so that one garbage marker covers them all.
 inline void Tree::drop(std::uint8_t level, std::vector<Entry> children) {
   if (level == 0) {
     for (const Entry& element : children) {
