@@ -59,9 +59,9 @@ using Environment = std::map<std::string, std::string>;  // name -> value
 // An error or a warning about the configuration, and where it was found.
 struct Problem {
   std::string source;    // a file, an environment variable or a flag
-  std::size_t line = 0;  // line in the file, from 1; 0: unknown, or no file
-  std::string key;       // "raft.lease_ms"; empty: not about one setting
-  std::string value;     // the value as given; empty: not shown
+  std::size_t line = 0;  // line number in the file, from 1; 0: unknown, or not in a file
+  std::string key;       // the setting, as in "raft.lease_ms"; empty: no single setting
+  std::string value;     // the value as the user wrote it; empty: the message omits it
   std::string what;      // what is wrong, and what is valid
 
   // Formats the problem as one line, for example:
@@ -79,12 +79,12 @@ struct CommandLine {
     kRefuse,       // print `problems`, exit 2
   };
   Action action = Action::kRun;
-  Config config;                  // complete and valid for kRun and kCheckConfig
-  std::vector<Problem> warnings;  // to be logged at the start
-  std::vector<Problem> problems;  // empty unless the action is kRefuse
+  Config config;                  // complete and valid if `action` is kRun or kCheckConfig
+  std::vector<Problem> warnings;  // warnings to log at startup
+  std::vector<Problem> problems;  // errors; empty unless `action` is kRefuse
 
-  // Where a setting was made: file and line, variable, or flag. Used to report problems that are
-  // found later.
+  // The place where a setting was given: a file and line, an environment variable, or a flag. Later
+  // checks, such as those of certificates, name this place in their messages.
   struct Location {
     std::string source;
     std::size_t line = 0;
@@ -179,7 +179,7 @@ namespace detail {
 
 using Location = CommandLine::Location;
 
-// One "id = address" of a list, not checked yet.
+// One "id = address" pair of cluster.initial_members or cluster.dial, before validation.
 struct Entry {
   std::string key;  // name in messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]"
   Location location;
@@ -274,12 +274,13 @@ struct Entry {
 
 // ---- Values of all sources -------------------------------------------------------------------
 
-// Removes the position in a list: "cluster.dial[2]" -> "cluster.dial".
+// Returns a setting's path without its list subscript: "cluster.dial[2]" -> "cluster.dial".
 [[nodiscard]] inline std::string_view without_subscript(std::string_view path) {
   return path.substr(0, path.find('['));
 }
 
-// Collects values and problems from all sources. No function stops at the first problem.
+// Reads the settings from the file, the environment and the flags. It continues after an error, so
+// that all problems are reported together.
 class Reader {
  public:
   [[nodiscard]] CommandLine read(const Arguments& arguments, const Environment& environment) {
@@ -294,7 +295,8 @@ class Reader {
     for (const Setting& setting : settings_) {
       read_text(*setting.key, {setting.flag}, setting.value);
     }
-    // Problems with values from the profile are reported at the place where node.profile was set.
+    // Apply the defaults of node.profile. Errors in these values point to where the profile was
+    // set.
     const Location profile = location_of("node.profile");
     for (const std::string_view path : fill_profile(result_.config, given_)) {
       result_.locations.emplace(path, profile);
@@ -315,7 +317,8 @@ class Reader {
   }
 
  private:
-  // A flag that sets a value. It is stored until the file and the environment have been read.
+  // A command-line flag that sets a value. Flags are applied after the file and the environment,
+  // because flags take precedence.
   struct Setting {
     const Key* key;
     std::string flag;
@@ -349,8 +352,8 @@ class Reader {
     }
   }
 
-  // Handles a flag from kPlainFlags, or returns false if `name` is not one. Later flags cannot
-  // override --help and --version.
+  // Handles a flag that takes no value, such as --help. Returns false if `name` is not such a flag.
+  // Later flags cannot override --help and --version.
   [[nodiscard]] bool read_plain_flag(const std::string& name, bool has_value) {
     using Action = CommandLine::Action;
     const auto flag = std::ranges::find(kPlainFlags, name, &PlainFlag::name);
@@ -402,7 +405,7 @@ class Reader {
       return;
     }
     read_document(text);
-    // toml++ sorts tables by key. Report problems from top to bottom.
+    // Sort the problems by line, because toml++ iterates over tables in key order.
     std::ranges::stable_sort(result_.problems, {}, &Problem::line);
   }
 
@@ -620,7 +623,7 @@ class Reader {
           invalid_keys_.contains(rule.related_key))
         continue;
       Location location = location_of(rule.key);
-      // If `rule.key` has its default value, report where the rule's other setting was set.
+      // If the user did not set `rule.key`, point to the other setting that the rule involves.
       if (location.source.empty()) location = location_of(rule.related_key);
       auto& list = rule.severity == Severity::kError ? result_.problems : result_.warnings;
       list.push_back({location.source, location.line, std::move(rule.key), std::move(rule.value),
@@ -628,7 +631,8 @@ class Reader {
     }
   }
 
-  // Returns where `path`, or the list that contains it, was set. The result is empty for a default.
+  // Returns where the setting `path`, or the list that contains it, was set. Returns an empty
+  // location if the user did not set it.
   [[nodiscard]] Location location_of(std::string path) const {
     while (true) {
       if (const auto found = result_.locations.find(path); found != result_.locations.end())
@@ -644,11 +648,12 @@ class Reader {
   }
 
   CommandLine result_;
-  std::string file_;  // empty: no file
+  std::string file_;  // value of --config; empty: no file
   std::vector<Setting> settings_;
   GivenKeys given_;
-  std::set<std::string, std::less<>> invalid_keys_;  // invalid settings, whose rules are skipped
-  bool is_file_unreadable_ = false;  // the file could not be read, so no rule is checked
+  // The settings with invalid values. Rules between settings are not reported for these.
+  std::set<std::string, std::less<>> invalid_keys_;
+  bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
 };
 
 }  // namespace detail
@@ -680,7 +685,7 @@ CommandLine parse_command_line(const Arguments& arguments, const Environment& en
   return config::detail::Reader().read(arguments, environment);
 }
 
-#ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp compiles it
+#ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp instantiates this template
 extern template CommandLine parse_command_line<>(const Arguments&, const Environment&);
 #endif
 
@@ -714,7 +719,8 @@ inline void append_flag(std::string& out, std::string_view flag, std::string_vie
   out.append("  ").append(flag).append(gap, ' ').append(comment) += '\n';
 }
 
-// Appends "lease_ms = 250" and, below it, the description and the range.
+// Appends the --help entry of a setting: its name and default ("lease_ms = 250"), and on the next
+// line its description and valid values.
 inline void append_key_help(std::string& out, const Key& key) {
   const std::string value = show(key.get(Config{}));
   const bool is_set = !value.empty() && value != "\"\"";

@@ -29,7 +29,7 @@ struct HostPort {
 // Returns "host:port", with brackets around an IPv6 address.
 [[nodiscard]] std::string join_address(std::string_view host, std::uint16_t port);
 
-// Returns whether `host` is 0.0.0.0 or a form of ::, which are valid only for listening.
+// Returns whether `host` is a wildcard, valid only for listening: 0.0.0.0, or any spelling of "::".
 [[nodiscard]] bool is_wildcard_host(std::string_view host);
 
 // Returns whether `host` is localhost, ::1 or in 127.0.0.0/8.
@@ -101,7 +101,7 @@ inline bool is_wildcard_host(std::string_view host) {
 inline bool is_loopback_host(std::string_view host) {
   if (host == "localhost") return true;
   if (host.starts_with("127.")) return config::detail::is_ipv4(host);
-  // ::1 in any form: zeros and colons, followed by 1.
+  // Accept any spelling of "::1": zeros and colons, followed by 1.
   return host.find(':') != std::string_view::npos && host.ends_with('1') &&
          config::detail::consists_of(host.substr(0, host.size() - 1), "0:");
 }

@@ -44,7 +44,8 @@ struct OutputLimits {
 [[nodiscard]] std::optional<std::uint64_t> parse_memory_share(std::string_view text,
                                                               std::uint64_t total_bytes);
 
-// Parses one or more "CLASS HARD SOFT SECONDS". Classes that are not named stay as in `before`.
+// Parses a value of client-output-buffer-limit: one or more "CLASS HARD SOFT SECONDS". Client
+// classes that `text` does not name keep their limits from `before`.
 [[nodiscard]] std::optional<OutputLimits> parse_output_limits(std::string_view text,
                                                               OutputLimits before = {});
 

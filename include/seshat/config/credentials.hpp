@@ -35,17 +35,20 @@
 namespace seshat {
 
 struct Credentials {
-  std::shared_ptr<const tls::Context> clients;      // null: no TLS for clients
-  std::shared_ptr<const tls::Context> sql_clients;  // like `clients`, without client certificates
-  std::uint64_t clients_hash = 0;  // hash of the files and options of `clients`, to detect changes
+  std::shared_ptr<const tls::Context> clients;      // TLS context for Redis clients; null: no TLS
+  // The TLS context for SQL clients, which does not ask for client certificates; null: no TLS.
+  std::shared_ptr<const tls::Context> sql_clients;
+  // A hash of the TLS files and options for clients. A reload uses it to detect changes.
+  std::uint64_t clients_hash = 0;
   HttpsFiles http;
   PeerSecurity peers;
-  std::int64_t peers_expire_at_secs = 0;  // Unix time when the peer certificate expires; 0: none
+  // The Unix time at which the certificate for TLS between nodes expires; 0: no certificate.
+  std::int64_t peers_expire_at_secs = 0;
 };
 
 // Everything that a node needs to start.
 struct Settings {
-  CommandLine line;  // includes problems with credentials
+  CommandLine line;  // the parsed configuration and its problems, including bad credentials
   Credentials credentials;
 };
 // Validates the file at `path`, and returns an error that says what is wrong with it.
@@ -85,8 +88,8 @@ class Loader {
 
  private:
   // Reports an error if other machines can reach the peer port without authentication. A node that
-  // has data only warns, so that an upgrade does not stop its cluster. With SQL it is always an
-  // error, because a peer is a PostgreSQL superuser and can run programs.
+  // already has data only warns, so that an upgrade does not stop its cluster. With SQL enabled, an
+  // open port is always an error, because a peer is a PostgreSQL superuser and can run programs.
   void check_peer_port() {
     const auto port = split_address(config_.node.internal_addr);
     const bool is_protected =
@@ -179,8 +182,9 @@ class Loader {
     peers.server_name = tls.server_name;
   }
 
-  // Loads the cluster secrets from cluster.secret and cluster.secret_file, which has one per line.
-  // Only the first line must be valid, because release 1.0 ignores later invalid lines.
+  // Loads the cluster secrets from cluster.secret and from cluster.secret_file, which has one
+  // secret per line. Invalid lines after the first only cause a warning, because release 1.0
+  // ignores them.
   void load_secret() {
     std::vector<std::string>& secrets = credentials_.peers.secrets;
     if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};

@@ -25,6 +25,7 @@
 
 namespace seshat {
 
+// How many file descriptors each part of a node may use.
 struct FileShares {
   // The number of open files that the store needs. With fewer, a large compaction or a snapshot may
   // fail.
@@ -50,15 +51,16 @@ inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256,
   return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
 }
 
-// Returns how many files to reserve for SQL. A connection uses two, and a third if it reads keys.
+// Returns how many file descriptors to reserve for SQL. A SQL connection uses two descriptors, and
+// a third if it reads Redis keys.
 [[nodiscard]] inline std::size_t sql_files(const Config& config) {
   return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }
 
 }  // namespace file_shares_detail
 
-// Divides `limit` open files among the parts of a node. Every part gets a few, even if their sum
-// exceeds a very low `limit`.
+// Divides `limit` file descriptors among the parts of a node. Every part gets a small minimum, even
+// if the total then exceeds a very low `limit`.
 [[nodiscard]] inline FileShares file_shares(const Config& config,
                                             std::size_t limit = open_file_limit()) {
   using file_shares_detail::kMaxShares;

@@ -34,11 +34,12 @@ namespace seshat {
 
 class IgnoredSettings {
  public:
-  // Remembers the values of ignored settings, and appends the other names and values to `others`.
-  // Returns an error text if a value is invalid; then nothing was changed.
+  // Handles the arguments of CONFIG SET: stores the values of ignored settings, and appends all
+  // other names and values to `others`. If a value is invalid, stores nothing and returns an error
+  // text.
   [[nodiscard]] std::optional<std::string> change(
       std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others);
-  // Appends all names with their values, for CONFIG GET.
+  // Appends the name and value of every ignored setting to `settings`, for CONFIG GET.
   void append_to(std::vector<std::pair<std::string, std::string>>& settings) const;
 
  private:

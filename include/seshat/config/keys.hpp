@@ -41,8 +41,8 @@
 namespace seshat {
 
 // Returns the default of node.threads. One thread executes all commands, and it can rarely keep
-// more than three I/O threads busy. With two cores, the storage and network threads already use
-// both (docs/concurrency.md).
+// more than three I/O threads busy. A machine with two cores gets one thread, because the storage
+// and network threads already use both cores (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_threads() {
   const unsigned cores = std::thread::hardware_concurrency();
   return cores <= 2 ? 1 : std::min(cores, 4U);
@@ -53,12 +53,12 @@ inline constexpr std::uint32_t kDefaultLeaderPriority = 50;
 struct Config {
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
-  enum class Moved : std::uint8_t { kRedis, kLeaderId };
-  enum class Mode : std::uint8_t { kAuto, kCluster };
+  enum class Moved : std::uint8_t { kRedis, kLeaderId };  // format of MOVED replies
+  enum class Mode : std::uint8_t { kAuto, kCluster };  // kCluster: never report "standalone"
   enum class OnFollower : std::uint8_t {
     kRedirect,
     kForward,
-    kAuto,  // redirects only clients that have asked which nodes exist
+    kAuto,  // redirects clients that have asked for the cluster's nodes; forwards for others
   };
   enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
   enum class OnUnknownOutcome : std::uint8_t { kError, kDisconnect };
@@ -68,39 +68,39 @@ struct Config {
 
   struct Member {
     std::uint64_t id = 0;
-    std::string addr;  // host:port for other nodes
+    std::string addr;  // host:port at which other nodes reach this member
     friend bool operator==(const Member&, const Member&) = default;
   };
 
   struct Node {
     std::uint64_t id = 1;
     std::string client_addr = "127.0.0.1:6379";
-    std::string internal_addr;  // empty: no port for other nodes
+    std::string internal_addr;  // listen address for other nodes; empty: do not listen
     std::string data_dir = "./seshat-data";
-    std::string advertise_addr;         // empty only if internal_addr is empty
-    std::string advertise_client_addr;  // never empty after loading
+    std::string advertise_addr;         // address that peers dial; empty if internal_addr is
+    std::string advertise_client_addr;  // address in redirects; never empty after loading
     std::uint64_t threads = default_threads();
-    Profile profile = Profile::kDefault;  // see config/profile.hpp
-    std::string zone;                     // empty: the node is in a zone of its own
+    Profile profile = Profile::kDefault;  // a preset of defaults (config/profile.hpp)
+    std::string zone;                     // failure domain, such as a rack; empty: shares none
     std::uint64_t leader_priority = kDefaultLeaderPriority;
-    bool has_guessed_addr = false;  // not a setting: advertise_addr came from the host name
+    bool has_guessed_addr = false;  // whether advertise_addr is from the host name; not a setting
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 
   struct Cluster {
-    bool bootstrap = true;                 // false if this node joins a cluster
-    std::vector<Member> initial_members;   // may be empty; see cluster/founding.hpp
-    std::uint64_t replication_factor = 3;  // a smaller cluster has one copy per node
+    bool bootstrap = true;                 // whether to create a cluster instead of joining one
+    std::vector<Member> initial_members;   // members of a new cluster; may be empty
+    std::uint64_t replication_factor = 3;  // replicas of each shard, at most one per node
     std::uint64_t shards = 1;              // number of shards of a new cluster
-    std::string join_addr;                 // empty: this node does not join a cluster
-    bool auto_join = false;                // see cluster/auto_join.hpp
+    std::string join_addr;                 // a member of the cluster to join; empty: do not join
+    bool auto_join = false;                // an empty node creates or joins a cluster, as needed
     bool auto_promote = true;
     bool auto_upgrade = true;
-    std::uint64_t replace_after_secs = 0;       // 0: never
-    std::uint64_t move_mb_per_sec = 0;          // 0: adaptive (cluster/move_pace.hpp)
+    std::uint64_t replace_after_secs = 0;       // delay to replace a dead node's replicas; 0: never
+    std::uint64_t move_mb_per_sec = 0;          // speed of moving keys between shards; 0: adaptive
     std::map<std::uint64_t, std::string> dial;  // local overrides of member addresses, by id
-    std::string secret;                         // empty: see secret_file
-    std::string secret_file;                    // see config/peer_security.hpp
+    std::string secret;                         // authenticates nodes; see also secret_file
+    std::string secret_file;                    // file with the shared secrets, one per line
     bool private_network = false;
     friend bool operator==(const Cluster&, const Cluster&) = default;
   } cluster;
@@ -134,18 +134,18 @@ struct Config {
     Mode mode = Mode::kAuto;
     FollowerReads follower_reads = FollowerReads::kLinearizable;
     OnUnknownOutcome on_unknown_outcome = OnUnknownOutcome::kError;
-    std::string master_names = "mymaster";  // separated by commas
+    std::string master_names = "mymaster";  // masters that SENTINEL lists, separated by commas
     std::string requirepass;                // empty: no password
-    std::string acl_file;                   // users of this node (server/users.hpp); empty: none
+    std::string acl_file;                   // file with ACL users of this node only; empty: none
     bool protected_mode = true;
     std::uint64_t databases = 16;                 // number of databases that clients can select
     std::uint64_t timeout = 0;                    // idle timeout in seconds; 0: none
-    std::int64_t slowlog_slower_than_us = 10000;  // negative: none
+    std::int64_t slowlog_slower_than_us = 10000;  // negative: SLOWLOG is off
     std::uint64_t slowlog_max_entries = 128;
-    std::uint64_t latency_monitor_threshold_ms = 0;  // 0: none
-    std::string notify_keyspace_events;              // empty: none
-    std::uint64_t tls_port = 0;                      // on the host of client_addr; 0: no TLS
-    bool tls_only = false;                           // do not listen on the port of client_addr
+    std::uint64_t latency_monitor_threshold_ms = 0;  // 0: LATENCY records no events
+    std::string notify_keyspace_events;              // empty: no notifications are published
+    std::uint64_t tls_port = 0;                      // TLS port on client_addr's host; 0: no TLS
+    bool tls_only = false;                           // if true, the plaintext port stays closed
     std::string tls_cert_file;
     std::string tls_key_file;
     std::string tls_ca_file;
@@ -156,10 +156,10 @@ struct Config {
 
   struct Admin {
     std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
-    std::string advertise_http_addr;           // after loading, empty only if http_addr is empty
+    std::string advertise_http_addr;           // address for browsers; by default from http_addr
     bool tls = false;                          // serve HTTPS with client.tls_cert_file
-    std::string page_addr;                     // another origin of the dashboard; empty: none
-    // Not a setting: whether the user has set http_addr or advertise_http_addr.
+    std::string page_addr;                     // external dashboard host that may read events
+    // Whether the user has set http_addr or advertise_http_addr. This field is not a setting.
     bool has_explicit_addr = false;
 
     // Returns whether the HTTP endpoint may use the next free port if its own is taken.
@@ -175,22 +175,22 @@ struct Config {
   struct Sql {
     bool enabled = false;
     std::string addr = "127.0.0.1:5432";
-    std::string replica_addr;  // empty: none
+    std::string replica_addr;  // address for reading this node's PostgreSQL; empty: none
     SqlTls tls = SqlTls::kNo;  // uses client.tls_cert_file and client.tls_key_file
     std::uint64_t max_connections = 100;
     std::uint64_t max_replica_delay_ms = 1000;
-    std::string archive_dir;   // empty: none
+    std::string archive_dir;   // directory that archives PostgreSQL's WAL; empty: no archive
     std::string postgres_dir;  // directory of PostgreSQL's programs; empty: search for it
     std::string user;          // OS user for PostgreSQL; empty: "postgres", or else "nobody"
-    std::string settings;      // see config/sql_settings.hpp
-    bool is_restored = false;  // not a setting: `seshat restore` supplies the SQL database
+    std::string settings;      // PostgreSQL settings, as "name = value; name = value"
+    bool is_restored = false;  // whether `seshat restore` supplies the SQL data; not a setting
     friend bool operator==(const Sql&, const Sql&) = default;
   } sql;
 
   struct Log {
     LogLevel level = LogLevel::kInfo;
     LogFormat format = LogFormat::kText;
-    // The log levels of individual components. kDefault means `level`.
+    // The log levels of individual components. A component set to kDefault uses `level` above.
     PartLevel server_level = PartLevel::kDefault;
     PartLevel node_level = PartLevel::kDefault;
     PartLevel cluster_level = PartLevel::kDefault;
@@ -200,7 +200,7 @@ struct Config {
 
   struct Trace {
     std::uint64_t one_in = 0;          // trace one in this many requests; 0: none
-    std::uint64_t slower_than_ms = 0;  // 0: none
+    std::uint64_t slower_than_ms = 0;  // trace requests that take this long; 0: off
     std::string otlp_addr;             // empty: traces are not exported
     friend bool operator==(const Trace&, const Trace&) = default;
   } trace;
@@ -209,12 +209,12 @@ struct Config {
     std::uint64_t max_key_size_bytes = 256;
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
-    // Not a setting: whether the profile derived max_request_size_bytes from this node's memory.
+    // Whether max_request_size_bytes was derived from this node's memory. This is not a setting.
     bool has_automatic_request_size = false;
     std::uint64_t max_steps_per_write = 30'000'000;
-    std::uint64_t max_memory_per_write_mb = 0;  // 0: see write_memory_bytes()
+    std::uint64_t max_memory_per_write_mb = 0;  // 0: derived from storage.memory_mb
     std::uint64_t max_concurrent_client_connections = 10000;
-    std::string maxmemory_clients;  // empty: an eighth of storage.memory_mb
+    std::string maxmemory_clients;  // memory for all clients; empty: 1/8 of storage.memory_mb
     std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";
     std::uint64_t min_free_disk_mb = 512;
     std::uint64_t max_memory_per_raft_log_mb = memory_shares(default_memory_mb()).raft_log_mb;
@@ -233,20 +233,20 @@ struct Config {
 
   // Returns whether other nodes can connect. Even a single node may listen, so others can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
-  // Returns the request size that every node accepts, whatever its memory and its release.
+  // Returns the request size that all nodes accept, even those with less memory or older releases.
   [[nodiscard]] std::uint64_t common_request_bytes() const {
     if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
     return std::max(config::kMinApplicationRequestBytes, limits.max_value_size_bytes);
   }
   // Returns whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
-  // Returns whether the Redis or HTTP port uses TLS. Only they obey client.tls_auth_clients.
+  // Returns whether the Redis or HTTP port uses TLS, so that client.tls_auth_clients applies.
   [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
   [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
   [[nodiscard]] bool has_secret() const {
     return !cluster.secret.empty() || !cluster.secret_file.empty();
   }
-  // Returns whether this node is set to join a cluster if its data directory belongs to none yet.
+  // Returns whether this node is configured to join an existing cluster on its first start.
   [[nodiscard]] bool joins() const { return !cluster.join_addr.empty(); }
 
   friend bool operator==(const Config&, const Config&) = default;
@@ -269,7 +269,7 @@ namespace config {
 using Members = std::vector<Config::Member>;
 using Dial = std::map<std::uint64_t, std::string>;
 
-// The value of a setting. A choice is stored as its name. Integers are signed, so that -1 is
+// The value of a setting. An enum value is stored as its name. Integers are signed, so that -1 is
 // reported as out of range.
 using Value = std::variant<std::int64_t, bool, std::string, Members, Dial>;
 
@@ -280,25 +280,25 @@ enum class KeyType : std::uint8_t {
   kChoice,
   kListenAddress,  // host:port
   kDialAddress,    // host:port without a wildcard host
-  kMemoryShare,    // text for parse_memory_share()
-  kOutputLimit,    // text for parse_output_limits()
-  kKeyEvents,      // text for parse_key_event_classes()
+  kMemoryShare,    // a size or a percentage: "256mb", "5%"
+  kOutputLimit,    // output buffer limits: "normal 256mb 64mb 60"
+  kKeyEvents,      // letters of notify-keyspace-events: "KEA"
   kMembers,
-  kDial,
+  kDial,  // a table from member id to the address to connect to
 };
 
-// One setting. `get` and `set` access its field in a Config. `set` requires a value for which
-// why_invalid() returned nothing.
+// The definition of one setting. `get` and `set` access the setting's field in a Config. `set`
+// requires a valid value (see why_invalid()).
 struct Key {
   std::string_view path;  // "section.name"
   KeyType type = KeyType::kText;
   std::int64_t min = 0;  // min and max are inclusive, and apply only to kInteger
   std::int64_t max = 0;
   std::string_view unit;
-  std::span<const std::string_view> choices;  // the names of the enumerators
-  bool may_be_empty = false;                  // an empty text means "not set"
-  bool is_secret = false;                     // the value is never shown
-  std::string_view comment;
+  std::span<const std::string_view> choices;  // the valid values of an enum setting
+  bool may_be_empty = false;                  // whether "" is valid and means "not set"
+  bool is_secret = false;                     // whether output must hide the value
+  std::string_view comment;  // description for --help
   std::string_view flag;  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
   void (*set)(Config&, const Value&) = nullptr;
@@ -335,7 +335,7 @@ struct Key {
 // The table
 // ---------------------------------------------------------------------------------------------
 
-// The names of enumerators, in their order.
+// The values that an enum setting accepts, in the order of its enumerators.
 template <std::size_t kCount>
 using Choices = std::array<std::string_view, kCount>;
 inline constexpr Choices<0> kNoChoices = {};
@@ -374,7 +374,7 @@ constexpr KeyType type_of() {
   return std::integral<Field> ? KeyType::kInteger : KeyType::kText;
 }
 
-// Defines a setting that is stored in `kField`. For an enum, `kNames` lists the enumerators.
+// Defines a setting that is stored in the field `kField`. `kNames` names the values of an enum.
 template <auto kField, const auto& kNames = kNoChoices,
           class Field =
               std::remove_cvref_t<decltype(section_of(std::declval<Config&>(), kField).*kField)>>
@@ -679,7 +679,7 @@ inline std::string environment_name(const Key& key) {
   return name;
 }
 
-// Descriptions of valid values, indexed by KeyType. expectation() builds the two empty ones.
+// Descriptions of valid values, by KeyType. expectation() generates those for integers and enums.
 inline constexpr std::array<std::string_view, 11> kExpectations = {
     "",
     "true or false",

@@ -67,7 +67,7 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 
 // The result of reading the configuration again.
 struct ReloadResult {
-  Config live;
+  Config live;  // the configuration that is in effect after the reload
   std::vector<const config::Key*> changed;       // settings whose new values are in `live`
   std::vector<const config::Key*> need_restart;  // settings whose new values need a restart
 };
@@ -82,8 +82,8 @@ struct ReloadResult {
 
 namespace live_settings_detail {
 
-// Returns `limit_bytes`, raised if needed to fit the largest request; 0 (no limit) stays 0. The
-// factor allows for a growing buffer, which may be twice as large as its contents.
+// Returns `limit_bytes`, raised if needed to three times the largest request; 0 (no limit) stays 0.
+// The factor 3 allows for a growing buffer, which may be twice as large as its contents.
 inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t limit_bytes) {
   return limit_bytes == 0 ? 0 : std::max(limit_bytes, 3 * config.limits.max_request_size_bytes);
 }
@@ -129,7 +129,8 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
   return std::to_string(std::get<std::int64_t>(value));
 }
 
-// Returns all names and values for CONFIG GET. `live` is `at_start` with all later changes.
+// Returns the names and values of all settings, for CONFIG GET. `at_start` is the configuration at
+// startup, and `live` is the current one.
 [[nodiscard]] inline std::vector<std::pair<std::string, std::string>> all_settings(
     const Config& at_start, const Config& live) {
   const auto address = split_address(at_start.node.client_addr);
@@ -162,7 +163,7 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
 [[nodiscard]] inline LogLevels log_levels(const Config& config) {
   const auto level_of = [&](Config::PartLevel level) {
     if (level == Config::PartLevel::kDefault) return config.log.level;
-    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // PartLevel has kDefault first
+    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // skips PartLevel::kDefault
   };
   return {level_of(config.log.server_level), level_of(config.log.node_level),
           level_of(config.log.cluster_level), level_of(config.log.peer_level)};
@@ -176,8 +177,8 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
 
 namespace live_settings_detail {
 
-// Returns whether a reload applies this setting without a restart. That holds for kLiveSettings,
-// cluster.dial, and credentials, whose files are read again too.
+// Returns whether a reload applies the setting `path` without a restart. A reload applies the
+// settings in kLiveSettings, cluster.dial, and the certificates and secrets.
 inline bool takes_effect_at_once(std::string_view path, bool has_same_peer_tls_mode) {
   if (find_live_setting(path) != nullptr) return true;
   if (path.starts_with("peer_tls.")) return has_same_peer_tls_mode;
@@ -191,7 +192,7 @@ inline bool takes_effect_at_once(std::string_view path, bool has_same_peer_tls_m
   return std::ranges::find(kReloadablePaths, path) != kReloadablePaths.end();
 }
 
-// Parses a value, or explains in `why` what is wrong with it.
+// Parses a CONFIG SET value for the setting `key`. On an error, returns nullopt and sets `why`.
 inline std::optional<config::Value> parse(const config::Key& key, std::string_view text,
                                           std::string& why) {
   if (key.type == config::KeyType::kText) return std::string(text);
@@ -247,8 +248,8 @@ inline bool exists(std::string_view name, const Config& config) {
 
 }  // namespace live_settings_detail
 
-// Applies a reloaded configuration, `updated`, to `live`, and lists the changes. `before` is the
-// configuration as it was last read. `live` also contains changes by CONFIG SET.
+// Applies the reloaded configuration `updated` to the running configuration `live`, and lists the
+// changes. `before` is the result of the previous load, without the changes made by CONFIG SET.
 [[nodiscard]] inline ReloadResult merge_reloaded(const Config& at_start, const Config& before,
                                                  const Config& updated, Config live) {
   ReloadResult result{std::move(live), {}, {}};
@@ -291,7 +292,8 @@ inline bool exists(std::string_view name, const Config& config) {
     std::string why;
     auto value = live_settings_detail::parse(key, names_and_values[2 * i + 1], why);
     if (!value) return config_set_error(names_and_values[2 * i], why);
-    if (key.type == config::KeyType::kOutputLimit) {  // classes that are not named stay as they are
+    // Client classes that the new value does not name keep their output limits.
+    if (key.type == config::KeyType::kOutputLimit) {
       const auto before = parse_output_limits(std::get<std::string>(key.get(config)));
       const auto updated =
           parse_output_limits(std::get<std::string>(*value), before.value_or(OutputLimits{}));

@@ -28,8 +28,8 @@ namespace seshat {
 inline constexpr std::uint64_t kMinMemoryMb = 64;
 inline constexpr std::uint64_t kMaxMemoryMb = 1'048'576;
 
-// The memory that a request may need, as a multiple of its size. Its data exists several times: as
-// received, in the log, on the way to the disk, and applied.
+// The memory that a request may need, as a multiple of its size. The request's data has copies in
+// the input buffer, the Raft log, the disk write buffers and the applied state.
 inline constexpr std::uint64_t kCopiesOfRequest = 8;
 
 struct MemoryShares {
@@ -42,7 +42,7 @@ struct MemoryShares {
   std::uint64_t clients_mb = 0;
 };
 
-// Divides `memory_mb` among the parts of a node. It must be at least kMinMemoryMb.
+// Divides `memory_mb`, which must be at least kMinMemoryMb, among the parts of a node.
 [[nodiscard]] constexpr MemoryShares memory_shares(std::uint64_t memory_mb) {
   MemoryShares shares;
   shares.program_mb = 32;
@@ -56,16 +56,17 @@ struct MemoryShares {
   return shares;
 }
 
-// Returns the memory that one write may use for its changes, on top of MemoryShares. Its script may
-// use as much again. `setting_mb` is limits.max_memory_per_write_mb.
+// Returns the memory that one write may use for its changes, in addition to the MemoryShares. If
+// the write runs a script, the script may use the same amount. `setting_mb` is
+// limits.max_memory_per_write_mb; 0 derives the limit from `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t write_memory_bytes(std::uint64_t memory_mb,
                                                          std::uint64_t setting_mb) {
   if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 
-// Returns the number of threads for short reads that wait for the disk. Each may hold a megabyte
-// and a value of the largest size. Together, they get an eighth of the memory.
+// Returns the number of threads for short reads that wait for the disk. Each thread may hold one
+// megabyte plus a value of the largest size, and all threads share an eighth of `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t reader_threads(std::uint64_t memory_mb,
                                                      std::uint64_t max_value_size_bytes) {
   return std::clamp<std::uint64_t>(memory_mb / 8 / (1 + (max_value_size_bytes >> 20)), 2, 16);

@@ -84,7 +84,7 @@ inline constexpr std::string_view kBlanks = " \t\r\v\f";
 inline constexpr std::string_view kBareKeyCharacters =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
 
-// Returns what to use instead of a flag that people know from Redis or other servers.
+// Returns advice on what to use instead of a flag from Redis or other servers, such as --port.
 [[nodiscard]] inline std::optional<std::string> advice_for_flag(std::string_view flag) {
   constexpr std::array<std::string_view, 4> kAddressFlags = {"--port", "-p", "--bind", "--host"};
   if (std::ranges::find(kAddressFlags, flag) != kAddressFlags.end()) {
@@ -172,7 +172,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 // comments.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
   std::size_t depth = 0;
-  char previous = '\n';  // the last significant character; line ends count outside of brackets
+  // The last character that is neither blank nor in a comment. A newline counts only outside of
+  // brackets.
+  char previous = '\n';
   for (std::size_t i = text.starts_with("\xEF\xBB\xBF") ? 3 : 0; i < text.size(); ++i) {
     const char c = text[i];
     if (c == '#') i = std::min(text.find('\n', i), text.size()) - 1;
@@ -190,7 +192,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   return std::string_view::npos;
 }
 
-// Returns what is wrong at the position that find_misplaced_character() has returned.
+// Returns the error message for the mistake that find_misplaced_character() found at position `at`.
 [[nodiscard]] inline std::string why_misplaced(std::string_view text, std::size_t at) {
   if (text[at] == '[') return "a section must be [name]";
   if (text[at] == '}') return "misplaced '}'";

@@ -23,8 +23,8 @@ struct PeerSecurity {
   std::string certificate;
   std::string private_key;
   std::string authority;  // the CA that signs the certificates of other nodes
-  // The name that the certificate of a dialed node must contain. If empty, the dialed host name is
-  // used.
+  // The name that a peer's certificate must contain when this node connects to the peer. If empty,
+  // the peer's host name is used.
   std::string server_name;
   // The cluster's shared secrets. This node sends the first one with every call, and accepts calls
   // with any of them. If the list is empty, calls that carry a secret are refused.

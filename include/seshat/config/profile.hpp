@@ -21,7 +21,7 @@
 
 namespace seshat::config {
 
-// One setting of a profile: a number or, if `choice` is not empty, a name.
+// One setting of a profile. Its value is `choice` or, if `choice` is empty, `number`.
 struct ProfileSetting {
   std::string_view path;
   std::uint64_t number = 0;
@@ -36,9 +36,9 @@ inline constexpr std::uint64_t kMinApplicationRequestBytes = 32U << 20;
   return std::clamp<std::uint64_t>((memory_mb / 16) << 20, kMinApplicationRequestBytes, 256U << 20);
 }
 
-// The settings of the "applications" profile. Two more limits are derived from them: the size of a
-// transaction's replies (client_limits) and the minimum memory for clients
-// (max_client_memory_bytes).
+// The settings of the "applications" profile. They also determine the size limit for a
+// transaction's replies (client_limits()) and the minimum memory for clients
+// (max_client_memory_bytes()).
 inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
     {"client.on_follower", 0, "auto"},
     {"client.on_unknown_outcome", 0, "disconnect"},
@@ -48,7 +48,8 @@ inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
     {"limits.max_steps_per_write", 6'000'000'000},
 });
 
-// Returns a text that names an exceeded limit, and the profile if it would raise that limit:
+// Returns an error detail with the name and value of an exceeded limit. The text suggests the
+// "applications" profile if the profile would raise the limit:
 //   limits.max_key_size_bytes is 256; node.profile = "applications" raises it to 8192
 [[nodiscard]] inline std::string explain_limit(std::string_view path, std::uint64_t limit) {
   std::string text = std::string(path) + " is " + std::to_string(limit);

@@ -36,11 +36,11 @@ namespace seshat::config {
 struct BrokenRule {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
-  std::string key;  // the setting to change, possibly in a list: "...members[2].addr"
+  std::string key;  // path of the setting to change, such as "cluster.initial_members[2].addr"
   // The other setting that the rule involves, if any. The rule is not reported if either setting
   // could not be parsed.
   std::string related_key;
-  std::string value;  // the value of `key`; empty: not shown
+  std::string value;  // the setting's value, for the message; empty: the message omits it
   std::string what;   // what is wrong, and what is valid
 };
 
@@ -61,7 +61,7 @@ inline constexpr auto kLimits = std::to_array<Limit>({
     {"raft.heartbeat_interval_ms", "raft.lease_ms", 100, true},
     {"raft.election_timeout_min_ms", "raft.election_timeout_max_ms"},
     {"raft.vote_withhold_ms", "raft.election_timeout_min_ms"},
-    {"raft.lease_ms", "raft.vote_withhold_ms", 85},  // clocks may run at different rates
+    {"raft.lease_ms", "raft.vote_withhold_ms", 85},  // a margin for clock drift between nodes
     {"raft.snapshot_interval_bytes", "raft.max_log_size_bytes"},
     {"limits.max_key_size_bytes", "limits.max_request_size_bytes"},
     {"limits.max_value_size_bytes", "limits.max_request_size_bytes"},
@@ -83,8 +83,8 @@ inline bool overlap(const HostPort& a, const HostPort& b) {
 
 }  // namespace detail
 
-// Returns why `secret` is not acceptable as the secret of a cluster. The answer does not contain
-// the secret.
+// Returns why `secret` is not acceptable as a cluster's shared secret, or nullopt if it is valid.
+// The error text never contains the secret.
 [[nodiscard]] inline std::optional<std::string> secret_error(std::string_view secret) {
   constexpr std::size_t kMinSizeBytes = 16;
   constexpr std::size_t kMaxSizeBytes = 512;
@@ -104,7 +104,7 @@ namespace detail {
   return std::string(setting.choice);
 }
 
-// Returns the sum of all parts of storage.memory_mb except the row cache.
+// Returns how much of storage.memory_mb is assigned to uses other than the row cache.
 [[nodiscard]] inline std::uint64_t memory_without_row_cache_mb(const Config& config) {
   const MemoryShares shares = memory_shares(config.storage.memory_mb);
   return shares.program_mb + shares.write_buffers_mb + shares.write_behind_mb + shares.clients_mb +
@@ -185,8 +185,9 @@ class RuleCheck {
     error(limit.left, limit.right, std::move(what));
   }
 
-  // Warns about a setting that cancels the profile: a lower limit, or the default of a choice. The
-  // settings files of earlier packages spell out all defaults, and an upgrade does not change them.
+  // Warns if an explicit setting undoes node.profile, by lowering a limit or by restoring a
+  // default. This happens after upgrades, because the configuration files of earlier packages list
+  // all defaults explicitly.
   void check_profile() {
     if (config_.node.profile != Config::Profile::kApplications) return;
     for (const ProfileSetting& setting : kApplicationSettings) {
@@ -530,9 +531,10 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
   return changed;
 }
 
-// Computes the shares of storage.memory_mb that were not set. If storage.memory_mb was not set
-// either, shares that do not fit are lowered, with a warning for each. So configurations from
-// before storage.memory_mb existed still work on small machines.
+// Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb, unless they
+// were set explicitly. If storage.memory_mb has its default, explicit sizes that do not fit are
+// lowered, so that old configurations still work on small machines. Returns a warning for each
+// lowered size.
 [[nodiscard]] inline std::vector<BrokenRule> fill_memory_shares(Config& config,
                                                                 const GivenKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
@@ -550,7 +552,7 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
   for (const Share& share : {block_cache, raft_log}) {
     if (!given.contains(share.key)) share.value_mb = share.default_mb;
   }
-  // If the row cache is set above its share, the block cache shrinks, but not below 256 MB.
+  // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
   if (!given.contains(block_cache.key) && given.contains(row_cache.key)) {
     const std::uint64_t excess_mb =
         row_cache.value_mb - std::min(row_cache.value_mb, row_cache.default_mb);
@@ -579,7 +581,8 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
   return lowered;
 }
 
-// Returns all violated rules. Call this before fill_derived(), with values that passed why_invalid().
+// Returns all rules that `config` violates. Each single value must have passed why_invalid(). Call
+// this function before fill_derived().
 [[nodiscard]] inline std::vector<BrokenRule> broken_rules(const Config& config,
                                                           const GivenKeys& given) {
   return detail::RuleCheck(config, given).run();
