@@ -48,16 +48,17 @@ namespace seshat {
 
 struct DatabaseError {
   enum class Reason : std::uint8_t {
-    // The operation was not executed.
+    // After the following errors, the operation was not executed.
     kNoLeader,    // an election is in progress: try again in a moment
     kNoMajority,  // a majority of the nodes can't be reached: start them, or repair the network
     kBusy,        // too many operations are in progress: wait for some of them, then try again
     kDiskFull,    // a majority of the nodes is low on disk space
     kRefused,     // the operation is not valid, for example because its key is too long
     kStopped,     // this node has stopped: open the database again
-    // The operation may have been executed, or may still be. Read the key before you repeat it.
+    // After the following errors, the operation may have been executed, or may still be. Read the
+    // key before you repeat the operation.
     kTimeout,
-    kUnknown,  // the connection to the leader, or this node, failed during the operation
+    kUnknown,  // this node or its connection to the leader failed during the operation
   };
   Reason reason;
   std::string text;
@@ -71,24 +72,25 @@ struct DatabaseError {
 class Database {
  public:
   struct Options {
-    // The directory for the data. It is created if necessary. Only one Database at a time can open
-    // it.
+    // The data directory, which is created if necessary. Only one Database at a time can open it.
     std::string data_dir;
     std::uint64_t memory_mb = 256;  // memory target of the whole process; above it, caches shrink
 
-    // An address such as "127.0.0.1:6379", at which Redis clients are served as well. Empty: none.
+    // The address at which to serve Redis clients, such as "127.0.0.1:6379". If empty, no client
+    // port is opened.
     std::string client_addr = {};
 
-    // A member of a cluster needs its own id and an address for the other nodes. It starts a
-    // cluster with `members` (id and address of each, the same on all of them), or joins one at
-    // `join_addr`, the address of any member. If other machines can reach that address, `settings`
-    // must have cluster.secret, cluster.secret_file, peer_tls.* or cluster.private_network.
+    // The options for a cluster. Each member needs its own `id`, and an `internal_addr` at which
+    // the other nodes reach it. To start a cluster, give all nodes the same `members` (ids and
+    // addresses). To join one, set `join_addr` to the address of any member. If other machines can
+    // reach `internal_addr`, `settings` must have cluster.secret, cluster.secret_file, peer_tls.*
+    // or cluster.private_network.
     std::uint64_t id = 1;
     std::string internal_addr = {};
     std::map<std::uint64_t, std::string> members = {};
     std::string join_addr = {};
 
-    // Any other key of seshat.toml.example, such as {"cluster.secret_file", "/etc/seshat/secret"}.
+    // Further settings, named as in seshat.toml.example: {"cluster.secret_file", "/etc/secret"}.
     std::map<std::string, std::string> settings = {};
 
     // The function that receives each log line, on any thread.
@@ -106,7 +108,7 @@ class Database {
   class Batch {
    public:
     // Adds a write of `value` to `key`, and returns this batch. The key expires after
-    // `expires_after`; 0 means never. write() checks the sizes and the time.
+    // `expires_after`; 0 means never. Database::write() validates the sizes and the expiry time.
     Batch& set(std::string_view key, std::string_view value,
                std::chrono::milliseconds expires_after = {});
     // Adds the removal of `key`, and returns this batch.
@@ -141,8 +143,8 @@ class Database {
 
   // ---- Operations that wait
   //
-  // Each can fail with any DatabaseError::Reason. After kNoLeader and kNoMajority, it is retried
-  // until Options::leader_timeout has passed. Inside a callback, it fails with kRefused.
+  // Each operation can fail with any DatabaseError::Reason. Without a leader or a majority, it is
+  // retried until Options::leader_timeout has passed. Inside a callback, it fails with kRefused.
 
   // Returns the value of `key`, or nullopt if the key does not exist (redis.io/commands/get). Fails
   // with kRefused if the key holds another type than a string.
@@ -183,8 +185,8 @@ class Database {
 
   // ---- Operations with a callback
   //
-  // Each copies its arguments and returns at once. `done` gets the same result or error as the
-  // waiting form returns, but kNoLeader and kNoMajority are not retried.
+  // Each operation copies its arguments and returns at once. `done` gets the same result or error
+  // as the waiting form returns, but nothing is retried if there is no leader or no majority.
 
   // Reads `key`, and passes its value to `done`, or nullopt if it does not exist.
   void get(std::string_view key, Callback<std::optional<std::string>> done) const;
@@ -213,7 +215,7 @@ class Database {
     // Returns whether the calling thread is in a callback of this node, where waiting would
     // deadlock.
     [[nodiscard]] virtual bool is_in_callback() const = 0;
-    // Finishes operations in progress. Later ones fail.
+    // Finishes the operations in progress, and makes all later operations fail.
     virtual void close() = 0;
   };
 
@@ -263,7 +265,8 @@ inline DatabaseError error_of(std::string text) {
       {"ERR timeout", Reason::kTimeout},
       {"ERR outcome unknown", Reason::kUnknown},
       {"ERR storage failure", Reason::kStopped},
-      {"ERR the leader's reply is too large to be forwarded", Reason::kUnknown},  // it was executed
+      // The leader has executed the command, but its reply is lost.
+      {"ERR the leader's reply is too large to be forwarded", Reason::kUnknown},
       {"INPROGRESS", Reason::kUnknown},
   };
   for (const auto& [beginning, reason] : kReasons) {
@@ -334,7 +337,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
 
 inline Database::Batch& Database::Batch::set(std::string_view key, std::string_view value,
                                              std::chrono::milliseconds expires_after) {
-  // EXEC would skip such a SET, and execute the other commands.
+  // Make an invalid expiry fail the whole batch. EXEC would skip only this SET, and run the others.
   if (expires_after.count() < 0 || expires_after > std::chrono::milliseconds::max() / 2)
     has_invalid_expiry_ = true;
   requests_ += database_detail::set_request(key, value, expires_after);

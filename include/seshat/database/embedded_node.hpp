@@ -66,11 +66,11 @@ inline Settings settings_of(const Database::Options& options) {
   Settings settings = load_server_settings(arguments, {});
   for (std::vector<Problem>* problems : {&settings.line.problems, &settings.line.warnings}) {
     for (Problem& problem : *problems) {
-      // The source names a command-line flag, which the embedding program never passed.
+      // Omit the problem's source: it names a command-line flag that the program never passed.
       if (!problem.key.empty()) problem.source.clear();
     }
   }
-  if (options.client_addr.empty()) {  // no port is opened
+  if (options.client_addr.empty()) {  // the node opens no client port
     settings.line.config.node.client_addr.clear();
     settings.line.config.node.advertise_client_addr.clear();
   }
@@ -159,7 +159,7 @@ class EmbeddedNode final : public Database::Node {
     void fail(DatabaseError error);
 
    private:
-    static constexpr std::size_t kOverheadBytes = 4096;  // rough memory cost of its connection
+    static constexpr std::size_t kOverheadBytes = 4096;  // estimated memory cost per operation
     EmbeddedNode& node_;
     const std::size_t size_bytes_;
     Done done_;  // the callback; empty after it was called
