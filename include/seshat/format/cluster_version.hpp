@@ -30,8 +30,8 @@ enum class ClusterVersion : std::uint8_t {
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
-// have it. The values are compatible with 1.0, whose nodes send their newest operation version in
-// this field: 4, or 5 with Lua.
+// have the feature. The bits are chosen to match what nodes of release 1.0 send in the same field:
+// their newest operation format version, which is 4 without Lua and 5 with Lua.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build
@@ -46,7 +46,7 @@ inline constexpr Capabilities kOwnCapabilities = kCanRunCommands;
   return capabilities != 0 && (capabilities & kCanRunScripts) == 0;
 }
 
-// Returns a text such as "1.1".
+// Formats `version` for display, such as "1.1".
 [[nodiscard]] inline std::string version_text(ClusterVersion version) {
   return "1." + std::to_string(static_cast<int>(version));
 }

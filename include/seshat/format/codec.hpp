@@ -127,7 +127,7 @@ inline std::uint32_t version_of(const raft::Entry& entry) {
   return entry.type == raft::EntryType::kConfigChange ? kConfigurationRecordVersion : 1;
 }
 
-// A log entry to encode, with the entries that follow it in the same row of the log.
+// One stored row of the Raft log, for encoding: an entry and any later entries written with it.
 struct EntryRow {
   const raft::Entry& entry;
   std::uint32_t version = version_of(entry);
@@ -209,7 +209,7 @@ inline bool read_into(std::vector<raft::Entry>& entries, std::string_view bytes,
   return true;
 }
 
-// Appends consecutive entries, as one VersionedLogEntry.
+// Appends consecutive log entries to `out`, encoded as one VersionedLogEntry.
 inline void encode(std::span<const raft::Entry> entries, std::string& out) {
   if (entries.size() == 1) return encode(entries.front(), out);
   std::size_t size_hint = 0;
@@ -261,8 +261,8 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   return detail::undecodable("StoredValue", "its type is unknown");
 }
 
-// The state of one database with its index, as an encoded MachineState stores it. Databases that
-// are empty and still have their initial number are not stored.
+// One database in an encoded MachineState. A database is omitted if it is empty and its id in row
+// keys (DatabaseState::number) is still the initial one.
 struct IndexedDatabase {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;

@@ -25,15 +25,15 @@ inline constexpr std::uint32_t kDatabases = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 
 struct DatabaseState {
-  std::uint32_t number = 0;
+  std::uint32_t number = 0;  // the database's id in row keys; FLUSHDB and SWAPDB change it
   std::uint64_t key_count = 0;  // not stored for database 0; see counts_of() in records.hpp
   std::uint64_t expiring_count = 0;
 
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
 };
 
-// The states of all databases of a group. Databases from 16 on take memory only once they are used,
-// because this object is copied for each batch of entries.
+// The states of all Redis databases of a Raft group. Databases with an index of 16 or more take
+// memory only once they are used, because this object is copied for each batch of log entries.
 class DatabaseStates {
  public:
   DatabaseStates() {
@@ -56,8 +56,8 @@ class DatabaseStates {
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const {
     return (*this)[database].number;
   }
-  // Returns the database whose row keys now contain `number`. Returns nullopt if there is none,
-  // because that database was emptied.
+  // Returns the index of the database whose id in row keys is `number`. Returns nullopt if no
+  // database has this id, as happens after a flush.
   [[nodiscard]] std::optional<std::uint32_t> database_of(std::uint32_t number) const {
     std::optional<std::uint32_t> found;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
@@ -65,7 +65,8 @@ class DatabaseStates {
     });
     return found;
   }
-  // Calls visit(database, state), in order. Leaves out unused databases from 16 on.
+  // Calls visit(index, state) for each database, in index order. Skips unused databases with an
+  // index of 16 or more.
   template <class Visit>
   void for_each(Visit visit) const {
     for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, standard_[i]);
@@ -96,7 +97,7 @@ class DatabaseStates {
   }
 
   std::array<DatabaseState, kDatabases> standard_;
-  std::vector<ExtraDatabase> extra_;  // the used databases from 16 on, sorted by index
+  std::vector<ExtraDatabase> extra_;  // the used databases with index >= 16, sorted by index
 };
 
 }  // namespace seshat

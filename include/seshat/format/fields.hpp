@@ -148,8 +148,8 @@ class FieldReader {
       next();
     }
   }
-  // Calls take(field, bytes) while the next field's number is between `first` and `last`. `take`
-  // returns whether the bytes are valid.
+  // Passes the raw bytes of fields to take(field, bytes), as long as the next field number is
+  // between `first` and `last`. `take` returns whether the bytes are valid.
   void encoded(std::uint32_t first, std::uint32_t last, auto take) {
     for (std::string_view bytes; field_ >= first && field_ <= last; next()) {
       in_.take(bytes);
@@ -235,9 +235,9 @@ class FieldReader {
   std::uint32_t version_ = 0;
 };
 
-// Customization points for list elements that describe() does not handle directly. record_to_encode()
-// returns the record to encode for an element. read_into() decodes an element and appends it to a
-// list.
+// record_to_encode() converts a list element to the record that is encoded for it. read_into()
+// decodes an element and appends it to a list. Overload both for element types that have no
+// describe().
 template <class Record, class Out>
 [[nodiscard]] const Record& record_to_encode(const Record& element,
                                              const FieldWriter<Out>& /*by*/) {

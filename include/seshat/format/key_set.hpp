@@ -21,6 +21,7 @@
 
 namespace seshat {
 
+// The smallest set of keys that can move between shards: a slot of database 0, or another database.
 using KeyUnit = std::uint32_t;
 inline constexpr KeyUnit kUnitCount = kSlotCount + kMaxDatabases;
 using KeyUnits = std::bitset<kUnitCount>;
@@ -36,7 +37,7 @@ struct SlotRange {
   friend bool operator==(const SlotRange&, const SlotRange&) = default;
 };
 
-// A set of slots of database 0 and of whole other databases. Both lists are sorted.
+// A set of keys, given as slots of database 0 plus entire other databases. Both lists are sorted.
 struct KeySet {
   std::vector<SlotRange> slots = {};
   std::vector<std::uint32_t> databases = {};
@@ -48,7 +49,7 @@ struct KeySet {
     }
     return keys;
   }
-  // Adds `unit`, which must be greater than all units in the set.
+  // Adds one slot or database. `unit` must be greater than all units in the set.
   void append(KeyUnit unit) {
     if (unit >= kSlotCount) return databases.push_back(unit - kSlotCount);
     const auto slot = static_cast<Slot>(unit);

@@ -42,8 +42,8 @@ struct MapEntry {
   Value value;
 };
 
-// Fills nanopb's struct from a C++ record, and encodes it. Here and in `FieldCopier` and `Reader`, the
-// parameter `Message` is void unless the field is a message.
+// Fills nanopb's struct from a C++ record, and encodes the struct. In Writer, FieldCopier and
+// Reader, the template parameter `Message` is void for fields that are not nested messages.
 struct Writer {
   template <class Message>
   static bool write(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {

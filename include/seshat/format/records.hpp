@@ -31,16 +31,16 @@ using raft::Index;
 using raft::NodeId;
 using raft::Term;
 
-// The newest record version that this program reads. Up to 6, a record's version depends only on
-// its kind. Version 7 means that the cluster version is 1.1.
+// The newest format version of stored records that this program reads. A 1.0 cluster writes
+// versions 1 to 6, depending on the kind of record. Only a 1.1 cluster writes version 7.
 inline constexpr std::uint32_t kRecordVersion = 7;
 inline constexpr std::uint32_t kConfigurationRecordVersion = 2;
 inline constexpr std::uint32_t kDatabasesRecordVersion = 6;
-// The operation versions of 1.0, which depend on the type; see operation_version_of().
+// The format versions of log operations in release 1.0; operation_version_of() picks one by type.
 inline constexpr std::uint32_t kDatabasesOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
-// These functions convert between a cluster version and its operation and record versions. Each
-// cluster version after 1.0 has new ones, so that older releases refuse its data.
+// These functions convert between a cluster version and the format versions of operations and
+// records. Each release after 1.0 raises both formats, so that older releases refuse its data.
 [[nodiscard]] constexpr std::uint32_t operation_version_in(ClusterVersion version) {
   return kScriptOperationVersion + static_cast<std::uint32_t>(version);
 }
@@ -55,7 +55,8 @@ static_assert(record_version_in(ClusterVersion::kNewest) == kRecordVersion);
 // The versions of the peer protocol that this program speaks.
 inline constexpr std::uint32_t kMinProtocolVersion = 6;
 inline constexpr std::uint32_t kProtocolVersion = 7;
-inline constexpr std::uint32_t kProtocolWithLargeMessages = 7;  // see PeerQueueLimits
+// The first version of the peer protocol with a higher message size limit (PeerQueueLimits).
+inline constexpr std::uint32_t kProtocolWithLargeMessages = 7;
 
 // The two groups that every cluster has. Group 0 stores the members and the shard map, and group 1
 // the ACL users. The ShardMap says which other groups exist, and which groups have the keys.
@@ -74,7 +75,7 @@ enum class ValueType : std::uint8_t {
   kSet = 3,
   kSortedSet = 4,
   kStream = 5,
-  kPagedString = 6,  // since 1.1: see collections/string.hpp
+  kPagedString = 6,  // since 1.1: a large string stored in pages (collections/string.hpp)
 };
 
 [[nodiscard]] constexpr bool is_string(ValueType type) {
@@ -88,7 +89,7 @@ struct StoredValue {
   std::string_view data;
   std::uint64_t created_at_ms = 0;  // milliseconds since 1970, by the leader's clock
   std::optional<std::uint64_t> expires_at_ms;
-  Index mod_index;  // index of the log entry that last changed it
+  Index mod_index;  // index of the log entry that last changed the value
 };
 
 // The progress of a state machine. It is written in the same batch as the data it describes.
@@ -103,18 +104,18 @@ struct MachineState {
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
   // The log index since which key deletions are recorded for WATCH (kv/keyspace.hpp); 0: never.
   Index removals_since = {};
-  // The index of the last entry that created a key, and the value that this index had at the last
-  // flush or SWAPDB. WATCH of absent keys uses both. They are kept since `removals_since`.
+  // For WATCH of absent keys: the index of the last log entry that created a key, and a copy of
+  // that index from the last flush or SWAPDB. Tracking begins at `removals_since`.
   Index last_creation = {};
   Index creation_before_flush = {};
   DatabaseStates databases = {};
   std::uint32_t next_database_number = kDatabases;
-  // The replica was moved to another node, and its keys were deleted; see raft::Raft::is_empty.
+  // Whether the replica moved to another node and its keys were deleted (raft::Raft::is_empty).
   bool is_dropped = false;
   bool is_importing = false;            // an import is running (kv/commands/import.hpp)
-  std::uint64_t purged_rows = 0;        // total number of rows deleted after moves
-  ClusterVersion cluster_version = {};  // the highest version of all applied entries
-  std::uint32_t imported_database = 0;  // since 1.1: 1 + the database being imported; 0: all
+  std::uint64_t purged_rows = 0;        // rows deleted to clean up after key moves between shards
+  ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
+  std::uint32_t imported_database = 0;  // since 1.1: import's target database + 1; 0: all databases
 
   [[nodiscard]] bool imports_all() const { return is_importing && imported_database == 0; }
   [[nodiscard]] bool imports(std::uint32_t database) const {
@@ -137,9 +138,8 @@ inline constexpr std::string_view kDataStateKey{"\x00", 1};
   return changes != 0;
 }
 
-// Returns a database's number in row keys and its key counts. The counts of database 0 are not
-// stored, but computed as the totals minus those of the other databases. So a write to database 0
-// updates only the totals.
+// Returns a database's id in row keys and its key counts. The counts of database 0 are computed as
+// the totals minus the other databases, so that a write to database 0 updates only the totals.
 [[nodiscard]] inline DatabaseState counts_of(const MachineState& state, std::uint32_t database) {
   if (database != 0) return state.databases[database];
   DatabaseState rest{state.databases[0].number, state.key_count, state.expiring_count};
@@ -155,28 +155,27 @@ inline constexpr std::string_view kDataStateKey{"\x00", 1};
 
 // What a log entry does. The numbers are stored in logs and must never change.
 enum class OperationType : std::uint8_t {
-  kSet = 1,            // in database 0; arguments: key, value
-  kDelete = 2,         // in database 0; arguments: keys
-  kSetMembership = 3,  // system group; arguments: ClusterMembership record
-  kSetShardMap = 4,    // system group; arguments: ShardMap record
-  // 5, 6, 8 and 10 to 14 are not used.
+  kSet = 1,            // SET in database 0; arguments: key, value
+  kDelete = 2,         // DEL in database 0; arguments: keys
+  kSetMembership = 3,  // stores the member list; argument: a ClusterMembership record
+  kSetShardMap = 4,    // stores the shard map; argument: a ShardMap record
+  // The numbers 5, 6, 8 and 10 to 14 are not used.
   kTime = 7,            // no arguments: only advances the state machine's clock
   kKeepRemovals = 9,    // no arguments: starts recording key deletions, for WATCH
   kUsers = 15,          // changes ACL users; arguments: see kv/users.hpp
-  kCommand = 16,        // in `database`; arguments: a command name and its arguments
-  kTransaction = 17,    // arguments: see kv/transaction.hpp
-  kRemoveExpired = 18,  // arguments: see kv/expiry.hpp
-  // Like kTransaction, with commands that run, store or remove scripts. A script outside of MULTI
-  // is a transaction of one command.
+  kCommand = 16,        // runs one Redis command; arguments: its name and its arguments
+  kTransaction = 17,    // runs a MULTI/EXEC block; arguments: see kv/transaction.hpp
+  kRemoveExpired = 18,  // deletes expired keys; arguments: see kv/expiry.hpp
+  // A transaction that runs, stores or removes scripts, or one such command outside of MULTI.
   kScripts = 19,
-  kOutbox = 20,         // arguments: see kv/outbox.hpp
+  kOutbox = 20,         // runs commands that SQL transactions have queued (kv/outbox.hpp)
   kOutboxScripts = 21,  // a kOutbox that contains scripts
-  kMoveStep = 22,       // arguments: a MoveStep (format/shard_steps.hpp)
-  kCommitStep = 23,     // arguments: a CommitStep, then optionally those of a kTransaction
+  kMoveStep = 22,       // a step in moving keys between shards; argument: a MoveStep
+  kCommitStep = 23,     // a two-phase commit step; arguments: a CommitStep, then any commands
   kCommitScripts = 24,  // a kCommitStep that contains scripts
 };
 
-// Returns the version of an operation in a 1.0 cluster, or 0 if the type is unknown.
+// Returns the format version of an operation in a 1.0 cluster, or 0 if the type is unknown.
 [[nodiscard]] constexpr std::uint32_t operation_version_of(OperationType type) {
   switch (type) {
     case OperationType::kSet:
@@ -224,14 +223,14 @@ struct MessageId {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
 
-// The keys that scripts may use (kv/key_scope.hpp). The numbers of Kind must never change.
+// The keys that scripts may use (kv/key_scope.hpp). Kind is stored: never renumber it.
 struct KeyScope {
   enum class Kind : std::uint8_t {
     kAll = 0,       // all keys: the cluster has one shard
     kDatabase = 1,  // the keys of the selected database
     kSlot = 2,      // the keys of `slot` in database 0
     kNone = 3,
-    kEachSlot = 4,  // each script gets the slot of its first key; kDatabase outside database 0
+    kEachSlot = 4,  // in database 0, the slot of each script's first key; else the whole database
   };
   Kind kind = Kind::kAll;
   Slot slot = 0;
@@ -239,10 +238,10 @@ struct KeyScope {
   friend bool operator==(const KeyScope&, const KeyScope&) = default;
 };
 
-// How full the disks are, which decides whether scripts may add data. Never change the numbers.
+// How full the disks are, which decides whether scripts may add data. Never renumber the values.
 enum class DiskState : std::uint8_t {
   kHasRoom = 0,  // all scripts may add data
-  kLow = 1,      // only scripts that have allow-oom or have already written, as in Redis
+  kLow = 1,      // as in Redis, a script may add data only with allow-oom or after its first write
   kFull = 2,     // no script may add data
 };
 
@@ -254,8 +253,7 @@ struct Operation {
   std::vector<std::string_view> arguments;
   // The size limit for values that commands create, as configured on the proposing node.
   std::uint64_t max_value_size_bytes = 0;
-  // The limit for everything that a transaction writes and replies. A transaction that exceeds it
-  // changes nothing.
+  // The size limit for a transaction's writes and replies. A larger transaction changes nothing.
   std::uint64_t max_transaction_size_bytes = 0;
   // The size limit for keys that scripts create.
   std::uint64_t max_key_size_bytes = 0;
@@ -264,24 +262,24 @@ struct Operation {
   std::uint32_t database = 0;  // the database in which a kCommand runs
   // Whether this is a retry of a blocking command, such as BLPOP, that found nothing before.
   bool has_waited = false;
-  // The leader's limits.max_steps_per_write; 0: kDefaultMaxSteps.
+  // The work limit in Lua instructions (the leader's max_steps_per_write); 0: kDefaultMaxSteps.
   std::uint64_t max_steps = 0;
-  // The Pub/Sub message that subscribers must get before those that this entry's scripts publish.
+  // The Pub/Sub message that must reach subscribers before any message of this entry's scripts.
   MessageId after_message = {};
-  // The smallest limits.max_memory_per_write_mb of all nodes that the leader knew. It limits each
-  // script (0: 256 MB), and since 1.1 also what the entry changes.
+  // The memory limit for each script (0: 256 MB) and, since 1.1, for the entry's changes. The
+  // leader sets it to the smallest limits.max_memory_per_write_mb that it knows of any node.
   std::uint64_t max_memory_bytes = 0;
   KeyScope scope = {};
-  bool is_monitored = false;  // the client's node needs the scripts' calls for MONITOR
+  bool is_monitored = false;  // whether to report the commands that scripts call, for MONITOR
   // The next four fields are 0 in a cluster that has always had one shard (kv/shards/guard.hpp).
   std::uint64_t routing_epoch = 0;  // ShardMap::routing_epoch of the map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
-  // If set, the operation runs only if no entry of its `pipeline` was refused since this index.
+  // Keeps pipeline order: refuse this entry if one of the same client was refused since this index.
   Index ordered_since = {};
-  bool awaits_locks = false;            // may wait for locks on the leader (node/lock_queue.hpp)
+  bool awaits_locks = false;  // the leader may delay it for key locks (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
   DiskState disk_state = {};            // since 1.1: whether scripts may add data
-  bool tracks_keys = false;  // since 1.1: its client caches the keys that its scripts read
+  bool tracks_keys = false;  // since 1.1: report the keys that scripts read, for CLIENT TRACKING
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -292,18 +290,18 @@ enum class MemberState : std::uint8_t { kActive = 0, kJoining = 1, kLeaving = 2,
 
 struct NodeInfo {
   NodeId id;
-  std::uint64_t incarnation = 0;  // random id of its data directory; 0: unknown
-  std::string addr;               // where other nodes connect
-  std::string client_addr = {};   // where clients connect, for MOVED; empty: unknown
+  std::uint64_t incarnation = 0;  // random id of the node's data directory; 0: unknown
+  std::string addr;               // the address that other nodes connect to
+  std::string client_addr = {};   // the address for clients, used in MOVED; empty: unknown
   MemberState state = MemberState::kActive;
   std::uint64_t joined_at_ms = 0;
-  std::uint64_t promoted_at_ms = 0;  // when it became a voter; 0: unknown, or not a voter
+  std::uint64_t promoted_at_ms = 0;  // when the node became a voter; 0: unknown, or not a voter
   std::uint32_t max_record_version = 0;
-  Capabilities capabilities = 0;  // the features of its build; 0: not known yet
+  Capabilities capabilities = 0;  // optional features of the node's build; 0: not known yet
   // The port for clients with TLS, on the host of client_addr. 0: none.
   std::uint16_t client_tls_port = 0;
-  std::string http_addr = {};  // where browsers find its HTTP endpoint; empty: none, or unknown
-  std::string zone = {};       // its setting node.zone
+  std::string http_addr = {};  // the address of the node's HTTP endpoint; empty: none or unknown
+  std::string zone = {};       // the node's failure zone, such as a rack (setting node.zone)
 
   friend bool operator==(const NodeInfo&, const NodeInfo&) = default;
 };
@@ -312,14 +310,15 @@ struct ClusterMembership {
   std::string cluster_id;  // 32 hex digits, chosen by the first leader
   std::map<NodeId, NodeInfo> members;
   std::uint64_t membership_version = 0;
-  // The id of the cluster that this one was recovered from after the loss of a majority
+  // The previous cluster id, if the cluster was recovered after it lost its majority
   // (store/stopped_node.hpp). Empty if there was no recovery.
   std::string recovered_from = {};
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
   std::uint64_t sql_founder = 0;
-  // The next three fields exist since 1.1.
+  // The next three fields were added in release 1.1.
   bool has_restored_sql = false;     // an SQL database was restored, so no node may create one
-  std::uint64_t sql_history = 0;     // 0, or a random id set by `seshat recover` (may lose commits)
+  // A random id that `seshat recover` sets, because recovery may lose SQL commits; 0: no recovery.
+  std::uint64_t sql_history = 0;
   std::uint64_t last_backup_ms = 0;  // Unix time of the last complete backup; 0: none
 
   std::uint32_t version = 1;
@@ -335,16 +334,16 @@ struct GroupInfo {
   GroupId id;
   std::vector<SlotRange> slots = {};  // the slots of database 0 that the group owns
   std::vector<NodeId> replicas = {};  // the nodes that should have a replica, sorted
-  NodeId preferred_leader = {};       // 0: none
+  NodeId preferred_leader = {};       // the node that should lead the group; 0: no preference
   GroupKind kind = GroupKind::kData;
-  // Whether cluster/placement.hpp chooses the group's replicas. If not, every member has one.
+  // Whether only chosen nodes have a replica (cluster/placement.hpp), instead of all members.
   bool is_placed = false;
-  std::vector<std::uint32_t> databases = {};  // the databases that it owns entirely; never 0
-  std::uint64_t preferred_in = 0;  // the map epoch in which an operator last chose its leader
+  std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
+  std::uint64_t preferred_in = 0;  // ShardMap::epoch when an operator last chose the leader
   NodeId survivor = {};  // the node that may continue alone after a lost majority; 0: none
-  // The first voters and their incarnations, if the shard was added to a running cluster.
+  // The first voters and their data directory ids, if the shard was added to a running cluster.
   std::map<NodeId, std::uint64_t> founders = {};
-  std::uint64_t changed_in = 0;  // since 1.1: the map epoch when it last gained or lost keys
+  std::uint64_t changed_in = 0;  // since 1.1: ShardMap::epoch when the group last got or lost keys
   // Since 1.1: whether the group was given up for good, because it had neither keys nor a leader.
   bool is_abandoned = false;
 
@@ -353,15 +352,15 @@ struct GroupInfo {
   friend bool operator==(const GroupInfo&, const GroupInfo&) = default;
 };
 
-// One attempt to move either slots or databases (node/move_sender.hpp).
+// One attempt to move slots or databases from one shard to another (node/move_sender.hpp).
 struct Move {
   enum class Decision : std::uint8_t { kNone = 0, kMoved = 1, kCancelled = 2 };
 
-  std::uint64_t number = 0;  // the move's id: the map epoch in which it began
+  std::uint64_t number = 0;  // the move's id: ShardMap::epoch when the move began
   KeySet keys = {};
   GroupId from = {};
   GroupId to = {};
-  NodeId sender = {};
+  NodeId sender = {};  // the node that copies the rows to the target shard
   Decision decision = Decision::kNone;
 
   friend bool operator==(const Move&, const Move&) = default;
@@ -376,10 +375,10 @@ struct MoveTarget {
 
 // The latest resharding that an operator requested, and its progress (cluster/move_plans.hpp).
 struct MovePlan {
-  std::uint64_t number = 0;              // the plan's id: the map epoch in which it began
+  std::uint64_t number = 0;              // the plan's id: ShardMap::epoch when the plan began
   std::string goal = {};                 // a description for users: "reshard to 12 shards"
   std::vector<MoveTarget> targets = {};  // the keys that still have to move, by destination
-  std::uint32_t total_units = 0;
+  std::uint32_t total_units = 0;  // number of slots and databases that the plan moves
   std::uint32_t moved_units = 0;
   std::uint32_t failures = 0;  // number of recent moves that failed
   bool is_cancelled = false;
@@ -389,20 +388,21 @@ struct MovePlan {
 
 // The cluster's Raft groups, with their keys and replicas. See format/shard_map.hpp.
 struct ShardMap {
-  std::vector<GroupInfo> shards;  // the groups that have keys, and spare ones
+  std::vector<GroupInfo> shards;  // the groups that have keys, and emptied groups kept for reuse
   std::uint32_t replication_factor = 0;
   std::vector<NodeId> leaving = {};  // nodes that leave as soon as they have no replicas
 
   std::uint64_t epoch = 0;  // the map's version: the index of the log entry that recorded it
-  std::vector<GroupInfo> other_groups = {};
-  std::vector<std::uint64_t> fenced = {};  // incarnations of lost nodes, which all others refuse
-  // The epochs of the last change to key ownership or key scope (`routing_epoch`), and to the key scope
-  // alone (`rules_since`). The key scope says which keys a script may combine; see key_scope_of().
+  std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
+  std::vector<std::uint64_t> fenced = {};  // data directory ids of lost nodes, which are locked out
+  // `routing_epoch` is the last epoch in which keys changed their shard or key_scope_of() changed.
+  // `rules_since` is the last epoch in which key_scope_of(), the keys a script may combine,
+  // changed.
   std::uint64_t routing_epoch = 0;
   std::uint64_t rules_since = 0;
   std::optional<MovePlan> plan = {};
   std::optional<Move> move = {};
-  std::uint32_t founding_shards = 0;  // the initial number of shards; 0: the current number
+  std::uint32_t founding_shards = 0;  // the initial number of shards; 0: same as shards.size()
   std::vector<GroupId> retired = {};  // group ids that must not be used again
   std::uint32_t version = 1;
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
@@ -412,7 +412,7 @@ struct ShardMap {
 struct SnapshotMetadata {
   GroupId group;
   raft::Snapshot snapshot;
-  ClusterMembership membership;  // as known to the node that built the snapshot
+  ClusterMembership membership;  // the member list of the node that built the snapshot
   std::uint64_t created_at_ms = 0;
   std::uint64_t size_bytes = 0;  // total size of the rows
   std::uint64_t row_count = 0;
@@ -424,8 +424,8 @@ struct SnapshotMetadata {
 
 // How a node began: it founded a cluster, or joined one.
 struct Origin {
-  std::map<NodeId, std::string> founders;  // all founders' peer addresses, including its own
-  std::string join_addr;                   // the address of the member through which it joined
+  std::map<NodeId, std::string> founders;  // the peer addresses of all initial members
+  std::string join_addr;  // the address of the member that the node contacted to join
   // Since 1.1: the founders' data directory ids, if they agreed on them (cluster/auto_join.hpp).
   std::map<NodeId, std::uint64_t> incarnations = {};
 
@@ -438,14 +438,14 @@ struct Origin {
 // Identifies a data directory. It is written before the node opens a port.
 struct NodeIdentity {
   NodeId id;
-  std::uint64_t incarnation = 0;
+  std::uint64_t incarnation = 0;  // random id of the data directory
   std::string cluster_id;
   Origin origin = {};
-  bool removed = false;
+  bool removed = false;  // whether the node was removed from its cluster
   // The newest version of Seshat that has opened the directory.
   std::string written_by = {};
-  std::uint32_t shards = 0;            // the number of shards that a founder creates; 0: one
-  std::vector<GroupId> recovers = {};  // shards that it may take over (`seshat recover --shards`)
+  std::uint32_t shards = 0;  // the number of shards if this node founds the cluster; 0: one
+  std::vector<GroupId> recovers = {};  // shards this node may take over (`seshat recover --shards`)
 
   std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
@@ -453,28 +453,28 @@ struct NodeIdentity {
 
 // ---- The peer channel ---------------------------------------------------------------------------
 
-// The first message of a stream. The listener answers with its own, or refuses the stream.
+// The handshake that opens a stream between nodes. The receiver answers with a HelloReply.
 struct Hello {
   // The range of supported protocol versions. Both sides use the highest common one.
   std::uint32_t min_protocol_version = kMinProtocolVersion;
   std::uint32_t max_protocol_version = kProtocolVersion;
-  std::string cluster_id;          // empty: not known yet
+  std::string cluster_id;          // the id of the sender's cluster; empty: not known yet
   std::uint64_t members_hash = 0;  // hash of initial_members, compared while there is no cluster id
   NodeId node_id;
-  std::uint64_t incarnation = 0;
+  std::uint64_t incarnation = 0;  // random id of the sender's data directory
   bool empty = false;         // the node has neither a log nor a vote: it is new, or wiped
   bool log_is_empty = false;  // the node has no log entries, but may have voted
   std::string client_addr;
-  std::string addr;                      // where other nodes connect
-  std::uint64_t membership_version = 0;  // version of its membership record; 0: none
+  std::string addr;                      // the sender's address for other nodes
+  std::uint64_t membership_version = 0;  // version of the sender's member list; 0: it has none
   std::uint32_t max_record_version = kRecordVersion;
   Capabilities capabilities = kOwnCapabilities;
   std::uint16_t client_tls_port = 0;  // the TLS port for clients; 0: none
-  std::string http_addr;              // the address of its HTTP endpoint; empty: none
+  std::string http_addr;              // the address of the sender's HTTP endpoint; empty: none
   // The node that the sender wants to reach; any other node refuses the stream. 0: any node.
   NodeId to;
   std::uint32_t shards = 0;    // the number of shards; 0: the shard map is not known yet
-  std::string zone = {};       // the sender's setting node.zone
+  std::string zone = {};       // the sender's failure zone (setting node.zone)
   bool holds_version = false;  // the sender blocks upgrades: cluster.auto_upgrade is false
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
@@ -487,7 +487,7 @@ struct Hello {
 struct HelloReply {
   bool accepted = false;
   std::string reason;    // why the stream was refused, and what to do
-  Hello self;            // the node that answers
+  Hello self;            // the handshake of the answering node
   bool removed = false;  // refused because the dialing node was removed from the cluster
 
   friend bool operator==(const HelloReply&, const HelloReply&) = default;
@@ -530,26 +530,26 @@ struct GroupStatus {
   Index snapshot_index;                   // last index in the newest snapshot on disk; 0: none
   bool restoring = false;                 // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
-  bool has_forgotten = false;             // it lost acknowledged entries and is catching up
-  // The shard's Raft configuration and load. Only the leader of a shard with GroupInfo::is_placed
-  // sends them, and it omits `members` during a membership change.
+  bool has_forgotten = false;  // the replica lost acknowledged entries and is catching up
+  // The shard's Raft configuration and load. Only the leader sends them, and only if the shard is
+  // on chosen nodes (GroupInfo::is_placed). `members` is omitted during a membership change.
   std::optional<raft::Configuration> members = {};
   std::optional<ShardUsage> usage = {};
   // A node without a replica can ask the leader to report key changes (node/shard_reports.hpp).
   bool lacks_replica = false;
-  bool wants_gained_keys = false;
-  bool wants_changed_keys = false;
-  bool wants_recovery = false;      // the node asks to become GroupInfo::survivor
-  std::uint64_t received_move = 0;  // the latest move whose rows the replica has in full
+  bool wants_gained_keys = false;  // report keys that gain elements, for blocked clients
+  bool wants_changed_keys = false;  // report all changed keys, for client-side caching
+  bool wants_recovery = false;  // the node asks to continue the group alone after a lost majority
+  std::uint64_t received_move = 0;  // id of the last key move whose rows have all arrived here
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
 
-// The progress of a move, as reported by the node that sends its rows.
+// The progress of a move of keys between shards, as reported by the node that sends the rows.
 struct MoveReport {
   enum class State : std::uint8_t { kCopying = 0, kComplete = 1, kFailed = 2 };
 
-  std::uint64_t move = 0;
+  std::uint64_t move = 0;  // the move's id (Move::number)
   State state = State::kCopying;
   std::uint64_t sent_bytes = 0;
   std::string problem = {};  // why the move is waiting or has failed
@@ -563,14 +563,14 @@ struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
   std::string version = {};  // the Seshat release that the node runs
   std::vector<GroupStatus> groups = {};
-  std::uint64_t max_memory_bytes = 0;  // the memory that it can give to one write; 0: unknown
+  std::uint64_t max_memory_bytes = 0;  // the node's memory limit for one write; 0: unknown
   bool is_stopping = false;
   bool disk_has_stalled = false;  // the node's disk stalled recently
   std::optional<MoveReport> move = {};
-  // The remaining fields exist since 1.1.
-  std::vector<NodeId> reached = {};
-  bool has_cut_link = false;          // it can't reach a node that one of its peers can reach
-  std::uint64_t move_room_bytes = 0;  // the disk space that a move may fill; 0: unknown
+  // The remaining fields were added in release 1.1.
+  std::vector<NodeId> reached = {};  // the voters that the node can reach
+  bool has_cut_link = false;  // the node can't reach some node that one of its peers can reach
+  std::uint64_t move_room_bytes = 0;  // disk space available for keys that move here; 0: unknown
   std::uint32_t leader_priority = 0;  // node.leader_priority; 0: the default
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
@@ -578,7 +578,7 @@ struct NodeStatus {
 
 // ---- Commands forwarded to the leader (cluster/forwarding.hpp) ----------------------------------
 
-// A part of the time that a traced request took.
+// One timed phase (a span) in the trace of a request.
 struct TraceStep {
   std::string name;
   NodeId node;                 // the node that measured the step
@@ -590,11 +590,11 @@ struct TraceStep {
 };
 
 struct ForwardedRequest {
-  std::uint64_t id = 0;  // chosen by the sender, increasing; never 0
+  std::uint64_t id = 0;  // the request id, which the sender counts up; never 0
   GroupId group;
   std::string operation;       // the encoded Operation to propose; empty for a read
-  std::uint64_t after_id = 0;  // a read sees the sender's writes up to this id
-  Term term;                   // the leader's term; a leader of another term refuses
+  std::uint64_t after_id = 0;  // a read must see the sender's writes up to this request id
+  Term term;  // the leader's expected term; a leader of another term refuses the request
   // The leader returns trace steps if the request takes at least this long; 0: no tracing.
   std::uint32_t steps_from_us = 0;
 
@@ -603,11 +603,11 @@ struct ForwardedRequest {
 
 struct ForwardedReply {
   std::uint64_t id = 0;
-  std::uint32_t refusal = 0;  // 0: done; otherwise a Refusal of cluster/replica.hpp
+  std::uint32_t refusal = 0;  // why the leader refused (Refusal, cluster/replica.hpp); 0: success
   Index index;                // a write's log index, or the index to apply before a read
   std::uint64_t time_ms = 0;  // for a read: the leader's time
   std::uint32_t outcome = 0;  // for a write: its Outcome::Kind
-  std::int64_t integer = 0;
+  std::int64_t integer = 0;  // for a write: its result, if that is an integer
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // the trace, if requested; parent steps come first
   bool was_slow = false;              // other entries had to wait for this write
@@ -625,7 +625,7 @@ enum class PublishedKind : std::uint8_t {
   kMessage = 0,       // PUBLISH
   kShardMessage = 1,  // SPUBLISH
   kPause = 2,         // the sender has no subscribers: send it no messages
-  kResume = 3,        // the sender wants messages again, and waits for the answer
+  kResume = 3,        // the sender wants messages again, and waits for kResumed
   kResumed = 4,       // answers kResume: all messages are sent from now on
   kCountRequest = 5,  // asks for the receiver's subscriber counts (server/commands/pubsub.hpp)
   kCountReply = 6,
@@ -637,14 +637,14 @@ struct Published {
   std::uint64_t number = 0;  // a message's sequence number, or the id of a request and its reply
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
-  Index after_entry = {};    // the log entry whose messages subscribers must get first
+  Index after_entry = {};    // subscribers must get this log entry's messages before this message
   GroupId after_group = {};  // the group whose log contains `after_entry`
   friend bool operator==(const Published&, const Published&) = default;
 };
 
 // ---- Messages that their senders encode ---------------------------------------------------------
 
-// The kind of an EncodedMessage: its field number in a Frame. Each has a queue (peer/link.hpp).
+// The kind of an EncodedMessage, and its field number in Frame. Each kind has its own send queue.
 enum class MessageKind : std::uint8_t {
   kRemoteRead = 11,
   kRemoteReply = 12,
@@ -663,7 +663,7 @@ struct EncodedMessage {
   friend bool operator==(const EncodedMessage&, const EncodedMessage&) = default;
 };
 
-// A request for a remote read or a backup step. All fields but `body` are as in ForwardedRequest.
+// A request that another node run a read or a backup step. ForwardedRequest explains the fields.
 struct RpcRequest {
   std::uint64_t id = 0;
   GroupId group;
@@ -678,7 +678,7 @@ struct RpcReply {
   std::string_view body;
 };
 
-// One message on a stream: a handshake, or all queued messages.
+// The unit that is sent on a stream between nodes: a handshake, or a batch of queued messages.
 struct Frame {
   std::optional<Hello> hello;
   std::optional<HelloReply> hello_reply;
@@ -687,16 +687,16 @@ struct Frame {
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
   bool heard = false;  // the sender got data from the receiver since its last frame
-  // The size of a large value that follows in later frames, as part of this frame's only message.
+  // If not 0, this frame's only message has a large body of this size, which later frames carry.
   std::uint64_t body_size_bytes = 0;
-  std::string piece;
+  std::string piece;  // the next chunk of a large message body
   std::vector<Published> published = {};
   std::vector<EncodedMessage> encoded = {};
-  // The remaining fields exist since 1.1. They are 0 if unused.
+  // The remaining fields were added in release 1.1. They are 0 if unused.
   std::uint64_t stream_token = 0;   // ties a heartbeat connection to its stream (heartbeats.hpp)
-  std::uint64_t status_number = 0;  // orders statuses across stream and heartbeat connection
-  std::uint64_t sent_bytes = 0;     // for flow control; see peer/send_window.hpp
-  std::uint64_t delivered_bytes = 0;
+  std::uint64_t status_number = 0;  // sequence number of `status`, which two connections can carry
+  std::uint64_t sent_bytes = 0;  // the sender's byte count, for flow control (peer/send_window.hpp)
+  std::uint64_t delivered_bytes = 0;  // acknowledges a `sent_bytes` of the other node
 };
 
 // ---- Calls: a request and a reply, outside the streams ------------------------------------------
@@ -705,13 +705,13 @@ struct Frame {
 enum class AdminAction : std::uint8_t {
   kLeave = 1,           // remove `node`
   kPromote = 2,         // make the learner `node` a voter
-  kTransferLeader = 3,  // make `node` the leader of groups 0 and 1
-  kSnapshot = 4,        // build a snapshot of all groups, on the node that is asked
+  kTransferLeader = 3,  // make `node` the leader of the system group and the first data group
+  kSnapshot = 4,        // build a snapshot of all groups on the receiving node
   kPreferLeader = 5,    // make `node` the preferred leader of `shard`
   kReshard = 6,         // divide all keys among `shards` shards
   kMove = 7,            // move `keys` to `shard`, or to a new shard if that is 0
   kCancelMoves = 8,
-  kCompact = 9,  // free the space of deleted data on the node that is asked; never sent to a peer
+  kCompact = 9,  // free the disk space of deleted data on the local node; never sent to a peer
   kNoteBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
 };
 
@@ -728,7 +728,7 @@ struct AdminRequest {
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
 };
 
-// A new node asks to become a member.
+// A new node's request to become a member of the cluster.
 struct JoinRequest {
   Hello hello;
   bool is_automatic = false;  // since 1.1: sent because cluster.auto_join is set
@@ -736,14 +736,14 @@ struct JoinRequest {
   friend bool operator==(const JoinRequest&, const JoinRequest&) = default;
 };
 
-// What a node adds to its reply to an automatic JoinRequest (cluster/auto_join.hpp).
+// A node's bootstrap state, sent in reply to an automatic JoinRequest (cluster/auto_join.hpp).
 struct FounderReport {
   NodeId id;
   std::uint64_t incarnation = 0;
   std::uint64_t settings_hash = 0;  // hash of the settings initial_members and shards
   bool is_undecided = false;        // the node is empty, and has not founded or joined a cluster
   bool knows_cluster = false;       // the node is in a cluster, or knows that one exists
-  std::map<NodeId, std::uint64_t> incarnations = {};  // the node's Origin::incarnations
+  std::map<NodeId, std::uint64_t> incarnations = {};  // the founders' data directory ids, if agreed
 
   friend bool operator==(const FounderReport&, const FounderReport&) = default;
 };
@@ -753,14 +753,14 @@ enum class CallStatus : std::uint8_t {
   kNotLeader = 1,     // retry at `leader_addr`, which is empty if there is no leader
   kDuplicateId = 2,   // another node has this id
   kWrongCluster = 3,  // the caller belongs to another cluster
-  kNotReady = 4,      // not now; try again
+  kNotReady = 4,      // the node can't handle the request yet; retry later
   kRefused = 5,       // nothing was done; see `reason`
-  kInProgress = 6,    // not done yet, but it may still happen
+  kInProgress = 6,    // the request has not completed yet, but may still succeed
 };
 
 struct CallRequest {
   NodeId from;
-  std::string cluster_id;  // empty: not known yet
+  std::string cluster_id;  // the id of the caller's cluster; empty: not known yet
   std::optional<JoinRequest> join;
   std::optional<AdminRequest> admin;
 
@@ -772,8 +772,8 @@ struct CallReply {
   std::string reason = {};       // an explanation for users
   std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
   std::string client_addr = {};  // kNotLeader: the leader's address for clients
-  std::optional<ClusterMembership> membership = {};  // sent to a joining node
-  std::optional<ShardMap> map = {};                  // sent to a joining node
+  std::optional<ClusterMembership> membership = {};  // the member list, for a joining node
+  std::optional<ShardMap> map = {};                  // the shard map, for a joining node
   std::optional<FounderReport> founder = {};
 
   friend bool operator==(const CallReply&, const CallReply&) = default;

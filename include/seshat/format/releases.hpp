@@ -23,7 +23,7 @@ namespace seshat {
 
 struct Release {
   std::string_view version;
-  // The highest versions of stored records, of operations in log entries, and of the peer protocol.
+  // The release's newest format versions: for stored records, log operations and the peer protocol.
   std::uint32_t record;
   std::uint32_t operation;
   std::uint32_t protocol;
@@ -42,8 +42,8 @@ static_assert(
     "a format or the version has changed: raise the version in version.hpp, and add a row "
     "to kReleases");
 
-// Returns the formats of `version`, or null if this program does not know it. A patch release has
-// the formats of its minor release.
+// Returns the format versions of the release `version`, or null if this program does not know the
+// release. A patch release has the formats of its minor release.
 [[nodiscard]] constexpr const Release* find_release(std::string_view version) {
   for (const Release& release : kReleases) {
     const std::string_view minor = release.version.substr(0, release.version.rfind('.') + 1);

@@ -48,16 +48,19 @@
 
 namespace seshat {
 
-// The first byte of a row key. The "Numbered" prefixes are for databases whose number is not 0.
+// The first byte of a row key, which says what the row stores. Keys with a "Numbered" prefix also
+// contain a database id (DatabaseState::number); the others imply id 0.
 inline constexpr char kValuePrefix = '\x10';
 inline constexpr char kNumberedValuePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
 inline constexpr char kNumberedExpiryPrefix = '\x21';
 inline constexpr char kRemovalPrefix = '\x30';
 inline constexpr std::string_view kImportKey = "\x79";
-inline constexpr std::size_t kValueKeyHeadBytes = 9;  // prefix, slot, hash
+inline constexpr std::size_t kValueKeyHeadBytes = 9;  // size of the prefix, slot and hash
 inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
-inline constexpr std::size_t kCopyAndDatabaseBytes = 8;  // size of the copy and database fields
+// The size of two fields that a row key has only if its database id is not 0: a reserved "copy"
+// field and the database id.
+inline constexpr std::size_t kCopyAndDatabaseBytes = 8;
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
 // contain 48 bits of the hash.
@@ -83,8 +86,8 @@ inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std
 
 // The parts of a value's row key.
 struct ValueKeyParts {
-  std::uint32_t copy = 0;
-  std::uint32_t number = 0;
+  std::uint32_t copy = 0;  // reserved for several copies of a slot; always 0 today
+  std::uint32_t number = 0;  // the database's id (DatabaseState::number)
   std::uint64_t position = 0;  // slot and hash, by which the rows of a database are sorted
   std::string_view key;
 };
@@ -106,7 +109,7 @@ struct ValueKeyParts {
   return place;
 }
 
-// Returns the lowest row key at `position` (slot and hash) in the database with this `number`.
+// Returns the lowest row key at `position` (slot and hash) in the database whose id is `number`.
 [[nodiscard]] inline std::string row_at(std::uint32_t number, std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
@@ -116,8 +119,8 @@ struct ValueKeyParts {
   return row.append(bytes, 2);
 }
 
-// Writes the key of the row in the expiry index for the value at `value_key`. It begins with
-// kExpiryPrefix or kNumberedExpiryPrefix.
+// Writes to `out` the key under which the expiry index lists the value at `value_key`. The key
+// begins with kExpiryPrefix or kNumberedExpiryPrefix.
 inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, std::string& out) {
   out.assign(1,
              value_key.starts_with(kNumberedValuePrefix) ? kNumberedExpiryPrefix : kExpiryPrefix);
@@ -139,8 +142,8 @@ inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, 
 }
 
 // Returns the key of the row that records when the value at `value_key` was last deleted. Values
-// with the same 16 bits of hash share that row. The database's `number` is mixed in, so that equal
-// keys of two databases rarely do.
+// whose hashes end in the same 16 bits share one row. The database id `number` is mixed into the
+// hash, so that equal keys in two databases rarely share a row.
 [[nodiscard]] inline std::string removal_key(std::uint32_t number, std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
   const std::size_t at = (number == 0 ? 0 : kCopyAndDatabaseBytes) + kValueKeyHeadBytes - 2;

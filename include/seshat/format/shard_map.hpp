@@ -30,8 +30,8 @@
 
 namespace seshat {
 
-// Returns the initial map of a cluster with this many shards. Founders use it until their first
-// leader has assigned the replicas and recorded the map.
+// Returns the initial shard map of a cluster with `shards` shards. The initial members use this map
+// until their first leader has assigned the replicas and committed a map.
 [[nodiscard]] inline ShardMap founding_map(std::uint32_t shards) {
   const bool are_placed = shards > 1;
   const std::uint32_t count = std::max(shards, 1U);
@@ -51,8 +51,9 @@ namespace seshat {
   return map;
 }
 
-// Returns `map` with the groups and databases that a map from before 1.0 lacks. Such a map has only
-// the slots and replicas of its one shard, and 1.0 did not rewrite it during the upgrade.
+// Completes a shard map that was written before release 1.0, by adding the system group and the
+// databases. An old map lists only the slots and replicas of its one shard, and the upgrade to 1.0
+// did not rewrite it. Newer maps are returned unchanged.
 [[nodiscard]] inline ShardMap with_missing_groups(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = founding_map(1);
@@ -104,9 +105,10 @@ namespace seshat {
   return owners;
 }
 
-// Returns which keys a script may use together with a key of database 0. The scope narrows before
-// the first key moves, and widens only after the last one has moved. If all of database 0 moves in
-// one step, it does not count as sharded.
+// Returns which keys a script may use together with a key of database 0: all keys, those of the
+// database, or those of the same slot. During a resharding, the scope narrows before the first key
+// moves, and widens only after the last key has moved. Moving all of database 0 at once does not
+// narrow the scope to a slot.
 [[nodiscard]] inline KeyScope::Kind key_scope_of(const ShardMap& map) {
   if (owners_of(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
@@ -147,7 +149,7 @@ class RoutingTable {
   [[nodiscard]] const ShardMap& map() const { return map_; }
   [[nodiscard]] bool is_known() const { return is_known_; }
   [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
-  // Returns whether group 1 has all keys, so that the cluster behaves like one Redis server.
+  // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
   [[nodiscard]] bool has_one_owner() const { return rules_ == KeyScope::Kind::kAll; }
   // Returns the group with this id, or null if the map has none.
   [[nodiscard]] const GroupInfo* find(GroupId id) const {
@@ -163,8 +165,8 @@ class RoutingTable {
   [[nodiscard]] const std::vector<GroupId>& data_groups() const { return data_groups_; }
   [[nodiscard]] std::uint32_t databases() const { return databases_; }
 
-  // Returns the shard that owns the keys of `slot` in `database`. The slot matters only in database
-  // 0.
+  // Returns the shard that owns the keys of `slot` in `database`. Only database 0 is divided by
+  // slot; for other databases, `slot` is ignored.
   [[nodiscard]] GroupId shard_of(std::uint32_t database, Slot slot) const {
     return GroupId{database == 0 || database >= databases_ ? shard_by_slot_[slot]
                                                            : shard_by_database_[database]};

@@ -25,9 +25,10 @@ namespace seshat {
 struct KeyCount {
   std::uint32_t database = 0;
   std::uint64_t keys = 0;
-  std::uint64_t expiring = 0;
+  std::uint64_t expiring = 0;  // number of keys with a time to live
 };
 
+// One log entry of the protocol that moves keys from a source shard to a target shard.
 struct MoveStep {
   enum class Kind : std::uint8_t {
     // Steps in the log of the source shard
@@ -46,50 +47,56 @@ struct MoveStep {
   };
 
   Kind kind = Kind::kSend;
-  std::uint64_t move = 0;
-  std::uint64_t token = 0;     // a random id of the sender's process
+  std::uint64_t move = 0;  // the move's id (Move::number)
+  std::uint64_t token = 0;     // a random id of the process that sends the rows
   std::uint64_t sequence = 0;  // the step's number among those sent to this shard
-  KeySet keys = {};            // kSend, kClose, kReceive, kComplete: the keys that move
-  std::uint64_t routing_epoch =
-      0;                      // kSend: ShardMap::rules_since; kFinish: ShardMap::routing_epoch
-  GroupId target = {};        // kReceive, and since 1.1 kFinish: the target shard
-  bool is_new_shard = false;  // kReceive: the target takes the source's Lua functions
-  std::string rows = {};      // kRows, kPurge: encoded rows (kv/shards/moved_rows.hpp)
-  std::uint64_t time_ms = 0;  // kComplete: the clock of the source shard
-  bool has_moved = false;     // kFinish: whether the move succeeded
-  std::vector<KeyCount> counts = {};  // kFinish on the source: key counts from the target
+  KeySet keys = {};  // the keys that move; set in kSend, kClose, kReceive and kComplete steps
+  // A shard map epoch: ShardMap::rules_since in a kSend step, and ShardMap::routing_epoch in a
+  // kFinish step.
+  std::uint64_t routing_epoch = 0;
+  GroupId target = {};  // the target shard; set in kReceive steps and, since 1.1, in kFinish steps
+  bool is_new_shard = false;  // in a kReceive step: the target adopts the source's Lua functions
+  std::string rows = {};      // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
+  std::uint64_t time_ms = 0;  // in a kComplete step: the clock of the source shard
+  bool has_moved = false;     // in a kFinish step: whether the move succeeded
+  std::vector<KeyCount> counts = {};  // in the source's kFinish step: the target's key counts
 };
 
-// Which keys a shard serves, and its last move.
+// A shard's stored record of which keys it serves, and of its latest key move.
 struct Ownership {
   enum class Role : std::uint8_t {
     kIdle = 0,
     kSending = 1,
     kReceiving = 2,
     kPurging = 3,
-    kKeeping = 4,  // since 1.1: the keys have moved, but some node may not have their new copy yet
+    // Since 1.1: the source keeps the moved rows, because some replica of the target shard may not
+    // have them yet.
+    kKeeping = 4,
   };
 
   // The keys that the shard has given away or does not own yet. Their rows are invisible. Keys that
   // were never assigned to the shard are not listed, because no map has ever routed them here.
   KeySet absent;
-  std::uint64_t changed_in = 0;   // the map epoch in which the shard last gained or lost keys
-  std::uint64_t rules_since = 0;  // requests routed by a map before this epoch are refused
-  std::uint64_t id_tag = 0;       // part of new collection ids (Keyspace::tag_collections())
+  std::uint64_t changed_in = 0;   // ShardMap::epoch when the shard last gained or lost keys
+  // Requests routed by a shard map older than this epoch are refused.
+  std::uint64_t rules_since = 0;
+  // A tag in the ids of new collections, so that the ids of different shards do not collide
+  // (Keyspace::tag_collections()).
+  std::uint64_t id_tag = 0;
 
-  std::uint64_t move = 0;
+  std::uint64_t move = 0;  // the id of the shard's latest move (Move::number)
   Role role = Role::kIdle;
-  KeySet keys;
-  bool is_closed = false;  // requests for `keys` wait, because the move is about to be decided
-  std::uint64_t token = 0;
+  KeySet keys;  // the keys of the latest move
+  bool is_closed = false;  // requests for `keys` must wait until the move commits or is cancelled
+  std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // A fingerprint of the databases' numbers in row keys. It reveals a flush during the move.
+  // A fingerprint of the database ids in row keys. A change reveals a flush during the move.
   std::uint64_t numbers = 0;
   std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
 
-  // The remaining fields exist since 1.1.
+  // The remaining fields were added in release 1.1.
   std::optional<KeySet> received;  // all keys that have ever moved to this shard
-  GroupId kept_for;                // kKeeping: the shard to which the keys have moved
+  GroupId kept_for;                // in the role kKeeping: the shard to which the keys have moved
 
   [[nodiscard]] bool awaits_decision() const {
     return role == Role::kSending || role == Role::kReceiving;
@@ -99,12 +106,13 @@ struct Ownership {
 // ---- Transactions (kv/shards/commit_steps.hpp) --------------------------------------------------
 
 struct TransactionId {
-  std::uint64_t stamp = 0;   // rises with each transaction of a coordinator
+  std::uint64_t stamp = 0;   // a number that rises with each transaction of a coordinator
   std::uint64_t origin = 0;  // a random id of the coordinator's process
 
   friend auto operator<=>(const TransactionId&, const TransactionId&) = default;
 };
 
+// One log entry of the two-phase commit of a transaction over several shards.
 struct CommitStep {
   enum class Kind : std::uint8_t {
     // Steps in the logs of the participating shards
@@ -118,14 +126,16 @@ struct CommitStep {
 
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
-  // kPrepare: the shard that decides the transaction. If 0, the step only locks the whole shard for
-  // a backup.
+  // In a kPrepare step: the shard whose log decides the transaction. If 0, the step only locks the
+  // whole shard for a backup.
   GroupId home = {};
-  std::vector<GroupId> others = {};  // kCommit: the other participating shards
-  bool needs_absent_keys = false;    // kPrepare, kCommit: no key may exist yet (MSETNX)
-  bool is_committed = false;         // kFinish: whether to commit or abort
+  std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards
+  bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)
+  bool is_committed = false;         // in a kFinish step: true to commit, false to abort
+  // Finished transactions whose decisions can be deleted.
   std::vector<TransactionId> forgotten = {};
-  // Since 1.1, for kPrepare and kCommit: the priority in lock conflicts (node/lock_queue.hpp).
+  // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and
+  // kCommit steps since release 1.1.
   std::uint64_t rank = 0;
   // Since 1.1: whether the transaction is one command for all shards. An error in any shard then
   // aborts it.

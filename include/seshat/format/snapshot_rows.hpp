@@ -31,7 +31,7 @@ inline constexpr std::size_t kSnapshotChunkSizeBytes = 1 << 20;
 struct SnapshotRows {
   std::string rows;
   std::string last_key;
-  bool last = false;  // these are the last rows
+  bool last = false;  // whether `rows` ends the snapshot
 };
 
 // Reads a complete snapshot from this node's disk. Calls may block, and must not overlap.
@@ -92,7 +92,7 @@ inline bool take_row(std::string_view& rows, std::string_view& key, std::string_
 
 // The first message of a snapshot transfer.
 struct SnapshotOffer {
-  PeerMessage message;  // an InstallSnapshot
+  PeerMessage message;  // Raft's InstallSnapshot message
   std::string cluster_id;
   SnapshotMetadata metadata;
 };
@@ -103,7 +103,7 @@ struct SnapshotChunk {
   std::string rows;            // rows encoded by append_row()
   std::uint64_t checksum = 0;  // checksum of `rows`
   bool last = false;           // this is the last chunk
-  bool is_partial = false;     // since 1.1: its last row may continue in the next chunk
+  bool is_partial = false;     // since 1.1: the chunk's last row may continue in the next chunk
 
   friend bool operator==(const SnapshotChunk&, const SnapshotChunk&) = default;
 };
@@ -111,19 +111,22 @@ struct SnapshotChunk {
 // A message from the sender of a snapshot: first one offer, then chunks.
 using SnapshotFrame = std::variant<SnapshotOffer, SnapshotChunk>;
 
-// The receiver answers the offer and each chunk, and reports when the snapshot is installed.
+// A message from the receiver of a snapshot. It acknowledges the offer or a chunk, or reports that
+// the snapshot is installed.
 struct SnapshotReply {
   enum class Status : std::uint8_t {
     kContinue = 0,   // send the rows after `after_key`
-    kInstalled = 1,  // done, or not needed: the receiver has everything up to `index`
-    kRefused = 2,    // see `reason`
+    kInstalled = 1,  // the receiver has everything up to `index`, so the transfer ends
+    kRefused = 2,    // the receiver rejects the snapshot; `reason` says why
   };
   Status status = Status::kRefused;
   std::string reason = {};
   std::string after_key = {};  // reply to an offer: the last key already received, if any
   Index index = {};
   std::uint64_t received_chunk = 0;   // number of the last chunk that was received
-  bool takes_partial_chunks = false;  // since 1.1, reply to an offer: rows may span chunks
+  // Whether the receiver accepts rows that span chunks. It is set in the reply to an offer, since
+  // release 1.1.
+  bool takes_partial_chunks = false;
 
   friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;
 };

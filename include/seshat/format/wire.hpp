@@ -79,8 +79,8 @@ class Size {
   std::size_t size_bytes_ = 0;
 };
 
-// Appends to a string. The string must outlive the Writer, and is complete after flush() or the
-// destructor.
+// Appends protobuf fields to a string. The string must outlive the Writer, and is complete after
+// flush() or the destructor.
 class Writer {
  public:
   // Reserves room for `size_bytes` more bytes in `out`; writing more is allowed. The capacity grows
@@ -138,7 +138,7 @@ class Writer {
   std::size_t buffered_bytes_ = 0;
 };
 
-// Reads one field after another. The views that it returns refer to the input.
+// Reads protobuf fields one after another. The views that it returns refer to the input.
 class Reader {
  public:
   explicit Reader(std::string_view bytes) : at_(bytes.data()), end_(bytes.data() + bytes.size()) {}
@@ -147,7 +147,7 @@ class Reader {
   [[nodiscard]] bool next();
   [[nodiscard]] std::uint32_t field() const { return field_; }
 
-  // Stores the value of the current field. A wrong type, or a number that does not fit, makes the
+  // Copies the current field into `value`. A wrong type, or a number that does not fit, makes the
   // input invalid.
   void take(std::uint64_t& value) {
     if (type_ != Type::kVarint) return refuse();
@@ -223,8 +223,8 @@ class Reader {
   bool ok_ = true;
   Type type_ = Type::kVarint;
   std::uint32_t field_ = 0;
-  std::uint64_t number_ = 0;  // value of a varint
-  std::string_view bytes_;    // value of any other type
+  std::uint64_t number_ = 0;  // the current field's value, if the field is a varint
+  std::string_view bytes_;    // the current field's value, if the field is not a varint
 };
 
 // =================================================================================================
