@@ -34,22 +34,24 @@
 
 namespace seshat::kv {
 
-// Returns how many bytes a transaction may write and reply: one value of the largest size, plus 32
-// MB. The event loop can copy that much without missing heartbeats.
+// Returns the limit for the total size of a transaction's writes and replies: the largest value
+// plus 32 MB. The event loop can copy that much without missing heartbeats.
 [[nodiscard]] constexpr std::uint64_t max_transaction_size(std::uint64_t max_value_size_bytes) {
   return (32ULL << 20) + max_value_size_bytes;
 }
 
-// The sizes that a request may have, in addition to the limits of the protocol (resp::Limits).
+// The limits for a request, in addition to those of the protocol (resp::Limits).
 struct Limits {
   std::size_t max_key_size_bytes = 256;
   std::size_t max_value_size_bytes = 65'536;
-  std::size_t max_request_size_bytes = 1 << 20;  // also limits the total that MULTI queues
-  // The limit for the bytes that a transaction writes and replies.
+  // The maximum size of one request, and of all requests queued after MULTI together.
+  std::size_t max_request_size_bytes = 1 << 20;
+  // The maximum total size of a transaction's writes and replies.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
   std::uint32_t databases = kDatabases;  // number of databases that clients may select
   std::uint64_t max_memory_bytes = 0;    // memory limit of scripts that run as reads; 0: 256 MB
   std::uint64_t max_retry_ms = 30'000;   // how long to retry if keys are locked or moving
+  // The CPU limit of a read or read-only script, in steps: the unit in which work is counted.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
 };
 
@@ -59,23 +61,23 @@ struct Limits {
 [[nodiscard]] const Command* read_only_variant(const Command& command, Args args);
 // Which limit a request exceeds.
 enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
-// Returns whether a key or a value in `args` has more bytes than `limits` allow, or kNothing. Here
-// and below, `args` begins with the command name and must fit the command's arity.
+// Checks the keys and values in `args` against `limits`, and returns which kind is too large, if
+// any. `args` begins with the command name and must fit the command's arity.
 [[nodiscard]] TooLarge too_large(const Command& command, Args args, const Limits& limits);
 // Returns the error text for a key or value that is too large. It names the setting to raise.
 [[nodiscard]] std::string too_large_text(TooLarge what, const Limits& limits);
-// The reply if a value turns out too large while its entry is applied, as with APPEND and SETRANGE.
-// It omits the limit: replies count towards the size of a transaction, so they must be equal on
-// nodes with different settings.
+// The error reply for a value that grows too large while a write such as APPEND is applied. The
+// text omits the configured limit: replies count towards the size of a transaction, so they must be
+// equal on nodes with different settings.
 inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\n";
 
 // Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. `command`
-// produced the reply and decides its shape in RESP2; with null, only the types are converted.
-// `resp3` must be a complete reply, or the process may abort.
+// produced the reply and decides its shape in RESP2. If `command` is null, only the types are
+// converted. `resp3` must be a complete reply, or the process may abort.
 void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply);
-// Writes the client's reply for the `outcome` of an applied write or transaction. That is an error
-// if it exceeded a limit or must be retried. `command` may be null for a transaction. `limits` are
-// only quoted in error texts.
+// Writes the client's reply for the `outcome` of an applied write or transaction. The reply is an
+// error if the write exceeded a limit or must be retried. `command` may be null for a transaction.
+// `limits` are only quoted in error texts.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
                    const Limits& limits = {});
 inline constexpr std::string_view kTryAgain =
@@ -89,8 +91,8 @@ inline constexpr std::string_view kReadTooLarge =
 // has selected. If `is_urgent`, slow checks may be left until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
-// The maximum number of keys in a kDelete operation, whose work is not limited when it is applied.
-// A DEL with more keys is logged as a kCommand, whose work is.
+// The maximum number of keys in a DEL that is logged in the compact form, which is applied without
+// a work limit. A DEL with more keys is logged as a general command, which has a work limit.
 inline constexpr std::size_t kMaxPlainKeys = 16;
 // Returns the log operation for a write that has passed check_write(). A simple SET or DEL in
 // database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes
@@ -175,8 +177,8 @@ inline void maps_to_pairs(resp::Value& reply) {
   for (resp::Value& element : reply.elements) maps_to_pairs(element);
 }
 
-// Converts an encoded RESP3 reply to RESP2, for the types that key commands reply with. Unlike
-// resp::write(), it needs no tree of the values, of which there may be a million.
+// Converts an encoded RESP3 reply to RESP2, and appends it to `reply`. Handles only the types that
+// commands on keys return. Builds no resp::Value tree, because a reply may have a million elements.
 inline void append_resp2(std::string_view resp3, bool has_null_arrays, resp::Writer& reply) {
   while (!resp3.empty()) {
     const std::size_t end = resp3.find("\r\n");
@@ -304,8 +306,8 @@ inline std::string check_write(const Command& command, Args args, const Limits& 
 
 namespace detail {
 
-// Returns the command that `args` names. Returns nullptr if it is unknown, or if its arguments have
-// the wrong number or exceed `limits`.
+// Returns the command that `args` names. Returns nullptr if the command is unknown, has the wrong
+// number of arguments, or has a key or value that exceeds `limits`.
 inline const Command* find_valid_command(Args args, const Limits& limits) {
   const Command* command = find(args);
   const bool fits = command != nullptr && arity_fits(*command, args.size()) &&
@@ -319,8 +321,8 @@ inline bool is_within_transaction_limits(const Operation& operation,
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::size_of(args);
-    // A single command may be one shard's part of a request without MULTI, so it is not charged the
-    // queue's overhead per argument.
+    // Do not count MULTI's overhead per argument for a single command: it may come from a
+    // multi-shard request that the client sent without MULTI.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
@@ -351,6 +353,7 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
          is_within_transaction_limits(operation, *transaction, limits);
 }
 
+// Returns whether an operation that moves keys between shards is well formed.
 inline bool is_proposable_move(const Operation& operation) {
   const std::optional<MoveStep> step = move_step_of(operation);
   if (!step) return false;
@@ -363,6 +366,8 @@ inline bool is_proposable_move(const Operation& operation) {
   return true;
 }
 
+// Returns whether `operation` holds valid commands from the outbox, the table in which SQL
+// transactions leave Redis commands to run after their commit.
 inline bool is_proposable_outbox(const Operation& operation, const Limits& limits) {
   const std::optional<outbox::Record> record = outbox::read_record(operation.arguments);
   return record && std::ranges::all_of(record->rows, [&](const outbox::Record::Row& row) {
@@ -462,8 +467,8 @@ inline std::string_view size_error(const Command& command, Args args,
   return problem == TooLarge::kKey ? "ERR key too large" : "ERR value too large";
 }
 
-// Undoes the running transaction or script if `reply` is the error of a limit that Redis does not
-// have. Does nothing before cluster version 1.1.
+// Undoes the running transaction or script if `reply` reports an exceeded limit that only Seshat
+// has, such as the key size. Does nothing until the whole cluster runs version 1.1.
 inline void undo_after_limit(const CommandToApply& to_apply, std::string_view reply) {
   if (!reply.starts_with('-') || to_apply.budget == nullptr ||
       to_apply.keys.cluster_version() < ClusterVersion::k1_1)
@@ -489,8 +494,8 @@ inline std::vector<std::string_view> keys_of(Args args) {
 }
 
 // Executes one command of a committed entry, and appends its reply or error to `to_apply.reply`.
-// Returns false if this node can't execute the command, because it is unknown or has the wrong
-// arity. If the entry's work limit is exceeded, it may return true without a reply.
+// Returns false if the command is unknown to this node or has the wrong arity. May return true
+// without a reply if the log entry has exceeded its work limit.
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);

@@ -49,8 +49,8 @@ class AppliedReports {
     is_wanted_ = true;
     return !is_unreported_;
   }
-  // Removes the reports of entries up to `applied`, and returns them merged. Call it after the
-  // waiters of these entries were notified.
+  // Removes the reports of log entries up to `applied`, and returns them merged into one. Call this
+  // function after the requests that wait for these entries were notified.
   [[nodiscard]] Report take(Index applied) {
     Report taken;
     if (!has_published_) return taken;
@@ -63,7 +63,7 @@ class AppliedReports {
     return taken;
   }
   // Turns reporting off until the next listen(), and discards pending reports. A batch that is
-  // being applied may still publish its report, which the next call discards.
+  // being applied may still publish its report; the next ignore() discards that report.
   void ignore() {
     if (is_wanted_) is_wanted_ = false;
     if (!has_published_) return;
@@ -162,13 +162,15 @@ class ChangedKeys {
 
 using ChangeReports = AppliedReports<ChangedKeys>;
 
+// Says how many of the clients that are blocked on a key (BLPOP, XREAD) should retry.
 struct KeyGain {
   static constexpr std::uint64_t kAllWaiters = ~std::uint64_t{0};
   std::uint64_t elements = 0;    // how many blocked clients can get an element
-  bool is_more = false;          // whether `elements` adds to earlier reports or replaces them
-  std::uint64_t fill_order = 0;  // set by GainedKeys: lower for keys that were filled earlier
+  bool is_more = false;  // true: `elements` adds to earlier reports; false: it replaces them
+  std::uint64_t fill_order = 0;  // the order in which keys gained elements; set by GainedKeys
 };
 
+// The keys that have gained elements for which clients may be blocked.
 struct GainedKeys {
   using Key = std::pair<std::uint32_t, std::string>;  // the database index and the key name
 
@@ -186,8 +188,8 @@ struct GainedKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. kAllWaiters is never overwritten, so that all clients
-  // blocked on a deleted stream wake up, whatever the key holds afterwards.
+  // Merges `gain` into the report for `key`. A report that wakes all clients (kAllWaiters) is never
+  // overwritten: clients blocked on a deleted stream must wake up, whatever the key holds later.
   void add(Key key, const KeyGain& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyGain& known = at->second;
@@ -211,6 +213,7 @@ class GainReports : public AppliedReports<GainedKeys> {
   void changed_all() { batch().has_all = true; }
 };
 
+// Each database's id in row keys (its "number"), shared with reading threads through a seqlock.
 class DatabaseNumbers {
  public:
   DatabaseNumbers() {
@@ -219,23 +222,23 @@ class DatabaseNumbers {
   }
 
   // ---- Reading
-  // Returns the seqlock counter of the database numbers. It is odd while they are changing.
+  // Returns the seqlock counter. It is odd while the database ids are changing.
   [[nodiscard]] std::uint64_t version() const { return version_; }
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const { return numbers_[database]; }
-  // Returns whether the database numbers have been stable since version() returned `version`. If
-  // so, the rows read in that time match the numbers.
+  // Returns whether no database id has changed since version() returned `version`. If none has, all
+  // rows read in that time were looked up under the right ids.
   [[nodiscard]] bool is_unchanged(std::uint64_t version) const {
     return version % 2 == 0 && version_ == version;
   }
 
   // ---- Applying
-  // Marks the database numbers as changing if `next` has different ones. Call it before the batch's
+  // Begins a seqlock write if `next` changes any database id. Call this function before the batch's
   // rows become visible.
   void begin_change(const DatabaseStates& next) {
     if (version_ % 2 == 0 && differs(next)) ++version_;
   }
-  // Stores the new database numbers, and ends the change. Call it once the batch's rows are
-  // visible.
+  // Stores the new database ids, and ends the seqlock write. Call this function once the batch's
+  // rows are visible.
   void publish(const DatabaseStates& databases) {
     if (version_ % 2 == 0 && !differs(databases)) return;
     if (version_ % 2 == 0) ++version_;

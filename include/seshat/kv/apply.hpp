@@ -23,11 +23,11 @@ struct Command;
 // A command of a log entry, with everything that kv::apply_command() needs to run it.
 struct CommandToApply {
   Keyspace& keys;
-  std::span<const std::string_view> args;  // the command's name first
+  std::span<const std::string_view> args;  // the command's name, followed by its arguments
   std::uint64_t max_value_size_bytes = 0;
   std::string& reply;
   const Budget* budget = nullptr;  // the limits of the enclosing transaction, if any
-  bool is_awaited = true;          // false: the reply is not needed
+  bool is_awaited = true;          // whether anyone waits for the reply
   // The remaining fields are mainly for scripts.
   std::uint64_t max_key_size_bytes = 0;
   resp::Protocol protocol = resp::Protocol::kResp3;
@@ -50,8 +50,8 @@ namespace kv {
 [[nodiscard]] std::string_view size_error(const Command& command,
                                           std::span<const std::string_view> args,
                                           const CommandToApply& to_apply);
-// Undoes the transaction or script if `reply` is the error of a limit that Redis does not have.
-// Programs do not expect such errors, and would leave their work half done.
+// Rolls back the transaction or script if `reply` reports a limit that only Seshat has. Programs
+// written for Redis do not expect these errors, and would leave their work half done.
 void undo_after_limit(const CommandToApply& to_apply, std::string_view reply);
 
 }  // namespace kv

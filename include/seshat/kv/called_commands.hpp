@@ -39,8 +39,8 @@ class CalledCommands {
   explicit CalledCommands(bool is_monitored, bool tracks_keys = false)
       : is_monitored_(is_monitored), tracks_keys_(tracks_keys) {}
 
-  // Records one call by a script. `command` must be a name from the command table, because it is
-  // not copied.
+  // Records that a script has called `command`. The name is not copied, so it must point into the
+  // command table.
   void add(std::string_view command, std::uint32_t database, std::span<const std::string_view> args,
            bool has_failed) {
     auto count = std::ranges::find(counts_, command, &Count::command);
@@ -82,8 +82,9 @@ class CalledCommands {
     return keys;
   }
 
-  // Pseudo-commands that mark a script in its report. kCrossesSlots means that the script would
-  // fail if database 0 were sharded, kCrossesDatabases that it would fail with any second shard.
+  // Pseudo-command names that flag a script as unsafe for sharding. kCrossesSlots means that the
+  // script would fail if database 0 were sharded. kCrossesDatabases means that it would fail in any
+  // cluster with several shards.
   static constexpr std::string_view kCrossesSlots = "!slots";
   static constexpr std::string_view kCrossesDatabases = "!databases";
   void note(std::string_view name) {

@@ -38,22 +38,23 @@ namespace seshat {
 
 struct Command;
 struct LocalCall;                                // defined in server/control.hpp
-using Args = std::span<const std::string_view>;  // the command's name first
+using Args = std::span<const std::string_view>;  // a command's name, followed by its arguments
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-inline constexpr int kNoKey = 1 << 30;  // a ReadCall::first_key that matches no argument
-// The lowest step limit for a script that runs as a read. It can be high, because reads do not
-// delay writes.
+// The value of ReadCall::first_key if no key's slot is known.
+inline constexpr int kNoKey = 1 << 30;
+// The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
+// high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
-// The arguments for a deferred call of ReplicatedStore::times(), which a read makes only if it
-// finds a key with an expiry time. Only the event loop may use it.
+// Lets a read fetch the current time lazily, once it finds a key that can expire. The fields are
+// the arguments of ReplicatedStore::times(). Only the event loop may use this struct.
 struct GroupTimes {
   const ReplicatedStore& store;
   GroupId group;
-  bool read_only;
-  bool is_fresh = false;  // passed on to ReadTimes::is_fresh
+  bool read_only;  // whether the client has sent READONLY
+  bool is_fresh = false;  // whether a log entry has advanced the clock since the request arrived
 };
 
 // One request of a read command.
@@ -62,14 +63,14 @@ struct ReadCall {
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
-  std::variant<ReadTimes, GroupTimes> clock;    // consulted only for keys that can expire
-  int first_key = 1;                            // position in `args` of the key in `slot`
+  std::variant<ReadTimes, GroupTimes> clock;    // the time for expiry checks, or how to fetch it
+  int first_key = 1;  // position in `args` of the key from which `slot` was computed
   std::optional<std::uint64_t> key_count = {};  // if set, overrides the key count in `map`
   // The limits on reply size and work. Only commands with many keys or values come near them.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The number of `database` in row keys. A scan outside a transaction or script looks it up
-  // itself.
+  // The id of `database` in row keys (DatabaseState::number). A scan outside a transaction or
+  // script looks up the id itself.
   std::uint32_t number = 0;
   // The seed for commands that choose elements at random. In a log entry, it is the same on every
   // replica. If it is 0, the command picks its own seed.
@@ -77,21 +78,25 @@ struct ReadCall {
   // Where a blocking command may store the arguments for its retry. Null if the request can't
   // block.
   std::vector<std::string>* next_args = nullptr;
-  bool has_waited = false;  // an earlier attempt has found nothing
-  // The node's record of when keys were used. Null in log entries, where all replicas must give the
-  // same reply.
+  bool has_waited = false;  // whether this is a retry of a blocking command that found nothing
+  // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
+  // entry, because all replicas must then give the same reply.
   KeyUses* uses = nullptr;
-  // The number of each database in row keys, for scripts that call SELECT. Null in log entries.
+  // Each database's id in row keys, for scripts that call SELECT. Null when the read runs in a log
+  // entry.
   const DatabaseNumbers* numbers = nullptr;
   std::string_view permissions = {};   // a script's ACL rules; empty: no restrictions
   std::uint64_t max_memory_bytes = 0;  // a script's memory limit, as in Operation
   bool is_frozen = false;              // `map` is a snapshot that does not change
   KeyScope scope = {};                 // the keys that a script may use
-  CalledCommands* called = nullptr;    // records a script's calls; may be null
-  const KeySet* absent = nullptr;      // keys that scans skip (Ownership::absent); may be null
-  // The version whose behavior the command must have. Only log entries use an older one.
+  CalledCommands* called = nullptr;    // records the commands that a script calls; may be null
+  // Keys that the shard does not own, which scans skip; may be null.
+  const KeySet* absent = nullptr;
+  // The release whose behavior the command must follow. Only a read inside a log entry can have an
+  // older release than the newest.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
-  // The step limit for a script, unless `budget.is_urgent` is set.
+  // The work limit for a script, in Lua instructions. It does not apply on a thread that must
+  // return quickly (`budget.is_urgent`).
   std::uint64_t max_steps = kMinReadStepLimit;
   bool is_nested = false;  // the read runs in a transaction or script
 
@@ -111,23 +116,25 @@ struct ReadCall {
   }
 };
 
-// One request of a write command. Its function runs before the request is proposed, and again when
-// it is applied.
+// One request of a write command. The command's function runs twice: to validate the arguments
+// before the request is proposed, and to execute it when its log entry is applied.
 struct WriteCall {
-  Keyspace* keys;         // null: check the arguments only, and reply if they are wrong
+  Keyspace* keys;         // the data to change; null while the arguments are only validated
   std::string_view name;  // the command's name
   Args args;
   std::uint64_t max_value_size_bytes;
   resp::Writer& reply;
   std::uint32_t database = 0;             // the database that the client has selected
   std::uint32_t databases = kDatabases;   // the number of databases in the cluster
-  const CommandToApply* entry = nullptr;  // null: the request is not in the log yet
+  const CommandToApply* entry = nullptr;  // the log entry's context; null before it is proposed
   bool has_waited = false;                // this is a retry of a blocking command
-  bool is_urgent = false;                 // slow checks may be deferred until the entry applies
+  // Whether the thread must return quickly. Slow checks may then wait until the entry is applied.
+  bool is_urgent = false;
 
   [[nodiscard]] bool checking() const { return keys == nullptr; }
-  // Charges `bytes` of work to the log entry if the cluster has at least this `version`. Returns
-  // false if that exceeds the entry's limit. It also counts while a script's call is only checked.
+  // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
+  // false if the entry's work limit is exceeded. Validating the arguments of a command that a
+  // script calls is charged, too.
   [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) const {
     return entry == nullptr || entry->keys.count_work_since(version, bytes);
   }
@@ -197,8 +204,8 @@ inline void refuse_expire_time(const WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// The null array reply, which write functions append instead of calling null_array(). They reply in
-// RESP3, which has only one null, but a RESP2 client must still get a null array.
+// The null array in RESP2. Write commands append it instead of calling null_array(): their replies
+// are written in RESP3, which has only one null, but a RESP2 client must still get a null array.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -209,7 +216,7 @@ inline constexpr std::string_view kChannelTooLarge =
 inline constexpr std::string_view kDiskFull =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
-// The start of the error for a stopped script. A reason follows, such as one of the next three.
+// The start of the error for a stopped script. The next three constants are reasons to append.
 inline constexpr std::string_view kScriptStopped =
     "ERR the script was stopped, and nothing was changed: ";
 inline constexpr std::string_view kNeedsMoreSteps =
@@ -253,14 +260,14 @@ using ConsumerGroupFunction = std::string_view (*)(Args args);
 using AdminFunction = std::optional<std::string> (*)(Args args, AdminRequest& request);
 
 enum class CommandKind : std::uint8_t {
-  kContainer,  // has only subcommands
+  kContainer,  // has no function of its own, only subcommands
   kRead,       // looks up keys once this node may serve a linearizable read
-  kScan,       // a read of all keys: never on the event loop
+  kScan,       // iterates over all keys, so it never runs on the event loop
   kWatch,      // WATCH: a read whose result a later EXEC checks
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
   kLocal,      // answers from the session and the server, and never touches Raft
-  // Local commands that are mostly implemented in server/requests/executor.hpp
+  // The remaining kinds are local commands that server/requests/executor.hpp mostly implements.
   kExec,
   kChangeUsers,
   kBackup,
@@ -269,12 +276,12 @@ enum class CommandKind : std::uint8_t {
   kCountSubscribers,
 };
 
-// The command flags of Redis, by the names that COMMAND shows. kConnectionCategory and kDangerous are
-// ACL categories (kv/permissions.hpp).
+// The command flags of Redis, named as COMMAND shows them. kConnectionCategory and kDangerous stand
+// for ACL categories (kv/permissions.hpp).
 enum CommandFlag : std::uint32_t {
   kWrite = 1U << 0,
   kReadOnly = 1U << 1,
-  kDenyOom = 1U << 2,  // grows the data: refused on a full disk
+  kDenyOom = 1U << 2,  // the command can add data, so it is refused on a full disk
   kAdmin = 1U << 3,
   kNoScript = 1U << 4,
   kLoading = 1U << 5,
@@ -287,50 +294,50 @@ enum CommandFlag : std::uint32_t {
   kDangerous = 1U << 12,
   kPubSub = 1U << 13,
   // Properties that COMMAND does not show
-  kAllowedOnFollowers = 1U << 15,   // as in Redis, a follower answers it without READONLY
-  kReturnsValues = 1U << 16,        // its reply may contain a stored value for each key
+  kAllowedOnFollowers = 1U << 15,   // as in Redis, followers serve the command without READONLY
+  kReturnsValues = 1U << 16,        // the reply may contain a stored value for each key
   kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
   kNoTouch = 1U << 18,              // does not update its keys' idle time (kv/key_uses.hpp)
-  kChecksSizes = 1U << 19,          // its function checks the argument sizes itself
+  kChecksSizes = 1U << 19,          // the command checks the sizes of its arguments itself
   kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
   kNoMulti = 1U << 21,             // not allowed inside a transaction
   kRunsInMulti = 1U << 22,         // runs at once after MULTI, instead of being queued
-  kForgetsWatches = 1U << 23,      // clears WATCHes, so it waits for those still in flight
+  kForgetsWatches = 1U << 23,      // clears the client's watches, so it waits for pending WATCHes
   kSelects = 1U << 24,             // SELECT: changes the database of later commands
   kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
-  kSubscribes = 1U << 26,          // SUBSCRIBE and the like
+  kSubscribes = 1U << 26,          // the command subscribes to channels, as SUBSCRIBE does
   kNeedsChangeReports = 1U << 27,  // CLIENT TRACKING: needs the reports of changed keys
   kAllowedWhileSubscribed = 1U << 28,  // allowed while a RESP2 client has subscriptions
-  // Its replies are pushes in RESP3: they stay in order with messages, and CLIENT REPLY OFF does
-  // not suppress them.
+  // The command's replies are RESP3 pushes: they stay in order with Pub/Sub messages, and CLIENT
+  // REPLY OFF does not suppress them.
   kRepliesWithPush = 1U << 29,
-  kPublishes = 1U << 30,  // PUBLISH and SPUBLISH
+  kPublishes = 1U << 30,  // the command is PUBLISH or SPUBLISH
 };
 
 // Which data a command accesses. This decides how the command is split over shards, like Redis'
 // request_policy.
 enum class Reach : std::uint8_t {
-  kKeys,            // the keys that it names
-  kEachKey,         // the keys that it names, independently: it can be split by shard
-  kPatterns,        // the keys that it names, and those that its patterns refer to (SORT)
-  kSlot,            // all keys of the slot that it names
+  kKeys,            // the keys in the arguments
+  kEachKey,         // each key in the arguments independently, so the command can be split by shard
+  kPatterns,        // the keys in the arguments, and the keys that SORT's patterns refer to
+  kSlot,            // all keys of the slot given in the arguments
   kDatabase,        // all keys of the selected database
   kTwoDatabases,    // keys of two databases
-  kDatabaseOption,  // like kTwoDatabases, but only with the option DB
+  kDatabaseOption,  // keys of two databases if the option DB is given (COPY)
   kCode,            // stored scripts, of which each shard has a copy
   kEverything,      // all keys, scripts or functions of the cluster
 };
 
 // How the replies of several shards become one, like Redis' response_policy.
 enum class Merge : std::uint8_t {
-  kAllSucceeded,  // the first error, or else any reply
+  kAllSucceeded,  // return the first error, or any shard's reply if none failed
   kOneSucceeded,  // like kAllSucceeded, but ignores "not found" if any shard succeeds
   kSum,
-  kLogicalAnd,   // the AND of the arrays, element by element
-  kConcatenate,  // the arrays, one after another
-  kByKey,        // the arrays' elements, in the order of the request's keys
-  kRandom,       // a random reply that is not null
-  kCursor,       // one shard at a time; the cursor says which
+  kLogicalAnd,   // combine the shards' arrays with AND, element by element
+  kConcatenate,  // concatenate the shards' arrays
+  kByKey,        // merge the shards' arrays in the order of the request's keys
+  kRandom,       // pick a random reply that is not null
+  kCursor,       // query one shard at a time; the cursor identifies the shard
 };
 
 // How a command's RESP2 reply differs from its RESP3 reply, beyond the standard type conversions.
@@ -365,7 +372,7 @@ struct KeyPositions {
 };
 
 constexpr std::string_view name_after_bar(std::string_view name) {
-  return name.substr(name.find('|') + 1);  // without a bar: the whole name, because npos + 1 is 0
+  return name.substr(name.find('|') + 1);  // without '|', npos + 1 is 0: the whole name
 }
 
 constexpr CommandKind default_kind(std::uint32_t flags, bool reads, bool writes, bool is_local,
@@ -394,9 +401,9 @@ class OptionalFunction {
 };
 
 struct Command {
-  std::string_view name;  // lower case; for subcommands "client|list"
-  // The command's implementation. Usually one of these is set, and it determines `kind`. Script
-  // commands set two: `read` is tried first if allowed, and `write` runs in log entries.
+  std::string_view name;  // the name in lower case; a subcommand has the form "client|list"
+  // The functions that implement the command. Usually only one is set, and it determines `kind`.
+  // Script commands set two: `read` is tried first if allowed, and `write` runs in log entries.
   OptionalFunction<ReadFunction> read = {};
   OptionalFunction<WriteFunction> write = {};
   OptionalFunction<LocalFunction> local = {};
@@ -405,17 +412,18 @@ struct Command {
   std::uint32_t flags = 0;
   KeyPositions keys = {};
   std::string_view group = {};  // the command group that COMMAND DOCS shows
-  std::string_view since = {};  // the Redis version that added it (SESHAT.*: Seshat's)
+  std::string_view since = {};  // the Redis version that added the command (Seshat's for SESHAT.*)
   std::string_view complexity = {};
   std::string_view summary = {};
-  std::string_view arguments = {};  // "key value [NX | XX]"; see server/commands/syntax.hpp
+  // The syntax of the arguments, such as "key value [NX | XX]"; see server/commands/syntax.hpp.
+  std::string_view arguments = {};
   CommandKind kind =
       default_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // The operation type of the command's log entry if it has no options and runs in database 0.
   OperationType plain = OperationType::kCommand;
   std::span<const Command> subcommands = {};
-  WaitFunction waits = nullptr;
-  ConsumerGroupFunction shares_with = nullptr;
+  WaitFunction waits = nullptr;  // returns a request's timeout; null if the command never blocks
+  ConsumerGroupFunction shares_with = nullptr;  // returns the consumer group of an XREADGROUP
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
   OnlyReadsFunction only_reads = nullptr;
   Resp2Form resp2 = Resp2Form::kUsual;
@@ -424,7 +432,7 @@ struct Command {
   // The cluster version that introduced the command. In an older cluster, clients get an error, and
   // scripts in log entries do not see the command.
   ClusterVersion first_version = ClusterVersion::k1_0;
-  std::string_view short_name = name_after_bar(name);  // "list" of "client|list"
+  std::string_view short_name = name_after_bar(name);  // the name without the parent command
 
   [[nodiscard]] constexpr bool has(CommandFlag flag) const { return (flags & flag) != 0; }
   [[nodiscard]] constexpr bool is_write() const { return kind == CommandKind::kWrite; }
@@ -435,8 +443,8 @@ struct Command {
   [[nodiscard]] constexpr bool may_be_nested(ClusterVersion version) const {
     return !has(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
   }
-  // Returns whether the command reads or writes keys. Such commands can run in log entries, the
-  // reads as part of a transaction or script.
+  // Returns whether the command reads or writes keys, and so can run in a log entry. A read runs in
+  // a log entry when it is part of a transaction or script.
   [[nodiscard]] constexpr bool accesses_keys() const { return is_read() || is_write(); }
 };
 
@@ -519,7 +527,7 @@ class CommandIndex {
   }
 
   std::vector<Command> commands_;
-  // Copies of the subcommand lists from which subcommands of newer versions were removed.
+  // Storage for filtered subcommand lists, which omit the subcommands of newer cluster versions.
   std::vector<std::vector<Command>> subcommands_;
   // A hash table with linear probing. Each bucket holds 1 + an index into `commands_`, or 0 if
   // empty.
@@ -542,7 +550,7 @@ namespace kv {
 
 // Returns whether the argument at `index` is a key. The command's name is argument 0.
 [[nodiscard]] bool is_key(const Command& command, std::size_t index, Args args);
-// Calls visit(position) for each argument that is a key. The number of arguments must be right.
+// Calls visit(position) for each argument that is a key. `args` must match the command's arity.
 template <class Visit>
 void for_each_key_position(const Command& command, Args args, Visit visit);
 // Calls visit(key) for each key.
@@ -551,8 +559,8 @@ void for_each_key(const Command& command, Args args, Visit visit) {
   for_each_key_position(command, args, [&](std::size_t position) { visit(args[position]); });
 }
 
-// Records in `uses`, unless it is null, that a command has accessed its keys. `number` is the
-// number of their database in row keys.
+// Updates the last access times of the command's keys in `uses`, which may be null. `number` is the
+// id of the keys' database in row keys.
 inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
                             std::uint32_t number) {
   if (uses == nullptr || !uses->is_recording() || command.has(kNoTouch)) return;

@@ -55,6 +55,7 @@ using collections::StreamId;
 
 using backup::StreamPart;
 
+// Encodes one stream entry for a backup.
 inline std::string entry_part(const StreamId& id, std::string_view value) {
   const std::string text = text_of(id);
   StreamPart part = backup::entry_part(text);
@@ -63,12 +64,14 @@ inline std::string entry_part(const StreamId& id, std::string_view value) {
   return write_part(part);
 }
 
+// Encodes the stream's metadata for a backup: its last id, entries added, and highest deleted id.
 inline std::string head_part(Stream& stream) {
   const Stream::Head& head = stream.head();
   return write_part(backup::head_part(text_of(head.last_id), std::to_string(head.added),
                                       text_of(head.deleted_id)));
 }
 
+// Encodes the consumer group `name` for a backup.
 inline std::string group_part(Stream& stream, std::string_view name) {
   const ConsumerGroup group(stream, name);
   const auto& read = group.entries_read();
@@ -76,7 +79,7 @@ inline std::string group_part(Stream& stream, std::string_view name) {
       backup::group_part(name, text_of(group.last_id()), read ? std::to_string(*read) : "-1"));
 }
 
-// Encodes a consumer or a pending entry of `group` as a backup part. Returns an empty string if
+// Encodes a consumer or a pending entry of `group` for a backup. Returns an empty string if
 // `element` is neither.
 inline std::string consumer_or_pending_part(ConsumerGroup& group,
                                             const collections::Element& element) {
@@ -96,8 +99,9 @@ inline std::string consumer_or_pending_part(ConsumerGroup& group,
   return part.value_or(std::string());
 }
 
-// Calls visit(std::string_view part) for the stream's backup parts from `position` on, until it
-// returns false. Returns the position at which to continue, or 0 after the last part.
+// Encodes a stream for a backup, as one part for each entry, consumer group and so on. Calls
+// visit(part) for each part from `position` on, until visit() returns false. Returns the position
+// at which to continue, or 0 after the last part.
 template <class Visit>
 [[nodiscard]] std::uint64_t visit_parts(Stream& stream, std::uint64_t position, Visit visit) {
   bool wants_more = true;
@@ -209,7 +213,7 @@ inline constexpr std::size_t kFooterBytes = 10;
 
 }  // namespace dump_payloads
 
-// Returns the type that a value has in backups and RDB files, or nullopt if they can't contain it.
+// Returns the backup type that corresponds to the value type, or nullopt if there is none.
 [[nodiscard]] inline std::optional<backup::Type> backup_type_of(ValueType type) {
   switch (type) {
     case ValueType::kString:
@@ -318,9 +322,9 @@ inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns how much work `call` may spend on reading a payload. If the check of the arguments
-// reaches this limit, it must accept the payload: the payload is read again, and the work is
-// counted, when the command is applied.
+// Returns the work limit for validating a RESTORE payload. If the early check of the arguments
+// reaches this limit, the check must accept the payload. The payload is validated again, and the
+// work is counted, when the command is applied.
 [[nodiscard]] inline std::uint64_t max_work_bytes(const WriteCall& call) {
   constexpr std::uint64_t kMaxWorkOnEventLoopBytes = 50'000;
   if (call.entry == nullptr) return call.is_urgent ? kMaxWorkOnEventLoopBytes : Budget::kUnlimited;
@@ -404,7 +408,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
         if (!dump_stream(call, in, payload)) return reply.error("ERR storage failure");
         break;
     }
-    // The key was deleted after its type was read, or it can't be read.
+    // The payload is empty if the key was deleted after its type was read, or can't be read.
     if (payload.empty()) return reply.null();
     dump_payloads::append_footer(payload);
     reply.bulk(payload);
@@ -514,9 +518,9 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
 }
 
 // SESHAT.XRESTORE key part ...
-// Adds parts of a backup (backup/record.hpp) to a stream. Parts that conflict with the stream are
-// ignored, so they can safely be sent twice. The command exists because no Redis command can make a
-// deleted entry pending.
+// Adds backed-up parts of a stream, such as entries and consumer groups (backup/record.hpp), to the
+// stream at `key`. Parts that conflict with the stream are ignored, so they can safely be sent
+// twice. The command exists because no Redis command can make a deleted entry pending.
 inline void xrestore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerWord = 20;
   for (const std::string_view part : call.args.subspan(2)) {
@@ -540,7 +544,7 @@ inline void restore_stream(WriteCall& call, backup::RdbElements& elements,
   ChangedValue<ValueType::kStream> stream(call, call.args[1],
                                           ChangedValue<ValueType::kStream>::Replace{});
   for (backup::Element element; elements.next(element);) {
-    // restore() has already validated the parts.
+    // The result can be ignored, because restore() has already validated the payload.
     (void)stream_parts::add_part(*stream, element.name, call.keys->now_ms());
   }
   stream.expire_at(expires_at_ms);
@@ -596,7 +600,8 @@ inline void restore_key(WriteCall& call, const RestoreOptions& options, std::str
 }
 
 // RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-// The command is charged for unpacking the payload or for storing it, whichever is more work.
+// Creates a key from a DUMP payload. The command is charged for unpacking the payload or for
+// storing it, whichever is more work.
 inline void restore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerPayload = 5000;
   const auto options = parse_restore(call);

@@ -39,25 +39,28 @@
 
 namespace seshat {
 
-// A position in each of the two parts of the expiry index: a row key without its prefix byte.
+// A position in the expiry index, which has two sorted parts: one for database number 0 and one for
+// all others. For each part, the cursor holds a row key without its prefix byte.
 using ExpiryCursor = std::array<std::string, 2>;
 
+// The parameters of one scan of the expiry index.
 struct ExpiryScan {
   static constexpr std::size_t kKeysPerEntry = 512;
-  // Limit for the total size of keys per index part.
+  // The limit for the total size of the keys that a scan takes from each part of the expiry index.
   static constexpr std::size_t kMaxBytes = 1 << 20;
 
-  ExpiryCursor from = {};
-  std::uint64_t until_ms = 0;
-  std::size_t max_keys = kKeysPerEntry;  // limit per index part
+  ExpiryCursor from = {};  // index position at which the scan starts
+  std::uint64_t until_ms = 0;  // the scan finds keys that expire up to this time
+  std::size_t max_keys = kKeysPerEntry;  // limit for each of the index's two parts
   DiskRead how = DiskRead::kScan;
 };
 
 struct ExpiredKeys {
   std::vector<std::string> keys;
-  // No other key expires before this time; 0: the scan has failed.
+  // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
   std::uint64_t next_ms = 0;
-  std::vector<std::uint32_t> numbers = {};  // for each key, its database's number in row keys
+  // For each of `keys`, the internal number of its database (DatabaseState::number).
+  std::vector<std::uint32_t> numbers = {};
   ExpiryCursor begin = {};                  // index position of the first key found
   ExpiryCursor end = {};                    // index position after the last key found
 
@@ -87,7 +90,7 @@ class Expiry final : public Waiter {
     earliest_added_ms_ = std::min(earliest_added_ms_, earliest_ms);
     added_rows_ += rows;
   }
-  // Makes the next round read the index from its beginning.
+  // Makes the next round of scans read the expiry index from its beginning.
   void reset() { earliest_added_ms_ = 0; }
 
   // Returns the scan to run now, or nullopt if none is due. `time_ms` is the leader's clock.
@@ -108,8 +111,8 @@ class Expiry final : public Waiter {
     state_ = State::kScanning;
     return scan_;
   }
-  // Accepts the result of a scan. The caller must then propose each removal entry, with this object
-  // as its Waiter.
+  // Accepts the result of a scan. The caller must then propose the log entries that remove the
+  // found keys, with this object as their Waiter.
   void found(const ExpiredKeys& found) {
     state_ = State::kRemoving;
     next_expiry_ms_ = found.next_ms;
@@ -120,7 +123,7 @@ class Expiry final : public Waiter {
     was_slow_ = false;
     if (waiting_entries_ == 0) end_scan();
   }
-  // Returns whether begin() should be called without waiting for the next tick.
+  // Returns whether more expired keys remain, so that begin() should be called at once.
   [[nodiscard]] bool has_more() const { return state_ == State::kHasMore; }
   // Returns how many expired keys were removed by entries that this node proposed.
   [[nodiscard]] std::uint64_t removed() const { return removed_; }
@@ -143,8 +146,8 @@ class Expiry final : public Waiter {
   static constexpr std::uint64_t kPauseMs = 200;
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // Ends the scan and decides whether the round continues. After a failure, or if a slow entry has
-  // left some expired keys or fields, a new round reads the same rows again.
+  // Ends the scan and decides whether another scan follows at once. The same index rows are read
+  // again later if the removal has failed, or has stopped early because it was slow.
   void end_scan() {
     if (was_slow_ && remaining_keys_ != 0) next_expiry_ms_ = pause_until_ms_ = 0;
     if (next_expiry_ms_ != 0) scan_.from = end_;
@@ -156,11 +159,11 @@ class Expiry final : public Waiter {
   ExpiryScan scan_;
   std::uint64_t pause_until_ms_ = 0;
   std::uint64_t earliest_added_ms_ =
-      Keyspace::kNever;           // earliest expiry time added since the round began
+      Keyspace::kNever;  // earliest expiry time added during this round of scans
   std::uint64_t added_rows_ = 0;  // index rows added since the scan began
   std::uint64_t removed_ = 0;
 
-  // The result of the last scan, and the progress of its removal entries
+  // The result of the last scan, and the progress of the log entries that remove its keys
   std::uint64_t next_expiry_ms_ = 0;
   ExpiryCursor end_;
   std::size_t waiting_entries_ = 0;
@@ -170,12 +173,13 @@ class Expiry final : public Waiter {
 
 namespace expiry_detail {
 
-// The maximum number of dead rows that one scan skips. Tombstones and the rows of flushed databases
-// stay in the index until a compaction. A scan that hits the limit reports the time that it has
-// reached, so the next scan may come too early, but never too late.
+// The maximum number of obsolete index rows that one scan skips. Tombstones and the rows of flushed
+// databases stay in the index until a compaction. A scan that hits the limit reports the expiry
+// time that it has reached, so the next scan may come too early, but never too late.
 inline constexpr std::size_t kMaxDeadRows = 1024;
 
-// Adds the expired keys in one part of the expiry index to `found`.
+// Adds the expired keys in one of the two parts of the expiry index to `found`. Skips the slots and
+// databases in `absent`, which this shard does not own.
 inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
                                    const MachineState& state, const KeySet& absent,
                                    ExpiredKeys& found) {
@@ -234,8 +238,8 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
   return found;
 }
 
-// Returns the operation that removes batch number `entry` of the expired keys. Its arguments point
-// into `found` and `numbers`.
+// Returns the operation that removes one batch of the keys in `found`. `entry` is the number of the
+// batch. The operation's arguments point into `found` and `numbers`.
 [[nodiscard]] inline Operation removal_operation(const ExpiredKeys& found,
                                                  std::vector<std::string>& numbers,
                                                  std::size_t entry = 0) {

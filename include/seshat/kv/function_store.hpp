@@ -40,7 +40,7 @@ struct FunctionLibrary {
 };
 
 struct FoundFunction {
-  std::string name;  // spelled as the library registered it
+  std::string name;  // the function's name, spelled as its library registered it
   std::string sha1;  // SHA-1 of the code of the function's library
   std::uint32_t flags = 0;
   [[nodiscard]] bool is_read_only() const { return (flags & script::kNoWrites) != 0; }
@@ -133,7 +133,8 @@ inline constexpr std::string_view kListKey{"\x61", 1};
   return map.get(function_store_detail::code_key(sha1), code);
 }
 
-// Searches the encoded list in place. Every FCALL calls this, so it avoids read_libraries().
+// Looks up a function by name. Every FCALL does this, so the list of libraries is searched in its
+// encoded form, without the allocations of read_libraries().
 inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundFunction& found) {
   std::string row;
   const Lookup lookup = map.get(function_store_detail::kListKey, row);

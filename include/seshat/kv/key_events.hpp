@@ -34,32 +34,34 @@
 namespace seshat {
 
 struct KeyEvent {
-  // kMessage, kShardMessage: a script has called PUBLISH or SPUBLISH. Then `name` is the channel
-  // and `key` the text.
+  // Whether the event is a change of a key, or a message that a script sent with PUBLISH or
+  // SPUBLISH. For a message, `name` holds the channel and `key` holds the text.
   enum class Kind : std::uint8_t { kChange, kMessage, kShardMessage };
 
   raft::Index index;  // the log entry that caused the event
-  std::string name;   // such as "set" or "expired"
+  std::string name;  // the event's name, such as "set" or "expired"
   std::string key;
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
-  MessageId after = {};  // the pub/sub message that must be delivered first
+  MessageId after = {};  // the pub/sub message that must be delivered before this event
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
 
 namespace key_event_detail {
 
-// The names of the events that a command causes. An empty name: there is no such event.
+// The names of the keyspace events that a command causes. An empty name means that no event is
+// sent.
 struct EventNames {
   std::string_view command;
   KeyEventClass event_class;
   std::string_view written;
-  std::string_view expires = {};  // follows `written` if the key gets a new expiry time
+  std::string_view expires = {};  // extra event if a write gives the key a new expiry time
   std::string_view removed = "del";
-  std::string_view persists = {};      // follows `written` if the key has no expiry time
-  std::string_view second_event = {};  // an event that always follows `written`
-  // Whether the command removes elements. If it empties the key, `written` precedes `removed`.
+  std::string_view persists = {};  // extra event if a write leaves the key without expiry
+  std::string_view second_event = {};  // extra event that always follows the write event
+  // Whether the command removes elements of a collection. If the command removes the last element,
+  // the write event (such as "lpop") is sent before the removal event ("del").
   bool removes_elements = false;
 };
 
@@ -186,7 +188,7 @@ class KeyEvents {
   void set_classes(KeyEventClasses classes) { classes_ = classes; }
   [[nodiscard]] KeyEventClasses classes() const { return classes_; }
 
-  // Returns whether kNames lists the events of this command.
+  // Returns whether the table kNames lists the keyspace events of this command.
   [[nodiscard]] static bool has_event_names(std::string_view command) {
     return !names_of(command).command.empty();
   }
@@ -216,15 +218,18 @@ class KeyEvents {
     names_.written = first;
     names_.second_event = second;
   }
-  // The expiry time that a key has after a write.
+  // How a write affects a key's expiry time: the key has none, keeps its old one, or gets a new
+  // one.
   enum class Expiry : std::uint8_t { kNever, kSameTime, kNewTime };
   // Records the events for a write to `key`. `is_new` means that the key did not exist before.
   void written(std::uint32_t database, std::string_view key, bool is_new, Expiry expiry);
   void removed(std::uint32_t database, std::string_view key);
+  // Records the "expired" event for `key`.
   void expired(std::uint32_t database, std::string_view key) {
     add(kExpiredEvents, "expired", database, key);
   }
-  // Records one event if its class is enabled. Use it for events that kNames does not cover.
+  // Records one keyspace event if its class is enabled in notify-keyspace-events. Use this function
+  // for events that the table kNames does not cover.
   void add(KeyEventClass event_class, std::string_view name, std::uint32_t database,
            std::string_view key) {
     if ((classes_ & event_class) == 0 || name.empty()) return;
@@ -270,7 +275,7 @@ class KeyEvents {
   std::vector<KeyEvent> events_;
 };
 
-// Calls visit(is_sharded, channel, text) for each message that the event causes.
+// Calls visit(is_sharded, channel, text) for each pub/sub message that the event causes.
 template <class Visit>
 void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit visit) {
   if (event.kind != KeyEvent::Kind::kChange) {
@@ -283,7 +288,8 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 
 // ---- Names --------------------------------------------------------------------------------------
 
-// Looks the command up in kNames. An unlisted command uses its own name as the event name.
+// Chooses the event names for a command from the table kNames. A command that the table does not
+// list uses its own name as the event name.
 inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
   if (!wants_changes_) return;
   names_ = names_of(args[0]);
@@ -352,8 +358,8 @@ inline void KeyEvents::set_move_names(Args args, std::string_view taken, std::st
   }
 }
 
-// Sets the event names that depend on the command's arguments. Only the arity has been checked, but
-// a command with invalid arguments changes nothing, so its names are never used.
+// Sets the event names that depend on the command's arguments. The arguments may be invalid, apart
+// from their number. That is harmless, because an invalid command causes no events.
 inline void KeyEvents::set_names_from_arguments(Args args) {
   const auto is = [&](std::string_view name) { return names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };

@@ -27,6 +27,7 @@
 
 namespace seshat {
 
+// Approximate last access times of keys, for OBJECT IDLETIME.
 class KeyUses {
  public:
   // Sets the current time, from a monotonic clock. The owner calls this at least once a second.
@@ -35,7 +36,7 @@ class KeyUses {
   }
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
   // Records that `key` is used now, unless another thread has recorded a later time. `number` is
-  // the number of its database in row keys. Requires is_recording().
+  // the internal number of the key's database. Requires is_recording().
   void note(std::uint32_t number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     std::atomic<std::uint32_t>& last_s = last_use(number, key);
@@ -58,7 +59,8 @@ class KeyUses {
 
  private:
   static constexpr std::size_t kBuckets = std::size_t{1} << 20;
-  using Times = std::array<std::atomic<std::uint32_t>, kBuckets>;  // 0: not used since `began_s_`
+  // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
+  using Times = std::array<std::atomic<std::uint32_t>, kBuckets>;
 
   [[nodiscard]] std::atomic<std::uint32_t>& last_use(std::uint32_t number, std::string_view key) {
     return (*last_uses_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];

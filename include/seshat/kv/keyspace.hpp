@@ -47,7 +47,7 @@ namespace seshat {
 
 // Decides which script compilations are charged to the work limit of a log entry. The decision must
 // not depend on what a replica has cached. The entry's first script is free, because it has its own
-// limit. So is a repeat of one of its last few scripts, which every replica has cached.
+// limit. The entry's last few scripts can be repeated for free, because every replica caches them.
 class CompiledScripts {
  public:
   // Records that the entry runs the script `id`. Returns whether its compilation is charged.
@@ -57,7 +57,8 @@ class CompiledScripts {
     return count_++ > 0;
   }
 
-  std::uint64_t uncounted_work_bytes = 0;  // this replica's work for uncharged compilations
+  // The work that this replica has spent on compilations that were not charged to the entry.
+  std::uint64_t uncounted_work_bytes = 0;
 
  private:
   std::array<std::uint64_t, 4> recent_ids_{};
@@ -82,7 +83,8 @@ class KeyObserver {
 class Keyspace {
  public:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
-  static constexpr std::uint64_t kCopiesPerByte = 32;  // see cost_bytes()
+  // The number of copied bytes that are charged like one written byte; see cost_bytes().
+  static constexpr std::uint64_t kCopiesPerByte = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
   struct Scratch {
     std::string key;
@@ -99,7 +101,8 @@ class Keyspace {
     }
   };
 
-  // Opens the keys for the changes of the log entry `index`. `state.time_ms` must be set already.
+  // Creates the view through which the log entry `index` reads and changes keys. `state.time_ms`
+  // must already include the entry's timestamp.
   Keyspace(Batch& batch, MachineState& state, Index index, Scratch& scratch,
            const Budget& budget = {Budget::kUnlimited})
       : batch_(batch),
@@ -133,7 +136,7 @@ class Keyspace {
     is_import_batch_ = true;
     state_.is_importing = !is_last;
     state_.imported_database = database && !is_last ? *database + 1 : 0;
-    if (is_last) schedule_expiry_scan(0);  // expiry scans have skipped the imported keys
+    if (is_last) schedule_expiry_scan(0);  // rescan: expiry scans skip keys during an import
   }
   // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> imported_database() const {
@@ -143,7 +146,7 @@ class Keyspace {
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
   // Returns whether the selected database is reserved for an import that this entry is not part of.
   [[nodiscard]] bool is_read_only() const { return state_.imports(database_) && !is_import_batch_; }
-  // Returns the rows for commands that read. Lookups fail once the entry exceeds its budget.
+  // Returns read-only access to the stored rows. Lookups fail once the entry exceeds its budget.
   [[nodiscard]] const Batch& batch() const { return rows_; }
   // Returns the writable rows, such as pages of collections. Access counts against the budget.
   [[nodiscard]] LimitedBatch& rows() { return rows_; }
@@ -163,7 +166,8 @@ class Keyspace {
   // ---- Databases
   // Selects the database on which get(), put() and the others work. The default is database 0.
   void select(std::uint32_t database);
-  // Selects the database that has this number in row keys. Returns false if none has it any more.
+  // Selects a database by its internal number, which is part of its row keys and changes with each
+  // flush. Returns false if no database has this number any more.
   [[nodiscard]] bool select_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t database() const { return database_; }
   [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
@@ -179,12 +183,13 @@ class Keyspace {
   // Returns the value of `key`, or null if the key is absent or has expired. The result is valid
   // until the next call of get(), put() or erase().
   [[nodiscard]] const StoredValue* get(std::string_view key);
-  // Works like get(), but returns a paged string as a kString with its first `needed_bytes` bytes.
+  // Returns the value of `key`, as get() does. A large string that is stored in pages is returned
+  // as a plain string that holds its first `needed_bytes` bytes.
   [[nodiscard]] const StoredValue* get_string(std::string_view key,
                                               std::uint64_t needed_bytes = Budget::kUnlimited);
   // Sets the value and the expiry time of `key`. If that time has passed, removes the key. `data`
   // must not point into a result of get(). The pages of the old value are deleted in the
-  // background, unless `data` is a header of the same collection.
+  // background, unless `data` still refers to them.
   void put(std::string_view key, std::string_view data, std::optional<std::uint64_t> expires_at_ms,
            ValueType type = ValueType::kString);
   // Changes the expiry time of a key that exists, as put() does.
@@ -198,7 +203,8 @@ class Keyspace {
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired.
   bool remove_if_expired(std::string_view key);
-  // Removes some expired fields of a hash, unless is_read_only(). Returns false if it has none.
+  // Removes some expired fields of a hash, unless is_read_only(). Returns false if the hash has no
+  // expired fields.
   bool remove_expired_fields(std::string_view key);
   // Returns whether a watched key is unchanged since WATCH created `token`.
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
@@ -209,13 +215,13 @@ class Keyspace {
   [[nodiscard]] std::uint64_t written_bytes() const {
     return written_value_bytes_ + rows_.changed_bytes();
   }
-  // Returns the memory that the entry costs every replica, apart from its own size: the bytes that
-  // it has written and, in cluster version 1.0, a fraction of those that it has read and copied.
+  // Returns the bytes that count towards the entry's memory limit: the bytes that it has written.
+  // Cluster version 1.0 adds a fraction of the bytes that the entry has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kCopiesPerByte : 0);
   }
-  // Returns the limit for cost_bytes(), given the Operation's limits for replies and memory.
+  // Returns the entry's memory limit, given the operation's limits for reply size and memory.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
                                                  std::uint64_t memory_bytes) const {
     if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().is_urgent) return reply_bytes;
@@ -229,7 +235,7 @@ class Keyspace {
   // ---- For collections
   // Returns a collection id that was never used before. It contains the index of this entry.
   [[nodiscard]] collections::CollectionId new_collection(std::string_view key);
-  // Reports new elements to `reports`, to wake blocked clients (kv/applied_reports.hpp).
+  // Sets where to report keys that gain elements, so that blocked clients can be woken.
   void report_to(GainReports& reports) {
     if (reports.is_listening()) gains_ = &reports;
   }
@@ -239,13 +245,14 @@ class Keyspace {
   [[nodiscard]] std::uint64_t next_random();
 
   // ---- For moves and transactions over several shards (kv/shards/)
+  // Returns access to the rows that is not charged to the entry's budget.
   [[nodiscard]] Batch& unlimited_rows() { return batch_; }
   void report_to(KeyObserver& observer) { observer_ = &observer; }
   // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
   // shard that has received keys uses its group id as the tag, to keep the ids unique.
   void tag_collections(std::uint64_t tag) { id_tag_ = tag; }
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
-  // Makes the next expiry scan go back to `at_ms`, where the index has a row that it must not miss.
+  // Makes the next scan for expired keys start no later than the expiry time `at_ms`.
   void schedule_expiry_scan(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
     ++new_expiries_;
@@ -258,14 +265,15 @@ class Keyspace {
     if (gains_ != nullptr) gains_->changed_all();
     if (changes_ != nullptr) changes_->add_all();
   }
-  // Gives the selected database a new number in row keys, which makes all its rows unreachable. The
-  // caller must have subtracted its keys from the total counts.
+  // Gives the selected database a new internal number. Row keys contain that number, so all its
+  // rows become unreachable. The caller must have subtracted its keys from the total counts.
   void renumber() {
     state_.creation_before_flush = state_.last_creation;
     state_.databases[database_] = {state_.next_database_number++, 0, 0};
     select(database_);
   }
-  // Adds `change` to the key counts. The count of database 0 is derived: see counts_of().
+  // Adds `change` to the total key count and to that of the selected database. Database 0 stores no
+  // count; counts_of() derives it from the others.
   void count_key(std::int64_t change) {
     state_.key_count += static_cast<std::uint64_t>(change);
     if (database_ == 0) return;
@@ -295,7 +303,7 @@ class Keyspace {
   [[nodiscard]] KeyUses* uses() const { return uses_; }
 
   // ---- For subscribers (kv/key_events.hpp)
-  // Reports changes of keys and published messages to `events`.
+  // Sets where to report keyspace events and the messages that scripts publish.
   void report_to(KeyEvents& events) { events_ = &events; }
   // Returns whether keyspace notifications are on.
   [[nodiscard]] bool reports_changes() const {
@@ -310,7 +318,7 @@ class Keyspace {
   void set_event_names(std::string_view first, std::string_view second = {}) {
     if (reports_changes()) events_->set_event_names(first, second);
   }
-  // Reports an event in addition to those of put() and erase(). Call it after them.
+  // Reports an extra keyspace event. Call it after put() or erase(), which report their own events.
   void add_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
     if (reports_changes()) events_->add(event_class, name, database_, key);
   }
@@ -323,22 +331,24 @@ class Keyspace {
   [[nodiscard]] bool failed() const { return failed_; }
 
  private:
-  static constexpr std::uint64_t kWorkPerKeyByte = 10;  // a key is hashed several times
+  // The work charged for each byte of a key. It covers hashing the key several times.
+  static constexpr std::uint64_t kWorkPerKeyByte = 10;
 
   // Reads the row of a key, expired or not, unless it is loaded already.
   void load(std::string_view key);
   [[nodiscard]] bool is_expired() const { return found_ && has_expired(value_, expired_by_ms()); }
-  // Updates the expiry index and counts for the loaded key's new value. Null means removal.
+  // Updates the expiry index and the count of expiring keys for `next`, the new value of the loaded
+  // key. `next` is null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
   void report_expiry();
   void report_write(std::optional<std::uint64_t> expires_at_ms);
   enum class Pages : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, Pages pages);
-  // Drops the pages of the loaded value, unless `next` has the same ones.
+  // Schedules the pages of the loaded value for deletion, unless the new value `next` uses them.
   void drop_pages(const StoredValue& next);
   // Reports the loaded key's new value to blocked clients. For a removal, pass kString.
   void report_to_blocked_clients(ValueType type, std::string_view data);
-  // Subtracts the size of the loaded value from written_bytes() if this entry has written it.
+  // Subtracts the loaded value's size from written_bytes() if this same entry wrote that value.
   void subtract_overwritten_bytes() {
     if (found_ && value_.mod_index == index_) written_value_bytes_ -= value_.data.size();
   }
@@ -352,13 +362,13 @@ class Keyspace {
   LimitedBatch rows_;
   MachineState& state_;
   const Index index_;
-  KeyEvents* events_ = nullptr;  // null: there are no subscribers
+  KeyEvents* events_ = nullptr;  // receives keyspace events; may be null
   std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
   bool failed_ = false;
   std::uint64_t earliest_new_expiry_ms_ = kNever;
   std::uint64_t new_expiries_ = 0;
-  // The key that was loaded last
+  // The key that load() has read last, with its row and value
   bool loaded_ = false;
   std::string& key_;
   std::string& map_key_;
@@ -373,12 +383,12 @@ class Keyspace {
   std::uint64_t random_seed_ = index_.value;
   std::uint64_t id_tag_ = 0;
   KeyObserver* observer_ = nullptr;
-  // The selected database, and its number in row keys
+  // The selected database: its index for SELECT, and its internal number, which row keys contain
   std::uint32_t database_ = 0;
   std::uint32_t database_number_;
-  GainReports* gains_ = nullptr;  // null: no client has blocked on a key yet
+  GainReports* gains_ = nullptr;  // wakes blocked clients; null until a client blocks on a key
   ChangedKeys* changes_ = nullptr;
-  KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
+  KeyUses* uses_ = nullptr;  // access times of keys; null until the first OBJECT IDLETIME
   CalledCommands* called_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
@@ -386,21 +396,21 @@ class Keyspace {
   CompiledScripts scripts_;
 };
 
-// What WATCH remembers about a key. EXEC compares it with the state when its entry is applied.
+// What WATCH remembers about a key. When EXEC is applied, the key is compared with this token.
 struct WatchToken {
-  Index mod_index;          // the entry that wrote the row; 0: there was no row
+  Index mod_index;  // the log entry that last wrote the key; 0: the key was not stored
   bool is_present = false;  // the key existed and had not expired
-  // For an absent key, the last applied entry at the time of WATCH. EXEC uses it to detect that the
-  // key was created and removed again. It is 0 if the shard did not record removals yet.
+  // For an absent key, the applied index at the time of WATCH. EXEC uses the index to detect that
+  // the key was created and removed again. The index is 0 if the shard did not record removals yet.
   Index seen_at;
   std::uint32_t database = 0;
-  // The database's number in row keys. It changes when the database is flushed or swapped.
+  // The database's internal number, which changes when the database is flushed or swapped.
   std::uint32_t number = 0;
 
   friend bool operator==(const WatchToken&, const WatchToken&) = default;
 };
 // Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `number`
-// is the database's number in row keys. The caller must set `token.database`.
+// is the database's internal number. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
                                       const ReadTimes& times, WatchToken& token,
                                       std::uint32_t number = 0);
@@ -451,7 +461,8 @@ inline void Keyspace::load(std::string_view key) {
                          kWorkPerKeyByte * key.size());
   if (found_) {
     count_copied(value_.data.size());
-    (void)rows_.count_work(value_.data.size() / 2);  // put() charges more: it copies more often
+    // Charge less for reading a value than put() does for writing it, which takes more copies.
+    (void)rows_.count_work(value_.data.size() / 2);
   }
   loaded_ = true;
 }
@@ -563,8 +574,8 @@ inline bool Keyspace::erase(std::string_view key, Pages pages) {
   (void)rows_.count_work(kFirstChangeCostBytes);
   subtract_overwritten_bytes();
   count_key(-1);
-  // An expired key has been absent since it expired, so WATCH must notice only the entry that wrote
-  // it.
+  // Record the removal for WATCH. Removing an expired key is no visible change, so in that case
+  // record the entry that wrote the key instead of this entry.
   note_removal(existed ? index_ : value_.mod_index);
   loaded_ = false;
   return existed;
@@ -608,8 +619,8 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
   if (has_field_times(value_)) drop(field_times(value_).sorted_set, field_times(next).sorted_set);
 }
 
-// Reports how many blocked clients the loaded key can serve. The removal of a stream wakes all of
-// them, because clients that wait in its consumer groups must get an error.
+// Reports how many blocked clients the loaded key can serve. The removal of a stream wakes all its
+// blocked clients, because clients that wait in its consumer groups must get an error.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
   const bool skips_wakeup = std::exchange(skips_stream_wakeup_, false);
   if (type == ValueType::kStream) {
@@ -623,9 +634,9 @@ inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view
   }
 }
 
-// Builds the id from the shard's tag, the entry's index and a 16-bit counter. In cluster version
-// 1.0, each id is charged 16 KB, so a transaction reaches its size limit (at most 544 MB) before
-// the counter overflows.
+// Returns a new collection id, built from the shard's tag, the entry's index and a 16-bit counter.
+// In cluster version 1.0, each id is charged 16 KB, so a transaction reaches its size limit (at
+// most 544 MB) before the counter overflows.
 inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
   constexpr int kOrdinalBits = 16;
   constexpr int kTagShift = 58;
@@ -637,15 +648,15 @@ inline collections::CollectionId Keyspace::new_collection(std::string_view key) 
           id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collections_++};
 }
 
-// Returns splitmix64 of the entry's index, its time, and the number of its earlier calls.
+// Returns a pseudo-random number derived from the entry's index, its time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
   std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
   state += random_count_++ * kSplitmix64Step;
   return splitmix64(state);
 }
 
-// Moves only the key's own row. A large collection keeps its pages, so the slot in their row keys
-// may differ from the slot of the new name.
+// Renames a key by moving only its main row. The pages of a large collection stay where they are,
+// so the slot in their row keys may differ from the slot of the new name.
 inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const StoredValue* value = get(from);
   if (value == nullptr) return false;
@@ -672,9 +683,10 @@ inline bool Keyspace::select_number(std::uint32_t number) {
   return database.has_value();
 }
 
-// Empties the selected database by giving it a new number. An empty database keeps its number.
+// Empties the selected database by giving it a new internal number, unless it is empty already.
 inline void Keyspace::flush() {
-  if (changes_ != nullptr) changes_->add_all();  // as in Redis, even if there are no keys
+  // Invalidate all client-side caches. Redis does so even if the database is empty.
+  if (changes_ != nullptr) changes_->add_all();
   const DatabaseState counts = counts_of(state_, database_);
   if (counts.key_count == 0) return;
   state_.key_count -= counts.key_count;
@@ -695,7 +707,7 @@ inline void Keyspace::flush_all() {
 inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   DatabaseState first_counts = counts_of(state_, first);
   DatabaseState second_counts = counts_of(state_, second);
-  // Database 0 stores no counts.
+  // Database 0 stores no key counts, because counts_of() derives them from the totals.
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   report_all_changed();
@@ -724,8 +736,9 @@ inline void Keyspace::note_removal(Index index) {
   batch_.put(removal_key(database_number_, map_key_), encoded_);
 }
 
-// Compares the key with `token`. The old rows of a flushed database can't be read, so an absent key
-// then counts as unchanged only if no key at all was created between WATCH and the flush.
+// Returns whether a watched key is unchanged since WATCH created `token`. The old rows of a flushed
+// database can't be read. So after a flush, an absent key counts as unchanged only if no key at all
+// was created between WATCH and the flush.
 inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_emptied = database_number_ != token.number;
@@ -734,7 +747,8 @@ inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token
   const bool is_present = get(key) != nullptr;
   const Index mod_index = found_ ? value_.mod_index : Index{};
   if (is_present != token.is_present) return false;
-  // A field may have expired after WATCH. Once it is removed, the next attempt can succeed.
+  // An expired hash field counts as a change, because it may have expired after WATCH. The field is
+  // removed here, so that the client's retry can succeed.
   if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
   const bool is_recorded = token.seen_at != Index{} && state_.removals_since <= token.seen_at;
   return is_recorded && mod_index <= token.seen_at && last_removal() <= token.seen_at;

@@ -24,7 +24,7 @@ namespace seshat {
 
 class LeaderClock {
  public:
-  // Returns milliseconds since 1970.
+  // A function that returns the wall-clock time in milliseconds since 1970.
   using WallClock = std::function<std::uint64_t()>;
   explicit LeaderClock(WallClock wall_clock = &wall_ms) : wall_clock_(std::move(wall_clock)) {}
 
@@ -37,8 +37,8 @@ class LeaderClock {
     if (!new_term) last_ms_ += monotonic_ms - last_monotonic_ms_;
     term_ = term;
     last_monotonic_ms_ = monotonic_ms;
-    // Entries of an earlier leader may have been applied since the last call. Never return a time
-    // before theirs.
+    // Entries of an earlier leader may have been applied since the last timestamp was issued. The
+    // new timestamp must not be lower than the timestamps of those entries.
     last_ms_ = std::max(last_ms_, applied_ms);
     return last_ms_;
   }

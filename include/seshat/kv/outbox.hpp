@@ -48,17 +48,21 @@ inline constexpr char kPrefix = '\x78';
   return keys.empty() ? 0 : slot_of(keys.front());
 }
 
+// Returns the slot (in database 0) or the database to which an outbox command belongs.
 [[nodiscard]] inline KeyUnit unit_of_row(std::uint32_t database,
                                          std::span<const std::string_view> args) {
   return unit_of(database, slot_of_row(args));
 }
 
+// Returns the row key that stores how far a slot or database has executed the outbox table
+// `source`.
 [[nodiscard]] inline std::string mark_key(KeyUnit unit, std::string_view source) {
   std::string key(1, kPrefix);
   append_big_endian(key, unit, 2);
   return key.append(source);
 }
 
+// Returns the slot or database that is encoded in a result of mark_key().
 [[nodiscard]] inline KeyUnit unit_of_mark(std::string_view key) {
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }
@@ -70,7 +74,7 @@ struct Record {
     std::uint32_t database = 0;
     std::span<const std::string_view> args;
   };
-  std::string_view source;
+  std::string_view source;  // identifies the outbox table
   std::uint64_t batch = 0;
   std::vector<Row> rows;
 };
@@ -93,10 +97,11 @@ struct Record {
   return record;
 }
 
-// The last outbox row that a slot or database has executed, and the errors of that row's batch.
+// A progress marker: the last outbox row that a slot or database has executed, and the errors of
+// that row's batch.
 class Mark {
  public:
-  // Decodes a stored mark. An empty `row` means that nothing was executed yet.
+  // Decodes a stored progress marker. An empty `row` means that nothing was executed yet.
   explicit Mark(std::string_view row = {}) {
     if (row.size() < 16) return;
     batch_ = read_big_endian(row.substr(0, 8));
@@ -104,8 +109,8 @@ class Mark {
     errors_ = row.substr(16);
   }
 
-  // Moves the mark to the outbox row `id` of `batch`. Returns false if that row was executed
-  // before.
+  // Records the outbox row `id` of `batch` as the last one executed. Returns false if that row was
+  // executed before.
   [[nodiscard]] bool advance(std::uint64_t batch, std::uint64_t id) {
     if (std::pair(batch, id) <= std::pair(batch_, id_)) return false;
     if (batch != batch_) errors_.clear();

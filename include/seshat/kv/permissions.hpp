@@ -48,7 +48,7 @@ inline constexpr auto kCategories = std::to_array<std::string_view>(
      "@pubsub",     "@admin",       "@fast",     "@slow",        "@blocking",  "@dangerous",
      "@connection", "@transaction", "@scripting"});
 
-// Commands whose categories do not follow from their group and flags, as in Redis.
+// Lists of the commands whose ACL categories in Redis do not follow from their group and flags.
 namespace categories_detail {
 
 template <std::size_t kCount>
@@ -113,9 +113,10 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
 
 // ---- Permissions --------------------------------------------------------------------------------
 
-// The reason why a request is refused. Later enumerators are more specific.
+// The reason why ACL rules deny a request, if they do. Later enumerators are more specific.
 enum class Denial : std::uint8_t { kNothing, kCommand, kKey, kChannel };
 
+// The result of an ACL check.
 struct Verdict {
   Denial denial = Denial::kNothing;
   std::size_t argument = 0;  // position of the denied key or channel in the request
@@ -132,8 +133,8 @@ struct KeyAccess {
 
 class Permissions {
  public:
-  // Builds the permissions from a user's selectors. `commands` lists every command that a request
-  // may name; the names must outlive this object.
+  // Builds the permissions from a user's ACL selectors. `commands` lists every command that a
+  // request may name. The command names must outlive this object.
   Permissions(const std::vector<acl::Selector>& selectors, CommandTable commands) {
     for (const acl::Selector& selector : selectors) {
       selectors_.emplace_back(selector, commands);
@@ -240,10 +241,10 @@ inline KeyAccess access_of(const Command& command, Args args, std::size_t positi
   if (position == store_key_position(keys, args)) return {false, true};
   const bool is_after_first_key =
       keys.first != 0 && keys.step == 1 && position != static_cast<std::size_t>(keys.first);
-  // ZUNIONSTORE, SDIFFSTORE, PFMERGE: sources come after a destination.
+  // In ZUNIONSTORE, SDIFFSTORE or PFMERGE, the keys after the first are sources and are only read.
   const bool has_sources = keys.count_at != 0 || keys.access.starts_with("OW");
   if (is_after_first_key && (has_sources || command.name == "pfmerge")) return {true, false};
-  // COPY, LMOVE, RENAME: a destination comes after a source.
+  // In COPY, LMOVE or RENAME, the second key is the destination and is only written.
   if (is_after_first_key && keys.last == 2 && command.is_write()) return {false, true};
   if (command.name == "rename" || command.name == "renamenx") return {true, true};
   const auto has = [&](std::size_t begin, std::string_view option) {
@@ -256,7 +257,7 @@ inline KeyAccess access_of(const Command& command, Args args, std::size_t positi
   return access_of(keys.access);
 }
 
-// Calls visit(position, KeyAccess) for each BY or GET pattern of SORT, until it returns false.
+// Calls visit(position, KeyAccess) for each BY or GET pattern of SORT, until visit() returns false.
 template <class Visit>
 void visit_patterns_of_sort(Args args, Visit visit) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
@@ -298,8 +299,8 @@ void for_each_command(CommandTable table, Visit visit) {
 
 }  // namespace permissions_detail
 
-// Calls visit(position, KeyAccess) for the keys of a request, until it returns false. This includes
-// patterns of SORT, which are not in KeyPositions.
+// Calls visit(position, KeyAccess) for each key of a request, until visit() returns false. The BY
+// and GET patterns of SORT are visited too, although the command table does not list them as keys.
 template <class Visit>
 void for_each_key_access(const Command& command, Args args, Visit visit) {
   namespace detail = permissions_detail;
@@ -467,7 +468,7 @@ class ScriptUser {
   [[nodiscard]] std::string_view refusal(const Command& command, Args args) const {
     return text_of(permissions_.check(command, args, work_bytes_).denial);
   }
-  // Returns the work that refusal() has done since the last call of this function.
+  // Returns the work spent on permission checks, and resets that counter.
   [[nodiscard]] std::uint64_t take_work_bytes() const { return std::exchange(work_bytes_, 0); }
   // Returns the error text if the user may not run `args`, else "". args[0] must be a known
   // command.
@@ -475,8 +476,8 @@ class ScriptUser {
     return refusal(*find_command(commands_, args[0]), args);
   }
 
-  // Returns the error text for `denial`, or "" for kNothing. The texts are those of Redis without
-  // the user's name, which a log entry does not contain.
+  // Returns the error text for `denial`, or "" if nothing was denied. The texts match those of
+  // Redis, but omit the user's name, which a log entry does not contain.
   [[nodiscard]] static std::string_view text_of(Denial denial) {
     switch (denial) {
       case Denial::kNothing:
@@ -509,8 +510,8 @@ class ScriptUser {
   return Denial::kNothing;
 }
 
-// Returns the ScriptUser for `permissions`, or null if they are empty, which means unrestricted.
-// The result is valid until the next call on this thread.
+// Returns the ScriptUser for `permissions`, or null if `permissions` is empty, which means
+// unrestricted. The result is valid until this thread calls script_user() again.
 [[nodiscard]] inline const ScriptUser* script_user(std::string_view permissions,
                                                    CommandTable commands) {
   thread_local std::string text;

@@ -28,9 +28,9 @@
 
 namespace seshat {
 
-// Identifies a write in flight, so that later reads of the same connection can wait for it. It
-// holds the write's log index or, if another node proposes the write, its id in Forwarding. A
-// refused write has neither.
+// Identifies a write in flight, so that later reads of the same connection can wait for it. A write
+// that this node proposed has a log index. A write that was forwarded to the leader has a
+// forwarding id instead. A refused write has neither.
 struct WriteMark {
   Index index;
   std::uint64_t forwarded_id = 0;
@@ -48,7 +48,7 @@ struct BackupStart {
 // The status of BGSAVE, which writes an RDB file on this node.
 struct SaveStatus {
   bool is_running = false;
-  std::uint64_t last_saved_at_secs = 0;  // Unix time; initially the node's start time
+  std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save, or else of startup
   std::string problem = {};              // why the last save failed; empty if it succeeded
   std::uint64_t began_ms = 0;            // start of the latest save, by ServerControl::now_ms()
   std::optional<std::uint64_t> last_duration_ms = {};  // nullopt: no save has ended yet
@@ -65,6 +65,7 @@ class RemoteReader {
   ~RemoteReader() = default;
 };
 
+// Returns a process-wide, default-constructed T, for use where a reference needs a fallback.
 template <class T>
 T& shared_default() {
   static T object;
@@ -75,13 +76,18 @@ T& shared_default() {
 class KeyReports {
  public:
   virtual ~KeyReports() = default;
-  // These functions start, fetch and stop the reports of a group; see AppliedReports::listen(),
-  // take() and ignore(). While this node is partitioned or lags far behind, take_changed_keys()
-  // reports repeatedly that any key may have changed.
+  // Starts collecting the keys that gain elements, which wake blocked clients. Returns false if the
+  // entries that are being applied right now will be missed.
   [[nodiscard]] virtual bool report_gained_keys(GroupId group) = 0;
+  // Returns and clears the collected keys that have gained elements.
   [[nodiscard]] virtual GainedKeys take_gained_keys(GroupId group) = 0;
+  // Starts collecting changed keys, for client-side caches. Returns false if the entries that are
+  // being applied right now will be missed.
   [[nodiscard]] virtual bool report_changed_keys(GroupId group) = 0;
+  // Returns and clears the collected changed keys. While this node is partitioned or lags far
+  // behind, the result repeatedly says that any key may have changed.
   [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId group) = 0;
+  // Stops collecting changed keys.
   virtual void ignore_changed_keys(GroupId group) = 0;
 };
 
@@ -102,7 +108,8 @@ class BackupSource {
 class ReplicatedStore {
  public:
   virtual ~ReplicatedStore() = default;
-  // Returns the routing table. It keeps its address, and is updated when the shard map changes.
+  // Returns the routing table. The reference stays valid: a new shard map updates the table in
+  // place.
   [[nodiscard]] virtual const RoutingTable& routing() const = 0;
   [[nodiscard]] virtual KeyReports& reports() = 0;
   [[nodiscard]] virtual BackupSource& backups() = 0;
@@ -111,30 +118,35 @@ class ReplicatedStore {
   // Returns whether a Redis Cluster client whose slot map is `ms` old may believe that this node is
   // the master of the shard, although another node leads it.
   [[nodiscard]] virtual bool was_master(GroupId group, std::uint64_t ms) const = 0;
-  // Returns Placement::replica_number() for this node's replica of the group. Without a replica,
-  // cached() and read_from_disk() find no keys, and reads must use read_remotely().
+  // Returns a number that changes each time this node gains a replica of the group, or 0 while it
+  // has no replica. Without a replica, cached() and read_from_disk() find no keys, and reads must
+  // use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_number(GroupId group) const = 0;
   // Sends the read in `body` to the leader's RemoteReader. waiter.done() gets the answer.
   virtual void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) = 0;
   // Returns whether requests wait for this group to elect a leader (LocalNode::await_leader).
   [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
-  // Proposes the operation with the leader's time, or forwards it to the leader; see
+  // Proposes the operation with the leader's timestamp, or forwards it to the leader; see
   // Replica::propose.
   virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
-  // last_commit_step() then returns the write that later reads must wait for.
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
+  // Returns the two-phase commit entry that reads must wait for after propose_multi_shard().
   [[nodiscard]] virtual WriteMark last_commit_step(GroupId group) const = 0;
+  // Returns the shard's guard: the record of which keys it owns and which of them are locked.
   [[nodiscard]] virtual const SharedGuard& guard(GroupId group) const = 0;
-  // Runs `work` when the shard map, the group's guard or its leader changes, or at the next tick.
+  // Runs `work` when the shard map changes, when the group's leader, key locks or key ownership
+  // change, or at the next tick.
   virtual void await_change(GroupId group, std::function<void()> work) = 0;
-  // Returns the slots that have recently moved away from shards for which was_master() was true.
+  // Returns the slots that have recently moved to another shard, and for which Redis Cluster
+  // clients may still take this node for the master.
   [[nodiscard]] virtual KeyUnits former_slots() const = 0;
 
-  // readable() returns whether this node may serve a read now; read() notifies `waiter` when it may
-  // (see Replica). `read_only` means that the client sent READONLY, so a follower may serve it.
+  // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
+  // sent READONLY, so a follower may serve the read.
   [[nodiscard]] virtual bool readable(GroupId group, WriteMark after, bool read_only) = 0;
+  // Notifies `waiter` as soon as this node may serve a read that follows the write `after`.
   virtual void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
   // `follows_moved` means that the client understands MOVED.
@@ -148,8 +160,8 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool has_cluster_users() = 0;
   // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
-  // Returns the number that each database has in the group's row keys. Any thread may use the
-  // result.
+  // Returns the internal number of each database, which is part of its row keys. Any thread may use
+  // the result.
   [[nodiscard]] virtual const DatabaseNumbers& databases(GroupId group) const = 0;
   // Returns the access times of keys for OBJECT IDLETIME, or null if they are not recorded. Any
   // thread may use the result.
@@ -174,13 +186,13 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool disk_is_full(GroupId group) const = 0;
   // Returns true if writes to the group must pause: uncommitted writes fill the memory of its log,
   // or too many forwarded writes wait for the leader. Further writes then stay in the input buffers
-  // of their connections until Connection::pause_changed().
+  // of their connections until Connection::pause_changed() is called.
   [[nodiscard]] virtual bool pause_if_full(GroupId group) = 0;
   // Returns true if a request that depends on the cluster's version must pause, because the cluster
   // is new and its version is about to rise.
   [[nodiscard]] virtual bool pause_for_version() = 0;
-  // Sends the request to the node that can execute it. `done` is called exactly once, on the event
-  // loop, perhaps before this returns.
+  // Sends an administrative request to the node that can execute it. `done` is called exactly once,
+  // on the event loop, perhaps before this function returns.
   virtual void administer(AdminRequest request, std::function<void(CallReply)> done) = 0;
 
   // Returns whether the cluster also has an SQL database, which needs a backup of its own.

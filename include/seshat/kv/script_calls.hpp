@@ -92,8 +92,8 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
   return user == nullptr || user->refusal(*command, args).empty();
 }
 
-// Returns the script steps that COMMAND is charged in addition to its reply. They grow with the
-// number of commands that it inspects. Returns 0 for any other command.
+// Returns the extra cost of a script's call of COMMAND, in steps (Lua instructions). The cost grows
+// with the number of commands that COMMAND inspects. Returns 0 for any other command.
 [[nodiscard]] inline std::uint64_t command_info_steps(const CommandIndex& known, Args args) {
   constexpr std::uint64_t kStepsPerCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
@@ -105,7 +105,8 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
   return (args.size() > 2 ? args.size() - 2 : all) * kStepsPerCommand;
 }
 
-// Answers one of kOtherCommands, except SELECT, PUBLISH and SPUBLISH. TIME replies `now_ms`.
+// Answers a script's call of a command that uses no keys, such as PING. TIME replies `now_ms`. The
+// caller must handle SELECT, PUBLISH and SPUBLISH itself.
 inline void answer_without_keys(const CommandIndex& known, const Command& command, Args args,
                                 std::uint64_t now_ms, resp::Writer& reply) {
   const CommandTable all = known.all();
@@ -119,7 +120,8 @@ inline void answer_without_keys(const CommandIndex& known, const Command& comman
   if (name == "ping" || name == "echo") {
     return args.size() == 2 ? reply.bulk(args[1]) : reply.error(wrong_arity_text(name));
   }
-  // As in Redis, a script can't wait, and its writes are not complete on any node yet.
+  // WAIT and WAITAOF reply 0. As in Redis, a script can't block, and its writes are not complete on
+  // any node yet.
   if (name == "wait") return reply.integer(0);
   if (name == "waitaof") return reply.raw("*2\r\n:0\r\n:0\r\n");
   if (name == "keyslot") return reply.integer(slot_of(args[2]));

@@ -54,8 +54,8 @@ inline constexpr std::string_view kUnknownScript = "NOSCRIPT No matching script.
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct Header {
   std::string_view source;  // the script after the shebang, starting with its newline
-  std::uint32_t flags = 0;  // see script::kFunctionFlags
-  std::string problem = {};
+  std::uint32_t flags = 0;  // bits for the shebang's flags; see script::kFunctionFlags
+  std::string problem = {};  // error text if the script is invalid, else empty
 };
 
 inline void read_flags(std::string_view flags, Header& header) {
@@ -102,7 +102,8 @@ inline Header read_header(std::string_view body) {
   return header;
 }
 
-inline constexpr std::size_t kFirstKey = 3;  // EVAL script numkeys key ... arg ...
+// The position of the first key in "EVAL script numkeys key ... arg ...".
+inline constexpr std::size_t kFirstKey = 3;
 
 // Returns the error text if the numkeys argument is invalid, else "".
 inline std::string_view key_count_error(Args args) {
@@ -137,7 +138,8 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 
 #ifdef SESHAT_WITH_LUA
 
-// The step limit for a script that runs as a read on the event loop: about 2 ms.
+// The limit in steps (Lua instructions) for a read-only run of a script on the event loop. It
+// amounts to about 2 ms.
 inline constexpr std::int64_t kUrgentSteps = 500'000;
 
 // Returns this thread's interpreter, set to follow the rules of `version`.
@@ -181,8 +183,8 @@ inline std::string script_error_reply(std::string_view body) {
 }
 
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. Any
-// database below kDatabases is accepted, because the settings of nodes may differ. In a cluster
-// with many shards, only `current` is accepted.
+// database below kDatabases is accepted, whatever this node's settings say, because all replicas
+// must agree. In a cluster with many shards, only the `current` database is accepted.
 [[nodiscard]] inline std::optional<std::uint32_t> answer_select(Args args, const ScriptUser* user,
                                                                 KeyScope scope,
                                                                 std::uint32_t current,
@@ -228,12 +230,13 @@ inline std::string script_error_reply(std::string_view body) {
   return {sha1, source, args.subspan(kFirstKey, keys), args.subspan(kFirstKey + keys)};
 }
 
-// The base class for handlers of redis.call(). It charges the script's Lua steps to the work budget
-// of the rows, so that the script and its commands share one limit.
+// The base class for handlers of redis.call(). It charges the script's Lua instructions to the same
+// work budget as its data accesses, so that the script and its commands share one limit.
 template <class Rows>
 class CommandsWithLimit : public script::Commands {
  public:
-  // Returns how many steps the script may still use, or -1 if it has exceeded the limit.
+  // Returns how many steps (Lua instructions) the script may still run, or -1 if it is over its
+  // limit.
   [[nodiscard]] std::int64_t steps_left() const {
     if (rows_.is_exceeded()) return -1;
     return static_cast<std::int64_t>(
@@ -272,14 +275,14 @@ class CommandsWithLimit : public script::Commands {
         granted_steps_(steps_left()),
         called_(called) {}
 
-  // Executes a command for call(). Returns whether the script may continue. `command` is null if
-  // the command is unknown.
+  // Executes one command that the script has called. Returns whether the script may continue.
+  // `command` is null if the command is unknown.
   virtual bool run(const Command* command, Args args, resp::Protocol protocol,
                    std::string& reply) = 0;
   [[nodiscard]] virtual std::uint32_t database() const = 0;
 
-  // Records whether the command uses another database or slot than the script has declared. `seshat
-  // reshard` warns of such scripts. `script` holds the arguments of EVAL or FCALL.
+  // Records whether the command uses a database or slot that the script has not declared, so that
+  // `seshat reshard` can warn about the script. `script` holds the arguments of EVAL or FCALL.
   void record_scope_violation(const Command* command, Args args, Args script) {
     if (called_ == nullptr || command == nullptr || !arity_fits(*command, args.size())) return;
     const bool selects = is_select(args) && resp::parse_integer(args[1]) != database();
@@ -298,15 +301,16 @@ class CommandsWithLimit : public script::Commands {
 
  private:
   const LimitedRows<Rows>& rows_;
-  const std::uint64_t max_steps_between_commands_;  // limit for the steps between two commands
-  std::int64_t granted_steps_;                      // the steps last granted to the script
+  const std::uint64_t max_steps_between_commands_;
+  std::int64_t granted_steps_;  // the Lua instructions that the script was last allowed to run
   CalledCommands* const called_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// Returns how many steps a script may run without calling a command. A high work limit is meant for
-// commands, which take longer than in Redis; an endless loop of pure Lua should end sooner.
+// Returns how many steps (Lua instructions) a script may run without calling a command. This can be
+// less than the entry's work limit, which leaves room for slow commands, so that an endless loop of
+// pure Lua ends sooner.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps, keys.rows().budget().work_bytes / kWorkPerStep / 4);
@@ -452,8 +456,8 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
 // ---- Reads --------------------------------------------------------------------------------------
 
 // A map with repeatable reads. It keeps a copy of each row that was read, unless the underlying map
-// is a snapshot. After kMaxRecordedBytes, it returns kNotInMemory, and the script runs again on a
-// snapshot.
+// is a snapshot. Once the copies exceed kMaxRecordedBytes, lookups return kNotInMemory, and the
+// script runs again on a snapshot.
 class RecordingMap final : public OrderedMap {
  public:
   explicit RecordingMap(const ReadCall& call) : map_(call.map), is_frozen_(call.is_frozen) {}
@@ -462,7 +466,7 @@ class RecordingMap final : public OrderedMap {
     if (is_frozen_) return map_.get(key, value);
     auto row = rows_.find(key);
     if (row != rows_.end()) {
-      constexpr std::size_t kCopiesPerRead = 16;  // a copy costs 1/16 of a read
+      constexpr std::size_t kCopiesPerRead = 16;  // a repeated read is charged 1/16 of its size
       const std::size_t size_bytes = row->second ? row->second->size() : 0;
       if (!count_work(size_bytes / kCopiesPerRead)) return Lookup::kNotInMemory;
     } else {
@@ -583,8 +587,8 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   Lookup stopped_by_ = Lookup::kFound;
 };
 
-// Runs a script as a read and appends its reply. Returns kAbsent if the script wants to write, and
-// kNotInMemory if it must run on another thread. `map` may already hold recorded rows.
+// Runs a script without a log entry and appends its reply. Returns kAbsent if the script wants to
+// write, and kNotInMemory if it must run on another thread. `map` may already have been read from.
 inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script::Script& script,
                      bool is_read_only, resp::Writer& reply) {
   script::Interpreter& lua = interpreter();

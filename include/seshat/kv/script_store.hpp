@@ -50,10 +50,10 @@ class ScriptStore {
   static constexpr std::size_t kMaxLoaded = 10'000;
   enum class Source : char { kEval = 0, kLoad = 1 };
 
-  // Opens the stored scripts for the changes of one log entry.
+  // Creates the view through which one log entry reads and changes the stored scripts.
   explicit ScriptStore(Batch& batch) : batch_(batch) {}
 
-  // Reads the body of a script. After kFailed or kNotInMemory, the entry must not be applied now.
+  // Reads the body of a script. If the read fails or needs the disk, failed() becomes true.
   [[nodiscard]] Lookup find(std::string_view sha1, std::string& body) {
     return record_if_failed(read_script(batch_, sha1, body));
   }
@@ -106,7 +106,8 @@ inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Sourc
   if (source == Source::kLoad) {
     if (position_in(list, sha1) != list.npos) return true;
     if (list.size() >= kMaxLoaded * kSha1Bytes) return false;
-    // If EVAL has stored the script before, take it off that list, so that it is never evicted.
+    // If EVAL has stored the script before, remove it from EVAL's list, so that it is never
+    // evicted.
     std::string evaluated = read_list(Source::kEval);
     const std::size_t position = position_in(evaluated, sha1);
     if (position != evaluated.npos) {

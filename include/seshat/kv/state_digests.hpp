@@ -31,9 +31,10 @@ namespace seshat {
 class StateDigests {
  public:
   static constexpr std::uint64_t kIntervalMs = 5'000;
-  static constexpr std::size_t kKeptIntervals = 12;  // a minute
+  static constexpr std::size_t kKeptIntervals = 12;  // keeps the digests of the last minute
 
-  // Starts over from `state`, after the data was read from disk or replaced by a snapshot.
+  // Resets the digests to start at `state`, after the data was read from disk or replaced by a
+  // snapshot.
   void restart(const MachineState& state) {
     const Index applied = state.applied_index;
     committed_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
@@ -42,7 +43,8 @@ class StateDigests {
     published_.clear();
     published_current_ = committed_.digest;
   }
-  // Forgets the entries that were applied after the last publish().
+  // Starts a batch of log entries. Discards the digests of entries applied after the last
+  // publish().
   void begin_batch() {
     current_ = committed_;
     finished_intervals_.clear();

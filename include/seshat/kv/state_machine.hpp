@@ -53,10 +53,10 @@ namespace seshat {
 
 // The memory and work that the entries of a batch have used so far.
 struct BatchCost {
-  bool is_first = true;          // no entry was applied yet
+  bool is_first = true;  // no entry of the batch was applied yet
   std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
   std::uint64_t work_bytes = 0;
-  bool is_full = false;  // no further entry may follow
+  bool is_full = false;  // the batch must end after the current entry
 };
 
 // The state machine of a data group, which holds keys and values.
@@ -99,23 +99,24 @@ class KeyValueMachine final : public StateMachine {
   void set_event_classes(KeyEventClasses classes) { events_.set_classes(classes); }
   [[nodiscard]] KeyEventClasses event_classes() const { return events_.classes(); }
   // Return the time of the last committed state, and whether it has keys that may expire. Both are
-  // published after the rows, or a reader could take live keys for expired. Thread-safe.
+  // updated after the rows, so that no reader sees a live key as expired. Any thread may call them.
   [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
   [[nodiscard]] bool may_expire() const { return may_expire_; }
   // Returns whether the replica was moved to another node. Call it only before entries are applied.
   [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
-  // Returns each database's number in row keys, as last committed. Any thread may call it.
+  // Returns the internal number of each database, as last committed. Any thread may call it.
   [[nodiscard]] const DatabaseNumbers& databases() const { return databases_; }
-  // Return the earliest expiry time that was set since the last call, and about how many were set.
+  // Returns the earliest expiry time that entries have set since this function was last called.
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
   }
   [[nodiscard]] std::uint64_t take_new_expiries() { return new_expiries_.exchange(0); }
-  // Returns the most bytes that one entry has written since the last call. Any thread may call it.
+  // Returns and resets the largest number of bytes that one entry wrote. Any thread may call it.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
     return largest_change_bytes_.exchange(0);
   }
-  // Returns the work of all entries since startup, even undone ones. Any thread may call it.
+  // Returns the work of all entries since startup, including undone entries, in steps (the cost of
+  // a Lua instruction). Any thread may call it.
   [[nodiscard]] std::uint64_t applied_steps() const { return work_bytes_ / kWorkPerStep; }
 
  private:
@@ -124,7 +125,7 @@ class KeyValueMachine final : public StateMachine {
     const Operation& operation;
     Keyspace& keys;
     const ApplyOptions& options;
-    bool is_awaited;
+    bool is_awaited;  // a client waits for the entry's reply
     bool is_first = true;  // the entry is the first of its batch
   };
   // Applies one entry, and adds its memory and work to `cost`.
@@ -162,19 +163,19 @@ class KeyValueMachine final : public StateMachine {
   static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
   static constexpr std::uint64_t kChangeOverheadBytes = 100;
   static constexpr std::uint64_t kUrgentMemoryBytes = 4ULL << 20;
-  // Limits for work (base/budget.hpp). The clients of a batch get their replies together, so only
-  // its first entry may exceed kSlowWorkBytes, and an entry above kLongWorkBytes ends the batch.
+  // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. So only the first
+  // entry may exceed kSlowWorkBytes, and an entry above kLongWorkBytes ends the batch.
   static constexpr std::uint64_t kSlowWorkBytes = 8ULL << 20;
   static constexpr std::uint64_t kLongWorkBytes = 2ULL << 20;
   static constexpr std::uint64_t kBatchWorkBytes = 32ULL << 20;
   static constexpr std::uint64_t kUrgentWorkBytes = 4ULL << 20;
   static constexpr std::uint64_t kUrgentBatchWorkBytes = 16ULL << 20;
-  // The work charged for each value in a transaction's replies, which the event loop parses again.
+  // The work charged for each value in a transaction's replies. It covers parsing them again later.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
     return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
   }
-  static constexpr std::size_t kMaxErrorBytes = 256;  // only scripts produce longer errors
+  static constexpr std::size_t kMaxErrorBytes = 256;  // longest error reply, except from scripts
   MachineState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation operation_;
@@ -279,7 +280,7 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
     if (is_undone) {
       batch.undo();
       state = before;
-      // The undo also discarded the earlier entries: redo them. This entry starts the next batch.
+      // The undo discarded the earlier entries too, so apply them again without this entry.
       if (!outcomes.empty()) {
         return apply_all(batch, entries.first(outcomes.size()), state, digests, state_key, options,
                          apply_one);
@@ -351,7 +352,7 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
   return outcomes;
 }
 
-// Returns the row keys to prefetch for the keys that commands name, without pages of collections.
+// Returns the rows to prefetch for `entries`: the main row of each key that their commands name.
 inline std::vector<std::string> KeyValueMachine::rows_to_read(
     const std::vector<raft::Entry>& entries) const {
   constexpr std::size_t kMaxRows = 4096;  // more rows could evict each other from the caches
@@ -381,7 +382,7 @@ inline std::vector<std::string> KeyValueMachine::rows_to_read(
   return rows;
 }
 
-// Frees the large buffers of a large operation.
+// Frees the reusable buffers if a large operation has made them grow.
 inline void KeyValueMachine::release_excess() {
   if (operation_.arguments.capacity() > kKeptArguments) {
     std::vector<std::string_view>().swap(operation_.arguments);
@@ -429,7 +430,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
     if (keys.rows().work_left_bytes() == 0) outcome->detail = Outcome::kOutOfSteps;
-    // apply_all() applies the entries before this one again.
+    // Undo the side effects of the batch. apply_all() then applies its earlier entries again.
     events_.drop_from(entry.index);
     gains_.undo();
     changes_.undo();
@@ -460,13 +461,13 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
   cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
-// Returns the limits of an entry. Only those of a batch's first entry decide an outcome: any other
-// entry that exceeds its limits is applied again as the first entry of the next batch.
+// Returns an entry's limits for memory and work. Only the first entry of a batch can fail on them.
+// A later entry that exceeds its limits is applied again as the first entry of the next batch.
 inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
                                          bool is_urgent, bool is_first) {
   if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
-  // Plain operations are small and remove_expired() limits itself, so neither needs a work limit.
+  // SET and DEL are small and remove_expired() limits itself, so they need no work limit.
   const bool has_limit =
       !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
   if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
@@ -476,7 +477,7 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
   } else if (has_limit) {
-    constexpr std::uint64_t kCopiesOfValue = 8;  // enough work to handle a value of maximum size
+    constexpr std::uint64_t kCopiesOfValue = 8;  // the limit must allow 8 copies of a largest value
     const std::uint64_t steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
     budget.work_bytes =
@@ -678,9 +679,9 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const EntryContext& work) {
   return errors;
 }
 
-// Removes the listed keys that have expired by the state's time, which this entry has advanced. It
-// skips keys whose database was flushed since they were listed. If large values make the removal
-// slow, the remaining keys are left to a later entry (Expiry::done).
+// Removes those of the operation's keys that have expired by the state machine's time. Skips keys
+// whose database was flushed since the leader found them. If large values make the removal slow,
+// the remaining keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);

@@ -40,6 +40,7 @@ struct WatchedKey {
 
 // ---- On a connection ----------------------------------------------------------------------------
 
+// The MULTI state of one connection: its queued commands and its watched keys.
 class TransactionQueue {
  public:
   using Words = std::vector<std::string>;  // a command's name and arguments
@@ -49,6 +50,7 @@ class TransactionQueue {
   };
   static constexpr std::size_t kMaxWatched = 4096;
 
+  // Returns whether MULTI has begun a transaction that has not ended yet.
   [[nodiscard]] bool active() const { return active_; }
   // Returns whether a command could not be queued, so that EXEC will refuse the transaction.
   [[nodiscard]] bool broken() const { return broken_; }
@@ -70,6 +72,7 @@ class TransactionQueue {
     active_ = true;
     broken_ = watch_failed_;
   }
+  // Makes EXEC refuse the current transaction. Does nothing outside MULTI.
   void mark_broken() { broken_ = active_; }
   // Returns the memory that a command with these arguments uses in the queue.
   [[nodiscard]] static std::size_t size_of(std::span<const std::string_view> args) {
@@ -84,11 +87,13 @@ class TransactionQueue {
   [[nodiscard]] bool may_watch(std::size_t keys) const {
     return watched_.size() + keys <= kMaxWatched;
   }
+  // Records that a WATCH has failed, so that the next EXEC refuses its transaction.
   void fail_watch() {
     watch_failed_ = true;
     mark_broken();
   }
-  // Adds a watched key. If a key is watched twice, the first token counts.
+  // Adds a key to the watched keys. A key that is already watched keeps the token (the key's
+  // version) from its first WATCH.
   void watch(WatchedKey watched) {
     for (const WatchedKey& known : watched_) {
       if (known.key == watched.key && known.token.database == watched.token.database) return;
@@ -101,7 +106,7 @@ class TransactionQueue {
     watched_bytes_ = 0;
     watch_failed_ = false;
   }
-  // For EXEC and DISCARD: forgets everything, including watched keys.
+  // Ends the transaction, for EXEC and DISCARD. Discards the queued commands and watched keys.
   void end() { *this = TransactionQueue(); }
 
  private:
@@ -116,7 +121,7 @@ class TransactionQueue {
 
 // ---- In the log ---------------------------------------------------------------------------------
 
-// A queued command, and the database that was selected before it.
+// A queued command, and the database in which it runs.
 struct CommandInDatabase {
   std::uint32_t database;
   const TransactionQueue::Words* words;
@@ -169,8 +174,9 @@ class ArgumentReader {
   bool failed_ = false;
 };
 
-// Encodes a transaction as the arguments of a log entry. They point into `watched`, the commands'
-// words and `numbers`, none of which may change afterwards.
+// Encodes a transaction as the arguments of a log entry. `numbers` receives the text of all numeric
+// arguments. The returned views point into `watched`, `numbers` and the commands' words, so the
+// caller must not change these afterwards.
 [[nodiscard]] inline std::vector<std::string_view> write_transaction(
     const std::vector<WatchedKey>& watched, const std::vector<CommandInDatabase>& commands,
     std::vector<std::string>& numbers) {
@@ -224,8 +230,8 @@ class ArgumentReader {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-// Pairs each key in the arguments of WATCH with its token from the internal `reply`, which has four
-// numbers for each key. The keys are in `database`.
+// Returns the keys in the WATCH command `args`, each with its WatchToken. The tokens come from
+// `reply`, an internal RESP array with four integers for each key. The keys are in `database`.
 [[nodiscard]] inline std::vector<WatchedKey> watched_keys(const std::vector<std::string>& args,
                                                           std::string_view reply,
                                                           std::uint32_t database = 0) {
@@ -246,8 +252,8 @@ class ArgumentReader {
   return watched;
 }
 
-// Removes the first of several replies, and returns it.
-// A string is cut out without the parser, which would copy it: it may have many MB.
+// Removes the first RESP reply from `replies`, and returns it. A bulk string bypasses the parser,
+// because the parser would copy a string that may be many MB long.
 [[nodiscard]] inline std::string_view take_first_reply(std::string_view& replies) {
   std::size_t size_bytes = 0;
   const std::size_t end_of_line = replies.find("\r\n");

@@ -54,19 +54,20 @@ inline constexpr std::string_view kDefaultUser = "default";
 
 struct KeyPattern {
   std::string pattern;
-  bool reads = false;
-  bool writes = false;
+  bool reads = false;  // the user may read matching keys
+  bool writes = false;  // the user may write matching keys
 };
 
-// A set of permissions. One selector must allow everything that a request does.
+// An ACL selector: a set of permissions. A request is allowed only if a single selector allows its
+// command, keys and channels.
 struct Selector {
   bool has_all_keys = false;
   std::vector<KeyPattern> keys;
   bool has_all_channels = false;
   std::vector<std::string> channels;
-  bool allows_commands_by_default =
-      false;                          // the rules about commands begin with +@all, not with -@all
-  std::vector<std::string> commands;  // the remaining command rules, in order: "+get", "-@admin"
+  // Whether the command rules begin with +@all instead of -@all.
+  bool allows_commands_by_default = false;
+  std::vector<std::string> commands;  // rules after +@all or -@all, in order, such as "+get"
 };
 
 struct User {
@@ -90,8 +91,9 @@ struct User {
 };
 
 inline constexpr std::string_view kUnknownName = "Unknown command or category name in ACL";
-// Returns why a rule can't name this command or category, or an empty string. `name` is in lower
-// case, and `allows` is true if the rule begins with +. An empty function accepts all names.
+// A function that validates the command or category `name` (in lower case) of an ACL rule. It
+// returns an error text, or "" if the name is valid. `allows` is true if the rule begins with +. If
+// the function is empty, all names are valid.
 using NameCheck = std::function<std::string_view(std::string_view name, bool allows)>;
 
 struct RuleError {
@@ -103,14 +105,16 @@ struct RuleError {
 
 // ---- Texts --------------------------------------------------------------------------------------
 
-// Returns whether `text` contains whitespace or a NUL byte, which names and patterns must not.
+// Returns whether `text` contains whitespace or a NUL byte. User names and patterns may contain
+// neither.
 [[nodiscard]] inline bool has_spaces(std::string_view text) {
   constexpr std::string_view kSpaces(" \t\n\v\f\r\0", 7);
   return text.find_first_of(kSpaces) != text.npos;
 }
 
-// Returns the arguments as rules, joining a selector that spans several, such as "(+set", "~a)". If
-// a parenthesis is not closed, returns nullopt and sets `unmatched` to that argument's position.
+// Converts the arguments of ACL SETUSER to rules. A selector that spans several arguments, such as
+// "(+set" and "~a)", becomes one rule. If a parenthesis is not closed, returns nullopt and sets
+// `unmatched` to the index of the argument that opens it.
 [[nodiscard]] inline std::optional<std::vector<std::string>> join_selectors(
     std::span<const std::string_view> arguments, std::size_t& unmatched) {
   std::vector<std::string> rules;
@@ -143,8 +147,8 @@ namespace detail {
 
 inline constexpr std::string_view kSyntaxError = "Syntax error";
 
-// Adds the rule +name or -name; `name` must be in lower case. Removes the rules that the new one
-// replaces, which bounds their number.
+// Adds the rule +name or -name to the selector; `name` must be in lower case. Removes earlier rules
+// that the new rule overrides, so that the list can't grow without limit.
 inline void add_command_rule(Selector& selector, char sign, const std::string& name) {
   std::vector<std::string>& rules = selector.commands;
   if (name == "@all") {
@@ -313,7 +317,7 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
 
 }  // namespace detail
 
-// Applies all rules, or none of them if one is wrong.
+// Applies ACL rules to `user`. If a rule is invalid, returns its error and leaves `user` unchanged.
 [[nodiscard]] inline std::optional<RuleError> change_user(User& user,
                                                           std::span<const std::string_view> rules,
                                                           const NameCheck& check = {}) {
@@ -342,7 +346,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
   if (selector.has_all_keys) rules.emplace_back("~*");
   for (const KeyPattern& key : selector.keys) {
     std::string access = key.reads && key.writes ? "~" : key.reads ? "%R~" : "%W~";
-    // "~*" would mean all keys, and no pattern can follow that.
+    // Avoid writing "~*": it is parsed as `allkeys`, after which further patterns are an error.
     if (key.pattern == "*" && access == "~") access = "%RW~";
     rules.push_back(access + key.pattern);
   }
@@ -391,10 +395,11 @@ struct ChangedUsers {
   [[nodiscard]] bool empty() const { return users.empty() && !is_full_list; }
 };
 
+// Passes changes of ACL users from the thread that applies log entries to the event loop.
 class UserChanges {
  public:
   // ---- The event loop
-  // Returns the changes published since the last call.
+  // Returns and clears the user changes that publish() has made available.
   [[nodiscard]] ChangedUsers take() {
     if (!has_published_) return {};
     const std::lock_guard lock(mutex_);
@@ -403,20 +408,22 @@ class UserChanges {
   }
 
   // ---- Applying
-  // Starts a batch, and discards the changes of an earlier one that was never published.
+  // Starts a new batch of user changes. Discards any changes that were not published.
   void begin_batch() {
     if (!batch_.empty()) batch_ = {};
   }
+  // Records the new state of a user in the current batch. nullopt means that the user was deleted.
   void changed(std::string_view name, std::optional<acl::User> user) {
     if (!user) batch_.deleted.emplace(name);
     batch_.users.insert_or_assign(std::string(name), std::move(user));
   }
-  // Starts a batch that lists all users and replaces the known ones.
+  // Starts a batch that will list all users, and so replaces all users known so far.
   void begin_full_list() {
     batch_ = {};
     batch_.is_full_list = true;
   }
-  // Makes the batch's changes available to take(). Call it once the batch's rows are visible.
+  // Makes the current batch of user changes available to take(). Call it once the changes are
+  // visible to readers of the store.
   void publish() {
     if (batch_.empty()) return;
     const std::lock_guard lock(mutex_);
@@ -462,7 +469,7 @@ inline std::vector<std::string> split_names(std::string_view text) {
   return names;
 }
 
-// Reads and writes the user rows of a batch, and remembers whether a read has failed.
+// Reads and writes the rows of ACL users through a write batch, and remembers failed reads.
 class Rows {
  public:
   explicit Rows(Batch& batch) : batch_(batch) {}
@@ -570,7 +577,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 
 }  // namespace user_store_detail
 
-// Returns whether these are valid arguments for an operation of type kUsers.
+// Returns whether `arguments` is valid for a log entry that changes ACL users; see apply_users().
 [[nodiscard]] inline bool are_valid_user_arguments(std::span<const std::string_view> arguments) {
   if (arguments.size() < 2) return false;
   if (arguments[0] == "set") return !acl::has_spaces(arguments[1]);
@@ -578,9 +585,9 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
          std::ranges::find(arguments, acl::kDefaultUser) == arguments.end();
 }
 
-// Applies an operation of type kUsers and appends the reply. Returns false if a row could not be
-// read, so that the batch must not be used. Its arguments are "set", a name and rules, or "delete"
-// and names.
+// Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is either
+// "set", a user name and rules, or "delete" and user names. Returns false if a row could not be
+// read; the caller must then discard `batch`.
 [[nodiscard]] inline bool apply_users(Batch& batch, std::span<const std::string_view> arguments,
                                       UserChanges& changes, resp::Writer& reply,
                                       ClusterVersion version) {

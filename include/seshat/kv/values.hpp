@@ -18,9 +18,10 @@
 
 namespace seshat {
 
-// The times by which a read decides whether a key has expired. A key that has expired by state_ms,
-// which all replicas share, is absent. A key that has expired by now_ms, the leader's clock, must
-// not be returned any more; a time entry then advances state_ms (docs/consistency.md).
+// The two times by which a read decides whether a key has expired. `state_ms` is the state
+// machine's clock, which all replicas share; a key that has expired by this clock is absent.
+// `now_ms` is the leader's clock. If a key has expired only by `now_ms`, the read must wait for a
+// log entry that advances `state_ms` (docs/consistency.md).
 struct ReadTimes {
   std::uint64_t state_ms = 0;
   std::uint64_t now_ms = 0;
@@ -40,7 +41,7 @@ struct ReadScratch {
   std::uint64_t hits = 0;
   std::uint64_t misses = 0;
   std::uint64_t read_bytes = 0;  // size of the values that were read
-  bool is_exceeded = false;      // the command needs more than its Budget: do not use its reply
+  bool is_exceeded = false;      // the command exceeded its Budget, so its reply is invalid
 };
 
 // Reads the value of a key, even if it has expired. `number` identifies the database in row keys.
@@ -50,8 +51,10 @@ struct ReadScratch {
 // Reads the value of a key, even if it has expired. `value.data` points into `storage`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
                                 StoredValue& value, std::uint32_t number = 0);
-// Decodes a row into `value`, whose data points into `record`. Returns kFailed if it is damaged.
+// Decodes the stored row `record` into `value`, whose data then points into `record`. Returns
+// kFailed if the row is damaged.
 [[nodiscard]] Lookup decode_value_row(std::string_view record, StoredValue& value);
+// Returns whether the value is a hash that stores expiry times for its fields.
 [[nodiscard]] inline bool has_field_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
 }
@@ -72,7 +75,8 @@ struct ReadScratch {
   return last_ms != 0 && last_ms <= time_ms;
 }
 
-// A value's time in the expiry index is at most this much earlier than the write that stored it.
+// How far in the past a value's time in the expiry index may be when the value is written. due_ms()
+// raises earlier expiry times to this limit.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if
@@ -84,8 +88,8 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
   return std::max(first_ms, value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
 }
 
-// Checks a value's expiry. Returns kAbsent if it has expired by state_ms, kDue if it has expired
-// only by now_ms, and otherwise kFound.
+// Checks whether a value has expired. Returns kAbsent if it has by the state machine's clock, kDue
+// if it has only by the leader's clock, and kFound if it has not expired.
 [[nodiscard]] Lookup check_expiry(const StoredValue& value, const ReadTimes& times);
 
 // =================================================================================================

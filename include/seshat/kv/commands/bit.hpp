@@ -52,8 +52,8 @@ struct Bits {
   std::uint64_t end = 0;
 };
 
-// Reads 8 bytes. `bit` must be the first of a byte. The order of the bytes depends on the machine,
-// but the callers only count or compare all bits.
+// Returns the 64 bits of `data` that start at `bit`, which must be a multiple of 8. The byte order
+// depends on the machine, which is harmless because callers only count or compare all bits.
 inline std::uint64_t word_at(std::string_view data, std::uint64_t bit) {
   std::uint64_t word = 0;
   std::memcpy(&word, data.data() + bit / 8, sizeof(word));
@@ -87,8 +87,8 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, 
   return std::nullopt;
 }
 
-// Calls visit(data, bits, base) for consecutive parts of the range, until it returns false. `bits`
-// are positions in `data`, which begins at bit `base` of the string.
+// Reads `range` of the string in chunks, and calls visit(data, bits, base) for each chunk until
+// `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to it.
 template <class Visit>
 void visit_bits(String& text, Bits range, Visit visit) {
   constexpr std::uint64_t kPartBits = 4 * String::kPageBytes * 8;
@@ -295,7 +295,7 @@ inline std::optional<Wide> run(const FieldOperation& field, String& text) {
   return increments || !stored ? stored : before;
 }
 
-// Combines the bytes of `result` and `data`. The shorter one is padded with zeros.
+// Combines `data` into `result`, byte by byte. The shorter string is padded with zeros.
 template <class Combine>
 void combine(std::string& result, std::string_view data, Combine with) {
   const std::size_t size = std::max(result.size(), data.size());

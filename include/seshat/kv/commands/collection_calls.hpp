@@ -109,14 +109,14 @@ class CollectionReader {
       problem_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
     return problem_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
-  // Returns whether the reply and the kept elements are within the memory limit. If not, the reply
-  // is discarded, and the command should end.
+  // Returns whether the reply and the elements that the command holds are within the memory limit.
+  // If not, the reply is discarded, and the command should end.
   [[nodiscard]] bool has_room() const {
     const std::uint64_t max_bytes = call_.budget.memory_bytes;
     return kept_bytes_ <= max_bytes && reply_.size() - begin_ <= max_bytes;
   }
-  // Charges the memory and work for an element that the command keeps outside the reply, and may
-  // sort. Returns false if a limit is exceeded.
+  // Charges the memory for holding one element outside the reply, and the work for sorting it.
+  // Returns false if a limit is exceeded.
   [[nodiscard]] bool keep(std::size_t size_bytes) {
     kept_bytes_ += size_bytes + kElementBytes;
     return charge_work(collections::kSortCostBytes) && has_room();
@@ -132,8 +132,8 @@ class CollectionReader {
     return !call_.budget.is_urgent;
   }
 
-  // Charges work, measured as the bytes that could be read in the same time. It also counts towards
-  // the limit of a transaction or script. Returns false if the work limit is exceeded.
+  // Charges work to the command, and to the enclosing transaction or script. The unit of work is
+  // the time to read one byte. Returns false if the work limit is exceeded.
   [[nodiscard]] bool count_work(std::uint64_t bytes) {
     call_.scratch.read_bytes += bytes;
     return charge_work(bytes);
@@ -153,18 +153,20 @@ class CollectionReader {
   }
   struct Opened {
     std::string key;
-    Index mod_index;  // 0: the key was absent
+    Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
     std::shared_ptr<void> contents;
     Collection* collection;
   };
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. Its expiry times are registered as a second collection,
-  // so finish() checks that the key has not changed since before the clock was read.
+  // Opens a hash whose fields can expire. The key is read before the clock, and may change in
+  // between. So the expiry times get their own item in `opened_`, which makes finish() recheck the
+  // key.
   [[nodiscard]] std::shared_ptr<Hash> open_expiring(std::string_view key,
                                                     const StoredValue& value) {
     const ReadTimes times = call_.times();
-    // The row may be newer than `times`. During an import, both times are 0 and nothing expires.
+    // Use the hash's own timestamp if it is newer than `times`. During an import, both clocks in
+    // `times` are 0, and nothing expires.
     const std::uint64_t now_ms = times.now_ms == 0 && times.state_ms == 0
                                      ? 0
                                      : std::max(times.state_ms, value.created_at_ms);
@@ -175,7 +177,8 @@ class CollectionReader {
     opened_.push_back({std::string(key), value.mod_index, hash, hash->times()});
     return hash;
   }
-  // Returns kAbsent if a key has changed since it was opened.
+  // Reads all opened keys again. Returns kFound if none has changed, kAbsent if one has, or else
+  // why the lookup failed.
   [[nodiscard]] Lookup check_keys_unchanged() const {
     for (const Opened& opened : opened_) {
       StoredValue value;
@@ -226,18 +229,19 @@ template <ValueType kType>
 template <class Read>
 [[nodiscard]] bool read_during_write(WriteCall& call, Read read);
 
+// A collection that a write command has opened to change it. save() stores the changes.
 template <ValueType kType>
 class ChangedValue {
  public:
   // Opens the collection at `key`. If the key has another type, writes the WRONGTYPE error.
   ChangedValue(WriteCall& call, std::string_view key);
-  // Selects the constructor that starts an empty value without an expiry time, to replace a value
-  // of any type.
+  // A tag for the constructor that replaces the key's value, whatever its type, with an empty
+  // collection that has no expiry time.
   struct Replace {};
   ChangedValue(WriteCall& call, std::string_view key, Replace) : call_(call), key_(key) {
     open({});
   }
-  // Fails the log entry if a page could not be read, even if the command has changed nothing.
+  // Fails the log entry if a page of the collection was unreadable, even if nothing was changed.
   ~ChangedValue() { check(); }
   ChangedValue(const ChangedValue&) = delete;
   ChangedValue& operator=(const ChangedValue&) = delete;
@@ -338,13 +342,15 @@ class RandomNumbers {
 
 // Parses and answers HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 struct RandomChoice {
-  std::optional<std::int64_t> count = {};  // negative: elements may be chosen repeatedly
+  // How many elements to pick; if negative, they may repeat.
+  std::optional<std::int64_t> count = {};
   bool with_values = false;
 
   // Parses the arguments. `option` is the name of the command's WITHVALUES or WITHSCORES option, or
   // empty if it has none. On failure, writes an error reply and returns false.
   [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply, std::string_view option);
-  // Replies with visit(element) for each chosen element. `contents` may be null.
+  // Picks random elements of `contents`, which may be null, and calls visit(element) to write each
+  // one to the reply.
   template <class Elements, class Visit>
   void answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in, Elements* contents,
               Visit visit) const;
@@ -404,8 +410,8 @@ inline Lookup CollectionReader::finish() {
     call_.scratch.read_bytes += opened.collection->read_bytes();
     if (problem_ == Lookup::kFound) problem_ = opened.collection->problem();
   }
-  // Reading a single row is atomic, so only reads of several rows are checked again. That includes
-  // failed reads, because pages that changed during the read can look damaged.
+  // Check that no key has changed, unless only one row was read, which is atomic. Failed reads are
+  // checked too, because pages that changed during the read can look damaged.
   if (problem_ != Lookup::kFound && problem_ != Lookup::kFailed) return problem_;
   if (!has_pages && opened_.size() < 2) return problem_;
   const std::uint64_t hits = call_.scratch.hits;
@@ -535,7 +541,7 @@ void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionR
   }
 }
 
-// As in Redis, invalid scan options are ignored if the key does not exist.
+// Answers HSCAN, SSCAN or ZSCAN. As in Redis, invalid options are ignored if the key is absent.
 template <ValueType kType, class Next>
 Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
   const auto cursor = arguments::cursor(reply, call.args[2]);

@@ -39,7 +39,7 @@ namespace seshat::function_commands {
 
 // The parsed first line of a library: "#!lua name=mylib".
 struct Header {
-  std::string_view source;  // the code from the first line break on
+  std::string_view source;  // the library's code after the first line, including the line break
   std::string_view name;
   std::string problem = {};
 };
@@ -174,7 +174,7 @@ inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<New
 // Returns the code of each library in the payload of FUNCTION RESTORE. Returns nullopt after
 // writing an error reply, or if the work limit is exceeded.
 inline std::optional<std::vector<std::string>> parse_restore_payload(const WriteCall& call) {
-  constexpr std::size_t kMaxBytes = 16 << 20;  // a small payload may be decompressed to a large one
+  constexpr std::size_t kMaxBytes = 16 << 20;  // limit for the decompressed payload
   std::vector<std::string> codes;
   const auto records = dump_payloads::without_footer(call.args[2]);
   if (!records) {
@@ -198,7 +198,7 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
   return std::nullopt;
 }
 
-// FUNCTION LOAD [REPLACE] code
+// Executes FUNCTION LOAD [REPLACE] code.
 inline void load(WriteCall& call) {
   const Args options = call.args.subspan(2, call.args.size() - 3);
   for (const std::string_view option : options) {
@@ -215,7 +215,7 @@ inline void load(WriteCall& call) {
   }
 }
 
-// FUNCTION DELETE library
+// Executes FUNCTION DELETE library.
 inline void remove(WriteCall& call) {
   if (call.checking()) return;
   FunctionStore store(call.keys->rows());
@@ -225,7 +225,7 @@ inline void remove(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// FUNCTION FLUSH [ASYNC | SYNC]
+// Executes FUNCTION FLUSH [ASYNC | SYNC].
 inline void flush(WriteCall& call) {
   if (!script_commands::are_flush_options_valid(call.args)) {
     return call.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
@@ -238,7 +238,7 @@ inline void flush(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]
+// Executes FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE].
 inline void restore(WriteCall& call) {
   const std::string_view policy = call.args.size() > 3 ? call.args[3] : "append";
   const bool flushes = equals_ignoring_case(policy, "flush");
@@ -276,8 +276,8 @@ inline Lookup read_all(const ReadCall& call, std::vector<FunctionLibrary>& libra
   return ReadCall::answered(lookup);
 }
 
-// Calls visit(code) for each library, until it returns false. If a library was replaced after the
-// list was read, this returns kNotInMemory, and the command runs again.
+// Calls visit(code) for each library until `visit` returns false. Returns kNotInMemory, which makes
+// the command run again, if a library was replaced after the list was read.
 template <class Visit>
 Lookup read_codes(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
                   Visit visit) {
@@ -337,7 +337,7 @@ inline void reply_function(const script::LibraryFunction& function, resp::Writer
   for (const std::string_view flag : flags) reply.simple_string(flag);
 }
 
-// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]
+// Answers FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE].
 inline Lookup list(const ReadCall& call, resp::Writer& reply) {
   const auto options = parse_list(call.args, reply);
   if (!options) return Lookup::kFound;
@@ -389,7 +389,7 @@ inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   for (const FunctionLibrary& library : libraries) functions += library.functions.size();
   reply.map(2);
   reply.bulk("running_script");
-  reply.null();  // a function ends before another command can run
+  reply.null();  // no running script is reported: a function ends before the next command runs
   reply.bulk("engines");
   reply.map(1);
   reply.bulk("LUA");
@@ -472,7 +472,8 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   if (refusal.empty()) refusal = refusal_of(call.args[0], function);
   if (!refusal.empty()) return refuse(reply, refusal);
   std::string code;
-  // The library may have been replaced after its function was found.
+  // If the code is missing, the library was replaced after the lookup above, and the read is
+  // retried.
   if (const Lookup read = read_library_code(call.map, function.sha1, code);
       read != Lookup::kFound) {
     return read == Lookup::kAbsent ? Lookup::kNotInMemory : read;

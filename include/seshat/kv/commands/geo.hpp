@@ -53,18 +53,19 @@ enum class Order : std::uint8_t { kNone, kNearestFirst, kFarthestFirst };
 struct GeoQuery {
   geohash::Area area;
   std::optional<std::string_view> member = {};  // if set, the search is centered on this member
-  double unit_m = 1;
+  double unit_m = 1;  // size of the query's distance unit, such as 1000 for km
   Order order = Order::kNone;
   std::uint64_t count = 0;   // maximum number of results; 0: no limit
   bool accepts_any = false;  // ANY: return the first matches found, not the nearest
   bool with_distance = false;
-  bool with_score = false;
+  bool with_score = false;  // WITHHASH: also return each member's geohash score
   bool with_coordinates = false;
-  std::optional<std::string_view> store = {};
-  bool stores_distance = false;
+  std::optional<std::string_view> store = {};  // key in which to store the results
+  bool stores_distance = false;  // STOREDIST: store distances as scores, instead of geohashes
 };
 
-// The variant of a search command, which decides which options it accepts.
+// Identifies a search command: GEORADIUS[BYMEMBER], its _RO form, GEOSEARCH or GEOSEARCHSTORE. Each
+// variant accepts different options.
 enum class SearchVariant : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
 
 // Parses a longitude and a latitude. On failure, writes an error reply and returns nullopt.
@@ -77,7 +78,7 @@ inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
   }
   const Place place{*longitude, *latitude};
   if (place.is_valid()) return place;
-  // Formats a number like std::to_string(), which is too slow for huge numbers.
+  // Formats a number with 6 decimals. std::to_string() would be too slow for huge numbers.
   const auto text = [](double number) {
     std::array<char, 320> digits{};
     return std::string(digits.data(), std::to_chars(digits.data(), digits.data() + digits.size(),
@@ -89,6 +90,8 @@ inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
   return std::nullopt;
 }
 
+// Parses a distance unit (M, KM, FT or MI) and returns its size in meters.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<double> parse_unit(std::string_view name, resp::Writer& reply) {
   if (equals_ignoring_case(name, "m")) return 1;
   if (equals_ignoring_case(name, "km")) return 1000;
@@ -287,10 +290,13 @@ inline void sort_and_limit(std::vector<GeoMatch>& found, const GeoQuery& query) 
   if (query.count > 0 && found.size() > query.count) found.resize(query.count);
 }
 
-// Finds the places in the query's area, one geohash cell after another. With ANY, the search ends
-// after COUNT places. With COUNT alone, it periodically drops all but the best COUNT places.
+// Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
+// With ANY, the search ends after COUNT matches. With COUNT but without ANY, it saves memory by
+// periodically sorting the matches and keeping only the first COUNT.
 inline std::vector<GeoMatch> search(CollectionReader& in, SortedSet& set, const GeoQuery& query) {
-  constexpr std::uint64_t kMaxQuickCandidates = 2000;  // checking one candidate takes 1 to 2 us
+  // Maximum number of members to check on a thread that must not be delayed. Checking one member
+  // takes 1 to 2 microseconds.
+  constexpr std::uint64_t kMaxQuickCandidates = 2000;
   constexpr std::uint64_t kWorkPerCandidate = 1000;
   constexpr std::size_t kMaxSurplusMatches = 1000;
   std::vector<GeoMatch> found;
@@ -394,6 +400,8 @@ inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVari
   });
 }
 
+// Implements GEOSEARCHSTORE, GEORADIUS and GEORADIUSBYMEMBER. Stores the matches if the command
+// names a destination key, and otherwise replies with them.
 inline void search_and_store(WriteCall& call, SearchVariant form, Parse parse) {
   GeoQuery query;
   if (!parse(call.args, form, query, call.reply) || call.checking()) return;
@@ -479,7 +487,9 @@ inline void geoadd(WriteCall& call) {
     return call.reply.error(arguments::kSyntaxError);
   }
   std::vector<double> scores;
-  std::vector<std::string_view> pairs;  // score-member pairs as for ZADD; scores are placeholders
+  // Score-member pairs in the layout of ZADD. Only the members are read from this vector; the real
+  // scores are in `scores`.
+  std::vector<std::string_view> pairs;
   for (std::size_t i = 0; i < places.size(); i += 3) {
     const auto place = parse_place(places.subspan(i), call.reply);
     if (!place) return;

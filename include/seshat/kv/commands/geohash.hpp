@@ -52,8 +52,8 @@ struct Area {
   double width_m = 0;
   double height_m = 0;
 
-  // Returns the distance from the center to `place` in meters, or nullopt if it is outside the
-  // area.
+  // Returns the distance from the center to `place` in meters.
+  // Returns nullopt if `place` is outside the area.
   [[nodiscard]] std::optional<double> distance_to(const Place& place) const;
 };
 
@@ -63,7 +63,7 @@ struct ScoreRange {
   double end = 0;
 };
 
-inline constexpr int kMaxSteps = 26;
+inline constexpr int kMaxSteps = 26;  // bits per coordinate in a score
 inline constexpr double kEarthRadiusMeters = 6372797.560856;
 inline constexpr double kRadiansPerDegree = 3.14159265358979323846 / 180.0;
 
@@ -91,13 +91,14 @@ struct Range {
   double max = 0;
 };
 
-// One cell of a grid with 2^steps columns and as many rows. A longitude of exactly 180 degrees is
-// in a column after the last one.
+// One cell of a geohash grid, which has 2^`steps` columns and as many rows. A longitude of exactly
+// 180 degrees falls into an extra column after the last one.
 struct Cell {
   std::uint32_t column = 0;
   std::uint32_t row = 0;
-  int steps = 0;
+  int steps = 0;  // bits per coordinate
 
+  // Returns the cell's geohash: the bits of its column and row, interleaved.
   [[nodiscard]] std::uint64_t bits() const { return spread_bits(column) << 1 | spread_bits(row); }
   // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
@@ -130,10 +131,10 @@ inline Cell cell_of(const Place& place, int steps, double max_latitude = kMaxLat
   return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), steps};
 }
 
-// Converts a score to its geohash bits.
-// Out-of-range scores, which ZADD can store, are converted as on x86, whatever the machine.
+// Converts a sorted-set score to its geohash bits. ZADD can store scores that do not fit in a
+// uint64_t. On every machine, those scores are converted as an x86 CPU would convert them.
 inline std::uint64_t bits_of(double score) {
-  constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
+  constexpr double kTwoToThe63 = 9223372036854775808.0;
   if (score >= 0 && score < 2 * kTwoToThe63) return static_cast<std::uint64_t>(score);
   if (score < 0 && score >= -kTwoToThe63) {
     return static_cast<std::uint64_t>(static_cast<std::int64_t>(score));
@@ -151,7 +152,7 @@ inline int steps_for(double radius_m, double latitude) {
   if (radius_m == 0) return kMaxSteps;
   int steps = -1;
   for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++steps;
-  // Cells are narrower near the poles.
+  // Use a coarser grid near the poles, where cells are narrower.
   if (std::abs(latitude) > 66) --steps;
   if (std::abs(latitude) > 80) --steps;
   return std::clamp(steps, 1, kMaxSteps);
@@ -241,8 +242,8 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
   return distance <= *radius_m ? std::optional(distance) : std::nullopt;
 }
 
-// Returns the score ranges of the cells (at most 9) that cover `area`. They are in the order in
-// which Redis searches them, because that is the order of unsorted results.
+// Returns the score ranges of the cells (at most 9) that cover `area`. The ranges are in Redis's
+// search order, so that unsorted results have the same order as in Redis.
 [[nodiscard]] inline std::vector<ScoreRange> search_cells(const Area& area) {
   const Bounds bounds = bounds_of(area);
   const double radius_m = area.radius_m.value_or(
@@ -251,7 +252,7 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
   if (center.steps > 1 && !covers(center, bounds)) {
     center = cell_of(area.center, center.steps - 1);
   }
-  // Neighbors on a side that the area does not reach are left out.
+  // Returns whether the search area reaches into the neighboring cell at the given offset.
   const auto is_needed = [&](int east, int north) {
     if (center.steps < 2) return true;
     const Range longitudes = center.longitudes();

@@ -22,6 +22,7 @@
 
 namespace seshat::hash_commands {
 
+// A hash that a write command has opened for modification.
 using ChangedHash = ChangedValue<ValueType::kHash>;
 
 enum class ReplyContent : std::uint8_t { kFields, kValues, kBoth };

@@ -69,7 +69,8 @@ struct FieldOptions {
   Args fields;  // field names; for HSETEX, field-value pairs
   std::optional<std::uint64_t> at_ms;
   bool has_persist_or_keepttl = false;  // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
-  std::optional<bool> must_exist;       // true for FXX, false for FNX
+  // The condition of HSETEX: true for FXX (all fields must exist), false for FNX (none may exist).
+  std::optional<bool> must_exist;
 };
 
 // Parses the options of HSETEX (if `has_values`) or HGETEX.
@@ -115,7 +116,8 @@ inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bo
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// Implements HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME. Unlike TTL, it always rounds seconds up.
+// Implements HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME. Results in seconds are rounded up, whereas
+// TTL rounds to the nearest second.
 inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
                                    Unit unit) {
   const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
@@ -138,14 +140,15 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Sets the expiry time of hash fields to `at_ms`, or removes it if `at_ms` is nullopt.
-// A time in the past deletes the fields.
+// Sets the expiry time of hash fields to `at_ms`, or makes the fields persistent if `at_ms` is
+// nullopt. A time in the past deletes the fields.
 class ExpiryChange {
  public:
   ExpiryChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> at_ms)
       : keys_(*call.keys), hash_(hash), at_ms_(at_ms) {}
 
   [[nodiscard]] bool deletes() const { return at_ms_ && *at_ms_ <= keys_.expired_by_ms(); }
+  // Returns the name of the keyspace notification for this change.
   [[nodiscard]] std::string_view event() const {
     return deletes() ? "hdel" : at_ms_ ? "hexpire" : "hpersist";
   }
@@ -198,7 +201,8 @@ inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
     return is_next;
   };
   key_commands::ExpireFlags flags{take("nx")};
-  if (!flags.nx) flags = {false, take("xx"), take("gt")};  // Valkey allows XX with GT or LT
+  // As in Valkey, XX may be combined with GT or LT.
+  if (!flags.nx) flags = {false, take("xx"), take("gt")};
   flags.lt = !flags.nx && !flags.gt && take("lt");
   change_expiries(
       call, hash,

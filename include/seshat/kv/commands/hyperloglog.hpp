@@ -63,7 +63,7 @@ class HyperLogLog {
   static constexpr std::size_t kRegisters = 16'384;
   using Registers = std::array<std::uint8_t, kRegisters>;
   // Returns whether `bytes` has the header of a HyperLogLog and a plausible length.
-  // The runs of a sparse value are not checked.
+  // The register data after the header is not validated.
   [[nodiscard]] static bool has_valid_header(std::string_view bytes) {
     if (bytes.size() < kHeaderBytes || !bytes.starts_with("HYLL")) return false;
     const char encoding = bytes[kEncodingOffset];
@@ -112,9 +112,11 @@ class HyperLogLog {
   static constexpr std::size_t kDenseBytes = kHeaderBytes + kRegisters * kRegisterBits / 8;
   static constexpr std::size_t kMaxSparseBytes = 3000;
   static constexpr std::uint8_t kMaxSparseValue = 32;
+  // Maximum length of a run of nonzero registers in the sparse encoding.
   static constexpr std::size_t kMaxValueRunLength =
-      4;  // maximum length of a run of nonzero registers
+      4;
 
+  // A run in the sparse encoding: consecutive registers that have the same value.
   struct Run {
     std::uint8_t value = 0;
     std::size_t length = 0;  // number of registers
@@ -131,13 +133,14 @@ class HyperLogLog {
   }
   static void append_run(std::uint8_t value, std::size_t length, std::string& out);
 
-  // The sparse run at which the search for a register begins.
-  // Reusing it for registers in ascending order avoids rescanning the earlier runs.
+  // A position in the run-length (sparse) encoding, at which the search for a register begins.
+  // Callers that update registers in ascending order reuse one cursor to avoid rescanning.
   struct RunCursor {
     std::size_t previous = 0;  // byte offset of the previous run; 0: there is none
-    std::size_t at = kHeaderBytes;
-    std::size_t first = 0;  // index of the first register in the run at `at`
+    std::size_t at = kHeaderBytes;  // byte offset of the current run
+    std::size_t first = 0;  // index of the first register in the current run
   };
+  // Sets register `index` to `value` if `value` is larger than the register's current value.
   Change raise(std::size_t index, std::uint8_t value, RunCursor& start) {
     return is_sparse() ? raise_sparse(index, value, start) : raise_dense(index, value);
   }
@@ -164,7 +167,8 @@ class HyperLogLogView {
   // Merges this HyperLogLog into `maxima` by taking the maximum of each register.
   // Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool merge_into(Registers& maxima) const;
-  // Calls visit(value, length) for each run of a sparse value. Returns false if it is damaged.
+  // Calls visit(value, length) for each run of equal registers in the sparse encoding.
+  // Returns false if the encoding is damaged.
   template <class Visit>
   [[nodiscard]] bool visit_runs(Visit visit) const {
     std::size_t registers = 0;
@@ -256,8 +260,8 @@ inline double tau(double x) {
 
 // Estimates the number of distinct elements from the registers.
 [[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
-  constexpr int kMaxRegisterValue = 51;               // maximum register value: 50 zeros plus 1
-  constexpr double kAlpha = 0.721347520444481703680;  // 1 / (2 log 2)
+  constexpr int kMaxRegisterValue = 51;  // a run of 50 zero bits in the hash, plus 1
+  constexpr double kAlpha = 0.721347520444481703680;  // the estimator's constant: 1 / (2 ln 2)
   constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisters);
   std::array<int, 64> histogram{};
   for (const std::uint8_t value : registers) ++histogram[value & 63U];
@@ -269,8 +273,9 @@ inline double tau(double x) {
   }
   sum += kRegisterCount * hyperloglog_detail::sigma(histogram[0] / kRegisterCount);
   const double count = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
+  // An estimate of 2^63 or more can come only from damaged registers, and is reported as 0.
   constexpr double kTwoToThe63 =
-      9223372036854775808.0;  // 2^63; only damaged registers give such a count
+      9223372036854775808.0;
   return count < kTwoToThe63 ? static_cast<std::uint64_t>(count) : 0;
 }
 
@@ -310,8 +315,9 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
   }
 }
 
-// Adds the elements. In a large batch most of them change nothing, so they are first checked
-// against a decoded copy of the registers, which is faster than searching the sparse runs.
+// Adds `elements` to the HyperLogLog. In a large batch, most elements change no register. So each
+// element is first checked against a decoded copy of the registers, which is faster than searching
+// the sparse encoding.
 inline HyperLogLog::Change HyperLogLog::add_all(std::span<const std::string_view> elements) {
   constexpr std::size_t kMinElementsForCopy = 100;
   const bool has_copy = elements.size() >= kMinElementsForCopy;
@@ -360,8 +366,8 @@ inline HyperLogLog::Change HyperLogLog::raise_dense(std::size_t index, std::uint
   return Change::kChanged;
 }
 
-// Raises register `index` of a sparse value by splitting its run into up to three runs.
-// Converts to the dense encoding if the result does not fit the sparse one.
+// Raises register `index` to `value` in the sparse encoding, by splitting the run that contains the
+// register into up to three runs. Converts to the dense encoding if the result does not fit.
 inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
                                                      RunCursor& start) {
   RunCursor place = start;  // advances to the run that contains register `index`
@@ -385,13 +391,13 @@ inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uin
   }
   bytes_.replace(place.at, run->bytes, runs);
   join_runs(place.previous != 0 ? place.previous : kHeaderBytes);
-  // Reset `start` if its run may have been merged into the previous one.
+  // Reset the cursor `start` if join_runs() may have merged the run that it points to.
   if (place.at == start.at) start = RunCursor{};
   return Change::kChanged;
 }
 
-// Merges adjacent runs of equal value among the five runs from offset `at`.
-// The limit is that of Redis, so that both produce identical bytes.
+// Merges adjacent sparse runs of equal value, starting at byte offset `at`. Like Redis, it checks
+// at most five runs, so that Seshat and Redis produce identical bytes.
 inline void HyperLogLog::join_runs(std::size_t at) {
   constexpr int kMaxRunsToCheck = 5;
   for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
@@ -415,6 +421,7 @@ inline void HyperLogLog::join_runs(std::size_t at) {
 
 namespace seshat::hyperloglog_commands {
 
+// The error reply for a HyperLogLog whose encoding is corrupt.
 inline constexpr std::string_view kDamaged = "INVALIDOBJ Corrupted HLL object detected";
 
 // Writes a WRONGTYPE error and returns true if `value` is not a HyperLogLog.

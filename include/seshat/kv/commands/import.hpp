@@ -27,8 +27,8 @@
 
 namespace seshat::import_commands {
 
-// Implements `SESHAT.IMPORT MARK slot`.
-// Replies with the shard's progress mark, or with an empty string if no import is in progress.
+// Implements `SESHAT.IMPORT MARK slot`. Replies with the shard's progress mark, a string that
+// records how far the import has come. The reply is empty if no import is in progress.
 inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.map.get(kImportKey, call.scratch.record);
   if (lookup == Lookup::kFound) reply.bulk(call.scratch.record);
@@ -44,9 +44,11 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only_
     const std::uint32_t database = in.database();
     const Args args = in.take(in.number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
+    // A command that is newer than the cluster's version counts as unknown, as it does on nodes
+    // that run an older release.
     if (command != nullptr && !call.checking() &&
         command->first_version > call.keys->cluster_version())
-      command = nullptr;  // treat it as unknown, as replicas of an older release do
+      command = nullptr;
     const bool is_plain_write =
         command != nullptr && command->has(kWrite) && !command->has(kScripting);
     if (!is_plain_write || !arity_fits(*command, args.size()))
@@ -57,7 +59,8 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only_
     call.keys->select(database);
     (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
     if (call.keys->is_too_large() || call.keys->failed()) break;
-    // This limit keeps a batch from running out of collection ids (Keyspace::new_collection()).
+    // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
+    // collection ids (see Keyspace::new_collection()).
     constexpr std::uint64_t kMaxCostBytes = 512 << 20;
     if (call.keys->cost_bytes() > kMaxCostBytes + call.max_value_size_bytes / 2)
       call.keys->rows().mark_exceeded();
@@ -104,8 +107,8 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
 
 inline void apply(WriteCall& call) { apply_batch(call, std::nullopt); }
 
-// Implements SESHAT.IMPORT APPLYDB, which applies a batch to a single database.
-// The database number follows the two marks.
+// Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database. Its
+// arguments are those of APPLY, with the database number inserted after `next-mark`.
 inline void apply_to_database(WriteCall& call) {
   ArgumentReader in(call.args.subspan(5));
   const std::uint32_t database = in.database();
@@ -115,8 +118,8 @@ inline void apply_to_database(WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// Flags of the SESHAT.IMPORT subcommands.
-// They omit kWrite: APPLY can change any key, so the ACL category @write must not grant it.
+// Command flags of the SESHAT.IMPORT subcommands. kWrite is left out on purpose: APPLY can change
+// any key, so the ACL category @write must not grant access to APPLY.
 inline constexpr std::uint32_t kImportFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off

@@ -28,6 +28,7 @@ using arguments::kSyntaxError;
 
 enum class Unit : std::uint8_t { kSeconds, kMilliseconds };
 
+// The point from which a reported expiry time is measured: now (TTL) or 1970 (EXPIRETIME).
 enum class TimeOrigin : std::uint8_t { kNow, kUnixEpoch };
 
 // Implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
@@ -47,6 +48,7 @@ inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin
   return Lookup::kFound;
 }
 
+// The conditions NX, XX, GT and LT of EXPIRE and HEXPIRE.
 struct ExpireFlags {
   bool nx = false;
   bool xx = false;
@@ -184,8 +186,9 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Returns the reason why a paged collection could not be read. Pages can look damaged if the key
-// changed during the read. In that case it returns kNotInMemory, so that the command is retried.
+// Returns the reason why a large collection could not be read. If the key changed during the read,
+// the collection's storage pages may only appear damaged. In that case the function returns
+// kNotInMemory, which makes the caller retry the command.
 inline Lookup read_failure_of(const Collection& collection, const ReadCall& call,
                               std::string_view key, Index mod_index) {
   if (collection.problem() != Lookup::kFailed) return collection.problem();
@@ -227,8 +230,8 @@ inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
   return reply_if_exists(call, reply, [&] { reply.integer(1); });
 }
 
-// Implements OBJECT FREQ, which fails for every existing key. The error begins like that of Redis
-// with default settings; `redis-cli --hotkeys` shows it to the user.
+// Implements OBJECT FREQ, which fails for every existing key. The error message begins like the one
+// that Redis sends without an LFU policy. `redis-cli --hotkeys` shows the message to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   return reply_if_exists(call, reply, [&] {
     reply.error(
@@ -238,8 +241,8 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Implements OBJECT IDLETIME. The result never exceeds the key's real idle time on this node,
-// because some programs delete idle keys.
+// Implements OBJECT IDLETIME. The result is a lower bound of the key's idle time on this node. An
+// overestimate would be unsafe, because some clients delete keys that have been idle for long.
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   return reply_if_exists(call, reply, [&] {
     if (call.uses != nullptr) return reply.integer(call.uses->idle_s(call.number, call.args[2]));
@@ -249,8 +252,8 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Estimates the total size of a large collection's pages from `samples` elements, or from all
-// elements if `samples` is 0.
+// Estimates how many bytes the B-tree pages of a large collection occupy. It measures `samples`
+// elements, or all elements if `samples` is 0.
 inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t samples) {
   constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page
   const std::uint64_t size = collection.size();
@@ -267,7 +270,8 @@ inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t
       (void)collection.visit(i * size / samples, 1, Direction::kForward, sample);
     }
   }
-  // Pages are three quarters full on average. Sorted sets have a second tree.
+  // Scale the sample up. B-tree pages are three quarters full on average, and a sorted set stores
+  // its members in two trees.
   const std::uint64_t trees = collection.members() != nullptr ? 2 : 1;
   return sampled_bytes * size / samples * trees * 4 / 3;
 }
@@ -306,7 +310,8 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// Reads the WatchToken of each key for WATCH, and replies with its four fields as integers.
+// Implements the read that WATCH needs. For each key, replies with the four integers of its
+// WatchToken, which EXEC later uses to detect whether the key has changed.
 inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
   const ReadTimes times = call.times();
   const std::size_t begin = reply.size();

@@ -23,6 +23,7 @@
 
 namespace seshat::list_commands {
 
+// A list that a write command has opened for modification.
 using ChangedList = ChangedValue<ValueType::kList>;
 enum class End : std::uint8_t { kLeft, kRight };
 
@@ -36,7 +37,7 @@ inline void push_to(Collection& list, End end, std::string_view value) {
   list.insert_at(end == End::kLeft ? 0 : list.size(), {}, value);
 }
 
-// Removes up to `count` elements from an end and returns them, the outermost one first.
+// Removes up to `count` elements from one end of `list` and returns them in the order popped.
 inline std::vector<std::string> pop_from(const WriteCall& call, Collection& list, End end,
                                          std::uint64_t count) {
   std::vector<std::string> popped;
@@ -87,6 +88,7 @@ inline void pop(WriteCall& call, End end) {
   if (!popped.empty()) call.reply.bulk(popped.front());
 }
 
+// Implements LMOVE and RPOPLPUSH: pops an element from one list and pushes it onto another.
 inline void move(WriteCall& call, End from_end, End to_end) {
   if (call.checking()) return;
   if (call.skips_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
@@ -137,8 +139,8 @@ inline void pop_first_non_empty(WriteCall& call, Args args) {
 
 struct LposOptions {
   std::int64_t rank = 1;  // RANK: start at the nth match; negative: search from the tail
-  std::optional<std::int64_t> count = {};
-  std::int64_t max_compared = 0;  // MAXLEN; 0: no limit
+  std::optional<std::int64_t> count = {};  // COUNT: number of matches to return; 0: all
+  std::int64_t max_compared = 0;  // MAXLEN: maximum elements to compare; 0: no limit
 };
 
 inline bool parse_search(const ReadCall& call, resp::Writer& reply, LposOptions& search) {
@@ -301,7 +303,8 @@ inline void lrem(WriteCall& call) {
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   const auto found = positions_to_remove(*list, call.args[3], *count);
-  // Erases adjacent elements together, and begins at the end, so that earlier positions stay valid.
+  // Erase each run of adjacent matches with one call. Work backwards from the tail of the list, so
+  // that the remaining positions stay valid.
   std::size_t end = found.size();
   while (end > 0) {
     std::size_t begin = end - 1;

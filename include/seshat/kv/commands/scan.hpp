@@ -41,37 +41,41 @@ using arguments::kSyntaxError;
 // slot and hash, and defines the order of a scan.
 inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 
-// Layout of a SCAN cursor. It stays below 2^53, because many clients keep it in a double:
+// Layout of a SCAN cursor. A cursor stays below 2^53, because many clients keep it in a double:
 //
-//   slot: 14 bits   the first bits of the hash: 17   part: 6   kCursorMark: 16
+//   slot: 14 bits | top of the key's hash: 17 bits | part: 6 bits | kCursorMark: 16 bits
 //
 // The slot and hash bits select a range of keys, called a section.
-// Most sections have at most one key, and SCAN returns them whole.
+// Most sections have at most one key, and SCAN normally returns a whole section in one reply.
 // An oversized section, whose key hashes may all be equal, is divided into parts by a second hash.
 // A cursor without kCursorMark, such as 0, is taken as a key position.
 inline constexpr int kHashBits = 48;
 inline constexpr int kSectionHashBits = 17;
-inline constexpr int kPartBits = 6;
+inline constexpr int kPartBits = 6;  // bits that select a part of an oversized section
 inline constexpr int kMarkBits = 16;
 inline constexpr std::uint64_t kCursorMark = 0x5ca7;
-inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;
+inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;  // exclusive upper bound of cursors
 inline constexpr std::uint64_t kPartsPerSection = 1ULL << kPartBits;
 inline constexpr std::uint64_t kSectionCount = std::uint64_t{kSlotCount} << kSectionHashBits;
 inline constexpr std::uint64_t kSectionSize = 1ULL << (kHashBits - kSectionHashBits);
 static_assert(kSectionCount << (kPartBits + kMarkBits) == kCursorEnd);
-// SCAN returns a section with more rows than this in parts, over several calls.
+// Size limit for returning a section (the keys that share a slot and a hash prefix) in one SCAN
+// reply. A section with more keys is split into parts, and each call returns one part.
 inline constexpr std::uint64_t kMaxSectionRows = 256;
 
 // A decoded SCAN cursor: the point at which the scan continues.
 struct DecodedCursor {
-  std::uint64_t position = 0;
-  std::uint64_t part = 0;  // next part of the section to read; 0: start of the section
+  std::uint64_t position = 0;  // position in the scan order: a key's slot and hash
+  // Which part to read next, if the key range at `position` is too large for one reply; otherwise
+  // 0.
+  std::uint64_t part = 0;
 
+  // Returns the index of the cursor's section: the keys that share a slot and a hash prefix.
   [[nodiscard]] std::uint64_t section() const { return position / kSectionSize; }
 };
 
-// Encodes a section and a part as a SCAN cursor.
-// Returns 0, which ends the scan, only if `section` is past the last one.
+// Builds the SCAN cursor for a section (a range of key hashes) and a part (a subset of its keys).
+// Returns 0, which ends the scan, only if `section` is past the last section.
 inline std::uint64_t cursor_of(std::uint64_t section, std::uint64_t part) {
   if (section >= kSectionCount) return 0;
   return ((section << kPartBits | part) << kMarkBits) | kCursorMark;
@@ -91,31 +95,33 @@ inline DecodedCursor place_of(std::uint64_t cursor) {
   return {cursor, 0};
 }
 
-// Returns the part of an oversized section that `key` belongs to. It uses a second hash, which
-// usually separates keys whose positions collide by accident or by attack.
+// Returns which part `key` belongs to when a section (a range of key hashes) is too large for one
+// SCAN reply. The part comes from a second hash function, which usually separates keys whose first
+// hashes collide by accident or by attack.
 inline std::uint64_t part_of(std::string_view key) {
   const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kPartBits);
 }
 
-// Selects the rows of one database during a scan. Row keys identify the database by an internal
-// number, which may have changed since the request arrived. So the scan first reads that number
-// from the MachineState row, in the same snapshot as the other rows.
+// Selects the storage rows of one database during a scan. Row keys identify the database by an
+// internal number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
+// first reads the number from the stored MachineState, in the same snapshot as the other rows.
 class DatabaseRows {
  public:
   DatabaseRows(std::uint32_t database, std::uint64_t from, std::uint64_t to)
       : database_(database), from_(from), to_(to) {}
 
-  // Sets the database's internal number, if the caller already knows it.
-  // Returns the row key at which to start the scan.
+  // Sets the internal number that identifies the database in row keys, for callers that already
+  // know the number. Returns the row key at which to start the scan.
   [[nodiscard]] std::string start_with_number(std::uint32_t number) {
     number_ = number;
     return row_at(number, from_);
   }
 
   enum class Row : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
-  // Classifies the next row of the scan. Sets `place` if it returns kInRange, and sets `skip_to` to
-  // the row key at which to continue if it returns kSkip.
+  // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills `place`
+  // and returns kInRange. If the scan should jump ahead, sets `skip_to` to the next row key to read
+  // and returns kSkip.
   [[nodiscard]] Row classify(std::string_view row, std::string_view record, ValueKeyParts& place,
                              std::string& skip_to) {
     if (!number_) return begin(row, record, skip_to);
@@ -127,7 +133,8 @@ class DatabaseRows {
     if (place.copy == 0 && place.number == *number_) {
       return place.position < to_ ? Row::kInRange : Row::kEnd;
     }
-    // Seek to this database's next rows. Within a slot, rows are sorted by database number.
+    // This row is not one of the database's keys, so seek to where its next keys can be. Within a
+    // slot, rows are sorted by database number.
     const std::uint64_t slot = place.position >> 48;
     const bool comes_later = place.copy == 0 && place.number < *number_;
     const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
@@ -136,8 +143,8 @@ class DatabaseRows {
     return Row::kSkip;
   }
 
-  // Returns the lowest key position that the scan can still find once it has reached `row`, or
-  // nullopt if that is unknown.
+  // Returns a lower bound for the positions (slot and hash) of the keys that the scan can still
+  // find after reaching `row`. Returns nullopt if no bound is known.
   [[nodiscard]] std::optional<std::uint64_t> position_at(std::string_view row) const {
     const std::optional<ValueKeyParts> place = parse_value_key(row);
     if (!number_ || !place) return std::nullopt;
@@ -161,14 +168,14 @@ class DatabaseRows {
     return Row::kSkip;
   }
 
-  const std::uint32_t database_;
+  const std::uint32_t database_;  // database index, as in SELECT
   const std::uint64_t from_;
   const std::uint64_t to_;
-  std::optional<std::uint32_t> number_;
+  std::optional<std::uint32_t> number_;  // internal number of the database in row keys
 };
 
-// Charges a scan to the work limit of its transaction or script. count() and end() return false
-// once the limit is exceeded.
+// Charges the cost of a scan to the work limit of the enclosing transaction or script. count() and
+// end() return false once the limit is exceeded.
 class ScanWork {
  public:
   ScanWork(const ReadCall& call, std::uint64_t from) : call_(call), slot_(from >> kHashBits) {}
@@ -182,8 +189,9 @@ class ScanWork {
   static constexpr std::uint64_t kWorkPerScan = 10'000;
   static constexpr std::uint64_t kWorkPerRow = 400;
   static constexpr std::uint64_t kWorkPerKeyByte = 8;
+  // Cost of passing one slot, which includes skipping deleted rows and rows of other databases.
   static constexpr std::uint64_t kWorkPerSlot =
-      250;  // for skipping a slot's deleted rows and other databases
+      250;
 
   [[nodiscard]] bool advance(std::uint64_t position, std::uint64_t work_bytes) {
     const std::uint64_t before = std::exchange(slot_, std::max(slot_, position >> kHashBits));
@@ -194,10 +202,10 @@ class ScanWork {
   std::uint64_t slot_;
 };
 
-// Calls visit(position, key, exists) for each key of the selected database with a position in
-// [from, to), until it returns false. `exists` is false if the key has expired or does not match
-// `type`. A long run of deleted rows is also reported as a key that does not exist, so that the
-// caller can stop. A damaged row makes the scan fail.
+// Calls visit(position, key, exists) for the keys of the selected database, until `visit` returns
+// false. Only keys whose position (slot and hash) is in [from, to) are visited. `exists` is false
+// if the key has expired or does not match `type`. After a long run of deleted rows, `visit` is
+// also called with `exists` false, so that the caller can stop. A damaged row fails the scan.
 template <class Visit>
 Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t to, Visit visit,
                          std::optional<ValueType> type = {}) {
@@ -244,8 +252,8 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
   for (const std::string& key : keys) reply.bulk(key);
 }
 
-// Matches keys against the glob pattern of KEYS or SCAN.
-// Matching is limited to about as much time as reading the keys takes.
+// Matches keys against the glob pattern of KEYS or SCAN. To stop pathological patterns, matching
+// may take only about as long as reading the keys.
 class KeyFilter {
  public:
   explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
@@ -309,16 +317,19 @@ inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& o
 
 // The result of one SCAN call.
 struct ScanPage {
-  std::uint64_t cursor;  // in: the request's cursor; out: the next cursor
+  // Holds the request's cursor before the scan, and the cursor for the reply afterwards.
+  std::uint64_t cursor;
   std::vector<std::string> keys;
 };
 
-// Fills `page` with whole sections until it has seen COUNT rows or the page is full.
-// If the first section has more than kMaxSectionRows rows, it sets `needs_parts` and adds no keys.
+// Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
+// full. It stops only between sections (groups of keys that share a slot and a hash prefix). If the
+// first section exceeds kMaxSectionRows, it adds no keys and sets `needs_parts`: the caller must
+// then use scan_part().
 inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
                             bool& needs_parts) {
-  std::uint64_t section = kSectionCount;  // the section being read; kSectionCount: none yet
-  std::uint64_t rows = 0;                 // rows seen in `section`
+  std::uint64_t section = kSectionCount;  // key range being read; kSectionCount: none yet
+  std::uint64_t rows = 0;  // number of keys examined in `section`
   std::uint64_t rows_before = 0;
   std::size_t keys_before = 0;
   std::size_t size_bytes = 0;
@@ -345,8 +356,8 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
       options.type);
 }
 
-// Fills `page` with one part of an oversized section.
-// It has to read all rows of the section, so a complete scan reads each of them once for each part.
+// Fills `page` with one part of a section (a range of key hashes) that is too large for one SCAN
+// reply. Each call reads the whole section and keeps only the keys of the cursor's part.
 inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor place = place_of(page.cursor);
   const std::uint64_t section = place.section();
@@ -415,7 +426,8 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// Implements RANDOMKEY: replies with the first key from a random position on, wrapping around.
+// Implements RANDOMKEY: picks a random position in the scan order and replies with the next key.
+// The search wraps around at the end of the database.
 inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   thread_local std::mt19937_64 random{std::random_device{}()};
   const std::uint64_t start_position = (call.random_seed != 0 ? call.random_seed : random()) %

@@ -32,10 +32,10 @@ namespace seshat::script_commands {
 #ifdef SESHAT_WITH_LUA
 
 // A cache of the scripts sent with EVAL_RO, so that EVALSHA_RO can find them.
-// It is not replicated: as in Redis, each node has its own.
+// The cache is not replicated: as in Redis, each node has its own.
 // A full cache is cleared, and clients send their scripts again.
 //
-// Threads: any.
+// Threads: any thread may use the cache.
 class ReadOnlyScriptCache {
  public:
   void add(const std::string& sha1, const std::string& body) {
@@ -76,10 +76,11 @@ inline ReadOnlyScriptCache& read_only_script_cache() {
   return scripts;
 }
 
+// Cost of computing a script's SHA-1, per byte. It counts towards the log entry's work limit.
 inline constexpr std::uint64_t kWorkPerHashedByte = 8;
 
-// Sets `sha1` and `body` to the script that EVAL passes or EVALSHA names.
-// Returns false if the call has failed; the failure is already reported.
+// Sets `body` and `sha1` to the source and digest of the script that an EVAL or EVALSHA call runs.
+// On failure, reports the error through `call` and returns false.
 inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   if (!is_evalsha(call.name)) {
     if (call.args[1].size() > kMaxScriptBytes) {
@@ -116,8 +117,8 @@ inline void apply(WriteCall& call) {
   if (scripts.failed()) call.keys->fail();
 }
 
-// Compiles `body` for SCRIPT LOAD and sets `sha1`.
-// Returns false if the call has failed; the failure is already reported.
+// Compiles the script `body` for SCRIPT LOAD and sets `sha1` to its digest.
+// On failure, reports the error through `call` and returns false.
 inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
   if (!may_compile(*call.keys)) return false;
   if (!interpreter().problem().empty()) {
@@ -137,8 +138,8 @@ inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
   return call.keys->rows().count_work(work_bytes) && is_compiled;
 }
 
-// Tries to run a script as a read, without a log entry. Returns kAbsent if it needs an entry, for
-// example because the script writes, or because its first EVAL must store it.
+// Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
+// through the log, for example because it writes, or because EVAL has to store a new script.
 inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_only_variant(call.args[0]);
   const bool has_sha1 = is_evalsha(call.args[0]);
@@ -169,8 +170,8 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Stubs for builds without Lua. apply() is never called, because such a node does not announce
-// support for scripts to the other nodes.
+// Stubs for builds without Lua. apply() is never called, because a node without Lua does not
+// announce support for scripts to the other nodes.
 inline void apply(WriteCall& call) { call.keys->fail(); }
 inline bool compile(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
   call.keys->fail();
@@ -241,8 +242,8 @@ inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Implements SCRIPT KILL, which always fails with NOTBUSY.
-// A runaway script is stopped by its step limit instead, at the same instruction on every replica.
+// Implements SCRIPT KILL, which always fails with NOTBUSY. Instead, a limit on Lua instructions
+// stops a runaway script, at the same instruction on every node.
 inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;

@@ -24,11 +24,13 @@
 
 namespace seshat::set_commands {
 
+// A set that a write command has opened for modification.
 using ChangedSet = ChangedValue<ValueType::kSet>;
 using Members = std::vector<std::string>;
 enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 
-// Appends the members of `set` that satisfy `wanted` to `found`, until it has `max_members` members.
+// Appends to `found` each member of `set` that satisfies `wanted`.
+// Stops when `found` has `max_members` members.
 template <class Wanted>
 void collect(CollectionReader& in, Collection& set, std::size_t max_members, Members& found,
              Wanted wanted) {
@@ -66,7 +68,9 @@ inline Members difference(CollectionReader& in, const std::vector<Collection*>& 
 inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
   Members found;
   std::erase(sets, nullptr);
-  HashSet<std::string> seen;  // detects duplicates across sets; never iterated
+  // The members collected so far. This set is never iterated, so its order cannot affect the
+  // result.
+  HashSet<std::string> seen;
   for (Collection* set : sets) {
     if (!in.has_room()) break;
     collect(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {

@@ -31,8 +31,9 @@ struct SortQuery {
   bool is_alphabetic = false;
   std::int64_t offset = 0;
   std::int64_t limit = -1;                  // negative: no limit
-  std::optional<std::string_view> by = {};  // BY pattern; one without `*` disables sorting
-  std::vector<std::string_view> get = {};   // GET patterns; empty: return the elements themselves
+  std::optional<std::string_view> by = {};  // a BY pattern without `*` disables sorting
+  // The patterns of the GET options. If there are none, SORT returns the elements themselves.
+  std::vector<std::string_view> get = {};
   std::optional<std::string_view> store = {};
 
   [[nodiscard]] bool keeps_order() const { return by && by->find('*') == by->npos; }
@@ -70,12 +71,13 @@ inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& 
   return true;
 }
 
-// Returns the string or hash field that a BY or GET pattern names for `element`.
-// Returns nullopt if it does not exist or the key has the wrong type.
+// Substitutes `element` into a BY or GET pattern and returns the string or hash field so named.
+// Returns nullopt if that value does not exist or its key has the wrong type.
 inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::string_view pattern,
                                                   std::string_view element) {
   if (pattern == "#") return std::string(element);
-  // `in` remembers the name of every key that it looks up, so charge for that memory.
+  // The reader `in` keeps the name of every key that it looks up. Count the name towards the
+  // command's memory limit.
   if (!in.keep(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
   if (star == pattern.npos || !in.count_work(pattern.size())) return std::nullopt;
@@ -124,12 +126,12 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
 // An element with its sort key.
 struct SortItem {
   std::string element;
-  double number = 0;
-  std::optional<std::string> text = {};
+  double number = 0;  // sort key for a numeric sort
+  std::optional<std::string> text = {};  // sort key for ALPHA; nullopt if BY finds no value
 };
 
 inline bool comes_first(const SortQuery& query, const SortItem& a, const SortItem& b) {
-  if (query.is_alphabetic) return a.text < b.text;  // nullopt comes first
+  if (query.is_alphabetic) return a.text < b.text;  // a missing BY value sorts first
   return a.number != b.number ? a.number < b.number : a.element < b.element;
 }
 
@@ -166,7 +168,7 @@ inline std::optional<std::vector<std::optional<std::string>>> run_query(Collecti
                                                                         SortQuery query,
                                                                         resp::Writer& reply) {
   // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
-  // Redis does so in scripts and with STORE, and leaves the order unspecified otherwise.
+  // Redis also sorts sets in scripts and with STORE; elsewhere its order is unspecified.
   if (query.keeps_order() && in.type_of(key) == ValueType::kSet) {
     query.by.reset();
     query.is_alphabetic = true;

@@ -27,6 +27,7 @@
 
 namespace seshat::sorted_set_commands {
 
+// A sorted set that a write command has opened for modification.
 using ChangedSortedSet = ChangedValue<ValueType::kSortedSet>;
 struct Scored {
   std::string member;
@@ -42,17 +43,17 @@ struct Bound {
   double score = 0;
   std::string_view member = {};
   bool is_exclusive = false;
-  int infinity = 0;  // for BYLEX: -1 for "-", 1 for "+", otherwise 0
+  int infinity = 0;  // -1 for the BYLEX bound "-", 1 for "+", otherwise 0
 };
 
 struct RangeQuery {
   RangeKind by = RangeKind::kRank;
   bool is_reverse = false;
   bool with_scores = false;
-  std::int64_t first = 0;  // `first` and `last` are the bounds of a range by rank
-  std::int64_t last = 0;
-  Bound min;
-  Bound max;
+  std::int64_t first = 0;  // start index of a range by rank
+  std::int64_t last = 0;  // stop index (inclusive) of a range by rank
+  Bound min;  // lower bound for BYSCORE or BYLEX
+  Bound max;  // upper bound for BYSCORE or BYLEX
   std::int64_t offset = 0;
   std::int64_t limit = -1;  // negative: no limit
 };
@@ -175,14 +176,15 @@ inline std::optional<RangeQuery> parse_range(Args args, const ImpliedRangeOption
   return query;
 }
 
-// Converts a score bound to a rank: returns the number of members before the start of the range,
-// or, if `is_end`, up to its end.
+// Converts a score bound to a rank. For a lower bound, returns the rank of the first member in the
+// range. For an upper bound (`is_end`), returns the rank just past the last member in the range.
 inline std::uint64_t rank_of_score_bound(SortedSet& set, const Bound& bound, bool is_end) {
   return bound.is_exclusive == is_end ? set.count_below(bound.score) : set.count_up_to(bound.score);
 }
 
-// Converts a BYLEX bound to a rank: returns the number of members before the start of the range,
-// or, if `is_end`, up to its end. It assumes that all members have the same score.
+// Converts a BYLEX bound to a rank, assuming that all members have the same score. For a lower
+// bound, returns the rank of the first member in the range. For an upper bound (`is_end`), returns
+// the rank just past the last member in the range.
 inline std::uint64_t rank_of_lex_bound(SortedSet& set, const Bound& bound, bool is_end) {
   if (bound.infinity != 0) return bound.infinity < 0 ? 0 : set.size();
   double score = 0;
@@ -191,7 +193,8 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const Bound& bound, bool 
     return false;
   });
   std::string member(bound.member);
-  if (bound.is_exclusive != is_end) member += '\0';  // smallest string after `member`
+  // Appending a zero byte gives the next larger string, so that `bound.member` itself is counted.
+  if (bound.is_exclusive != is_end) member += '\0';
   return set.count_below(score, member);
 }
 
@@ -309,8 +312,8 @@ struct AddOptions {
   bool xx = false;
   bool gt = false;
   bool lt = false;
-  bool returns_changed = false;
-  bool increments = false;
+  bool returns_changed = false;  // CH: the reply also counts updated members
+  bool increments = false;  // INCR: add to the score instead of replacing it
 };
 
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
@@ -356,7 +359,7 @@ struct AddOutcome {
   bool is_new = false;
   bool is_changed = false;
   std::optional<double> score = {};  // resulting score; nullopt if the update was rejected
-  bool is_nan = false;
+  bool is_nan = false;  // true if INCR produced a score that is not a number
 };
 
 // Adds or updates one member as `options` allow. If `new_members` is not null, a new member is only
@@ -378,7 +381,7 @@ inline AddOutcome add(SortedSet& set, std::string_view member, double score,
 }
 
 // Returns whether to insert the score-member `pairs` in bulk with SortedSet::add_all().
-// That is faster only for many members, and requires them to be distinct.
+// Bulk insertion is faster only for many members, and requires distinct members.
 inline bool should_add_in_bulk(Args pairs) {
   constexpr std::size_t kMinBulkMembers = 32;
   if (pairs.size() < 2 * kMinBulkMembers) return false;
@@ -439,7 +442,7 @@ inline void pop(WriteCall& call, bool is_min) {
   if (set.is_refused()) return;
   const auto popped = pop_from(call, *set, is_min, static_cast<std::uint64_t>(*count));
   if (!popped.empty()) set.save();
-  // Without a count, the reply is flat in RESP3, too.
+  // Without a count argument, the reply is a flat [member, score] array, even in RESP3.
   if (has_count) {
     begin_pairs(call.reply, popped.size(), true);
   } else {
@@ -455,7 +458,7 @@ inline void pop(WriteCall& call, bool is_min) {
   }
 }
 
-// Replaces the value of `key` with a sorted set of `members`, and replies with their number.
+// Replaces the value of `key` with a sorted set of `members`, and replies with the set's size.
 inline void store(WriteCall& call, std::string_view key, const std::vector<Scored>& members) {
   ChangedSortedSet set(call, key, ChangedSortedSet::Replace{});
   std::vector<SortedSet::Scored> added;

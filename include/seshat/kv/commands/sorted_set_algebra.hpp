@@ -123,8 +123,8 @@ struct Source {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // Calls visit(member, score) for each member, in an order that makes it fast to look up the same
-  // members in other sources.
+  // Calls visit(member, score) for each member. A large set is visited in hash order, which makes
+  // it fast to look up its members in the other input sets.
   template <class Visit>
   void visit(Visit visit) const {
     if (sorted_set != nullptr) sorted_set->visit_by_name(visit);
@@ -146,8 +146,8 @@ inline double aggregated(Aggregate operation, double total, double value) {
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
 
-// Opens the input sets and returns them smallest first, or in argument order for a difference.
-// The order matters because it decides how sums are rounded.
+// Opens the input sets and returns them smallest first (for ZDIFF: in argument order).
+// The order affects the floating-point rounding of summed scores.
 // A key that is repeated with the same weight is skipped, unless scores are summed.
 inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery& query) {
   std::vector<Source> sources;
@@ -176,8 +176,10 @@ inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery
 inline std::vector<Scored> union_of(CollectionReader& in, const std::vector<Source>& sources,
                                     Aggregate operation) {
   std::vector<Scored> members;
+  // Maps each member to its index in `members`. The map is never iterated, so its order cannot
+  // affect the result.
   HashMap<std::string, std::size_t>
-      member_indexes;  // index of each member in `members`; never iterated
+      member_indexes;
   for (const Source& source : sources) {
     if (!in.has_room()) break;
     source.visit([&](std::string_view member, double score) {
@@ -274,7 +276,9 @@ inline void store_combined(WriteCall& call, SetOperation operation) {
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   CombineQuery query;
   query.operation = SetOperation::kIntersection;
-  query.aggregate = Aggregate::kMin;  // scores are unused; kMin lets repeated keys be skipped
+  // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_sources() skip repeated
+  // keys.
+  query.aggregate = Aggregate::kMin;
   Args options;
   if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;

@@ -43,16 +43,17 @@ enum class End : std::uint8_t { kFirst, kLast };
 // The options of XADD and XTRIM: MAXLEN | MINID [= | ~] threshold [LIMIT count].
 struct TrimOptions {
   enum class By : std::uint8_t { kNothing, kLength, kId };
-  // How trimming treats entries that consumer groups still refer to (see stream_deletion.hpp).
+  // How trimming treats entries that consumer groups still refer to: the options KEEPREF, DELREF
+  // and ACKED of Redis (see stream_deletion.hpp).
   enum class Rule : std::uint8_t { kKeepRef, kDelRef, kAcked };
   By by = By::kNothing;
   std::optional<Rule> rule = {};
-  bool is_exact = true;
+  bool is_exact = true;  // false for approximate trimming (~)
   std::uint64_t max_length = 0;
   StreamId min_id = {};
   std::optional<std::uint64_t> limit = {};  // maximum number of entries to remove
 
-  // Returns how many entries to remove from the front.
+  // Returns how many of the oldest entries of `stream` these options would remove.
   [[nodiscard]] std::uint64_t excess(collections::Stream& stream) const;
   // Trims `stream` and returns the number of entries removed.
   std::uint64_t apply(collections::Stream& stream) const;
@@ -61,9 +62,9 @@ struct TrimOptions {
 // The arguments of XADD after the key.
 struct XaddArguments {
   TrimOptions trim = {};
-  bool creates_stream = true;
-  std::optional<StreamId> id = {};    // nullopt for `*`, which generates the id
-  bool has_sequence = true;           // false for an id like `5-*`
+  bool creates_stream = true;  // false if NOMKSTREAM was given
+  std::optional<StreamId> id = {};  // id of the new entry; nullopt for `*` (auto-generated)
+  bool has_sequence = true;  // false if the sequence number is `*`, as in `5-*`
   std::size_t first_field_index = 0;  // index of the first field in the arguments
 };
 
@@ -79,15 +80,16 @@ struct XreadArguments {
   Args ids = {};  // one id for each key
 };
 
-// Parses one half of a stream id. Like strtoull() in Redis, it also accepts " 5", "+5" and "007".
+// Parses the time or the sequence number of a stream id. Like strtoull() in Redis, it also accepts
+// " 5", "+5" and "007".
 inline std::optional<std::uint64_t> parse_number(std::string_view text) {
   text.remove_prefix(std::min(text.find_first_not_of(" \t\n\v\f\r"), text.size()));
   if (text.starts_with('+')) text.remove_prefix(1);
   return seshat::parse_number<std::uint64_t>(text);
 }
 
-// Parses a stream id such as "5-1", or "5", which gets the sequence number `sequence`.
-// Returns nullopt if `text` is not a valid id.
+// Parses a stream id such as "5-1". If `text` has no sequence number, as in "5", `sequence` is
+// used. Returns nullopt if `text` is not a valid id.
 [[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
                                                       std::uint64_t sequence = 0) {
   constexpr std::size_t kMaxSizeBytes = 127;
@@ -108,6 +110,7 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
   return id;
 }
 
+// Parses a list of stream ids. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::vector<StreamId>> ids(resp::Writer& reply, Args texts) {
   std::vector<StreamId> ids;
   for (const std::string_view text : texts) {
@@ -142,8 +145,8 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 
 // ---- Trimming
 
-// Returns how many entries to remove. As in Redis, approximate trimming (~) removes only whole
-// blocks of entries: this touches fewer pages, and most appends then have nothing to remove.
+// Returns how many of the oldest entries to remove. As in Redis, approximate trimming (~) removes
+// only whole blocks of entries, so most XADD calls remove nothing and write less to storage.
 inline std::uint64_t TrimOptions::excess(collections::Stream& stream) const {
   if (by == By::kNothing) return 0;
   const std::uint64_t length = stream.length();
@@ -201,8 +204,9 @@ class TrimParser {
     return true;
   }
 
-  // Parses the option at index `at` and advances `at` past it. Returns false if it is not a
-  // trimming option. An invalid trimming option returns true, so check failed().
+  // Parses the trimming option at argument index `at` and advances `at` past it. Returns false if
+  // the argument is not a trimming option. Returns true even if the option's value is invalid, so
+  // the caller must check failed().
   [[nodiscard]] bool parse_option(std::size_t& at) {
     constexpr std::array kRules = {"keepref", "delref", "acked"};
     for (std::size_t i = 0; i < kRules.size() && !trim_.rule; ++i) {
@@ -224,7 +228,7 @@ class TrimParser {
     return true;
   }
 
-  // Validates the combination of options and returns them.
+  // Checks that the parsed options are compatible, and returns the options.
   // On failure, writes an error reply and returns nullopt.
   [[nodiscard]] std::optional<TrimOptions> finish() {
     constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimBlockEntries;
@@ -285,7 +289,8 @@ class TrimParser {
       ++at;
     } else {
       const std::string_view id = args[at];
-      // 1.0 takes 5-3-* for 5-*.
+      // Seshat 1.0 accepts the malformed id `5-3-*` as `5-*`. All nodes must agree, so the id is
+      // rejected only once the cluster's version is at least 1.1.
       const bool is_strict =
           !call.checking() && call.keys->cluster_version() >= ClusterVersion::k1_1;
       addition.has_sequence = !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
@@ -310,6 +315,7 @@ class TrimParser {
   return addition;
 }
 
+// Parses the arguments of XTRIM. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<TrimOptions> trim(const WriteCall& call) {
   TrimParser options(call.args, call.reply);
   for (std::size_t at = 2; at < call.args.size();) {
@@ -389,7 +395,8 @@ inline std::optional<XreadArguments> try_parse_xread(Args args) {
   return stream_arguments::reading(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
 }
 
-// Returns the BLOCK timeout of XREAD or XREADGROUP (0: forever), or nullopt if it does not block.
+// Returns the BLOCK timeout of an XREAD or XREADGROUP request; 0 means forever.
+// Returns nullopt if the request does not block.
 [[nodiscard]] inline std::optional<std::uint64_t> block_ms(Args args) {
   const std::optional<XreadArguments> reading = try_parse_xread(args);
   return reading ? reading->block_ms : std::nullopt;
@@ -536,7 +543,7 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
     std::vector<StreamId> ids;
     for (std::size_t i = 0; i < reading->keys.size(); ++i) {
       const std::string_view key = reading->keys[i];
-      // As in Redis, a client keeps waiting if its stream is replaced by another type.
+      // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
       const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
       Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
       if (in.has_wrong_type()) return;
@@ -564,7 +571,8 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
 inline constexpr std::string_view kIdTooSmallError =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
 
-// Returns the id for the entry that XADD appends, or nullopt if it would not be above `last_id`.
+// Returns the id for the entry that XADD appends.
+// Returns nullopt if the id would not be greater than `last_id`.
 inline std::optional<StreamId> new_id(const stream_arguments::XaddArguments& addition,
                                       const StreamId& last_id, std::uint64_t now_ms) {
   if (!addition.id) {
@@ -625,8 +633,8 @@ inline void xtrim(WriteCall& call) {
 // The arguments of XSETID.
 struct XsetidArguments {
   StreamId last_id;
-  std::optional<std::uint64_t> added;
-  StreamId deleted_id;  // MAXDELETEDID; 0-0: keep the current value
+  std::optional<std::uint64_t> added;  // ENTRIESADDED: number of entries ever added to the stream
+  StreamId deleted_id;  // MAXDELETEDID: highest deleted id; 0-0 leaves it unchanged
 };
 
 // Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.

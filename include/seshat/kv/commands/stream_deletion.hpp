@@ -59,7 +59,8 @@ inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& 
 }
 
 // Implements XACKDEL (if `acknowledges`) and XDELEX. The reply for each id is 1 if the entry was
-// deleted, 2 if a group still needs it, or -1 if it does not exist (for XACKDEL: is not pending).
+// deleted, or 2 if a consumer group still needs the entry. It is -1 if the entry does not exist
+// (XDELEX) or is not pending (XACKDEL).
 inline void delete_entries(WriteCall& call, bool acknowledges) {
   const auto deletion = parse_deletion(call.args.subspan(acknowledges ? 3 : 2), call.reply);
   if (!deletion || call.checking()) return;

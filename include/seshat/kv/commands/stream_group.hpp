@@ -46,14 +46,14 @@ using stream_commands::reply_id;
 class BufferedArray {
  public:
   explicit BufferedArray(const resp::Writer& reply) : items_(bytes_, reply.protocol()) {}
-  // Counts one more element and returns the writer for it.
+  // Starts a new array element and returns the writer to which the caller must write the element.
   [[nodiscard]] resp::Writer& next() {
     ++count_;
     return items_;
   }
   [[nodiscard]] std::size_t count() const { return count_; }
   [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
-  // Returns whether the array has reached the size at which a command stops delivering entries.
+  // Returns whether the buffer has reached its size limit, so that no more entries should be added.
   [[nodiscard]] bool is_full() const { return bytes_.size() >= kMaxBytes; }
   void close(resp::Writer& reply) const {
     reply.array(count_);
@@ -100,7 +100,7 @@ inline constexpr std::string_view kKeyRequiredError =
 
 // The options of XGROUP CREATE and SETID.
 struct GroupOptions {
-  bool makes_stream = false;
+  bool makes_stream = false;  // true if MKSTREAM was given
   ConsumerGroup::EntriesRead entries_read = {};
 };
 
@@ -148,7 +148,8 @@ struct XgroupTarget {
   }
 
   ChangedStream stream;
-  // nullopt if the key is missing or not a stream. The constructor has then written the error.
+  // The consumer group that the command names. It is nullopt if the key is missing or not a stream;
+  // in that case the constructor has written an error reply.
   std::optional<ConsumerGroup> group;
 };
 
@@ -269,8 +270,8 @@ inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
   return id == kLastStreamId ? std::nullopt : id;
 }
 
-// Updates a group's entries-read counter for the delivery of `id`.
-// As in Redis, the count may become unknown after XDEL.
+// Updates `read`, a consumer group's entries-read counter, when entry `id` is delivered.
+// As in Redis, the counter may become unknown (nullopt) after XDEL.
 inline void update_entries_read(Stream& stream, const StreamId& id,
                                 ConsumerGroup::EntriesRead& read) {
   if (read && !stream.has_gap_from(id)) {
@@ -280,8 +281,8 @@ inline void update_entries_read(Stream& stream, const StreamId& id,
   }
 }
 
-// Delivers entries that the group has not received yet, and appends them to `entries`.
-// Changes nothing if there are none.
+// Delivers the stream entries that the consumer group has not received yet, and appends them to
+// `entries`. Leaves the group unchanged if there are no new entries.
 inline void deliver_new(WriteCall& call, const stream_arguments::XreadArguments& reading,
                         Stream& stream, ConsumerGroup& group, BufferedArray& entries) {
   const Stream::Range range =
@@ -302,14 +303,14 @@ inline void deliver_new(WriteCall& call, const stream_arguments::XreadArguments&
   if (!reading.no_ack) group.deliver(ids, consumer, now_ms);
 }
 
-// Redelivers the consumer's pending entries with ids above `after_id`, and appends them to `entries`.
-// An entry that is no longer in the stream has null instead of its fields.
+// Redelivers the consumer's pending entries with ids above `after_id`, and appends them to
+// `entries`. An entry that is no longer in the stream has null instead of its fields.
 inline void deliver_again(WriteCall& call, const stream_arguments::XreadArguments& reading,
                           const StreamId& after_id, Stream& stream, ConsumerGroup& group,
                           BufferedArray& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
-  // A next id always exists, because redelivery_start_id() never returns the highest id.
+  // `after_id` always has a successor: redelivery_start_id() never returns the highest possible id.
   const std::optional<StreamId> first = next(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
   const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
@@ -386,10 +387,10 @@ inline void xack(WriteCall& call) {
 
 struct ClaimOptions {
   std::uint64_t min_idle_ms = 0;
-  bool only_ids = false;
+  bool only_ids = false;  // true if JUSTID was given
   bool force = false;  // FORCE: also claim entries that are not pending
-  std::optional<std::uint64_t> delivered_ms = {};
-  std::optional<std::uint64_t> deliveries = {};
+  std::optional<std::uint64_t> delivered_ms = {};  // delivery time to set (IDLE or TIME)
+  std::optional<std::uint64_t> deliveries = {};  // delivery count to set (RETRYCOUNT)
 };
 
 // Transfers pending entries of a group to a consumer, for XCLAIM and XAUTOCLAIM.
@@ -401,8 +402,8 @@ class Claimer {
   [[nodiscard]] BufferedArray& entries() { return entries_; }
 
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
-  // Tries to claim entry `id`, whose current pending state is `before`.
-  // If the entry was deleted from the stream, removes it from the pending list and returns kDeleted.
+  // Tries to claim entry `id`. `before` is its record in the pending entries list (PEL), if any.
+  // If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
   Result claim(const StreamId& id, const std::optional<PendingEntry>& before) {
     const auto fields = stream_.fields_of(id);
     if (!fields) {
@@ -458,7 +459,7 @@ inline std::optional<ConsumerGroup> open_group_for_claim(const WriteCall& call,
 struct ClaimArguments {
   ClaimOptions claim = {};
   std::vector<StreamId> ids = {};
-  StreamId last_id = {};
+  StreamId last_id = {};  // LASTID: raises the group's last delivered id to this id
 };
 
 // Parses one option of XCLAIM and advances `at` past it.
@@ -496,8 +497,8 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
     if (*number >= 0) parsed.claim.deliveries = static_cast<std::uint64_t>(*number);
     return true;
   }
-  // A delivery time in the future becomes the current time, because the client's clock may be
-  // ahead. An import keeps the times of its source server, as restoring a dump does.
+  // Clamp a delivery time in the future to the current time, because the client's clock may be
+  // ahead. Commands from `seshat import` are exempt: they keep the times of the source server.
   std::int64_t delivered_ms = *number;
   if (is_option("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms))
     delivered_ms = now_ms;
@@ -609,7 +610,8 @@ inline void xautoclaim(WriteCall& call) {
     const auto pending = next_pending(*group, *first, std::min(attempts, kBatchSize));
     first.reset();
     for (const auto& [id, entry] : pending) {
-      // The extra entry after a full batch is not claimed yet: the next batch starts with it.
+      // next_pending() returns one entry more than a full batch. Leave that entry for the next
+      // batch.
       const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
         first = id;

@@ -66,7 +66,7 @@ inline std::optional<PendingQuery> parse_pending_query(Args args, resp::Writer& 
   return query;
 }
 
-// Looks up consumer names by number.
+// Translates the consumer numbers that pending entries store into consumer names.
 // It caches the last name, because consecutive pending entries often have the same consumer.
 class ConsumerNames {
  public:
@@ -172,8 +172,8 @@ inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& 
   reply.integer(static_cast<std::int64_t>(added - *read));
 }
 
-// Writes the fields with which both forms of XINFO STREAM begin.
-// Seshat has no radix tree, so it reports the node counts that Redis would have for small entries.
+// Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. Seshat has no radix
+// tree, so the radix-tree fields are estimates of what Redis would report for small entries.
 inline void describe_head(Stream& stream, resp::Writer& reply) {
   const Stream::Head& head = stream.head();
   const std::uint64_t nodes =

@@ -30,13 +30,13 @@ namespace seshat {
 
 // The longest common subsequence (LCS) of two strings: "mytext" for "ohmytext" and "mynewtext".
 //
-// The table has one row of bits for each byte of the first string.
+// The dynamic-programming table has one row of bits for each byte of the first string.
 // Let L(i, j) be the LCS length of the prefixes with i and j bytes.
 // Bit j of row i is 0 if L(i, j) > L(i, j - 1). 64 bits are computed at once.
 //
 // M. Crochemore et al., "A fast and practical bit-vector algorithm for the LCS problem", 2001.
 //
-// If there are several solutions, the result is that of Redis 7.4.
+// If several subsequences are equally long, this class picks the same one as Redis 7.4.
 class CommonSubsequence {
  public:
   // A contiguous piece of the subsequence: its offset in each string, and its length.
@@ -46,9 +46,10 @@ class CommonSubsequence {
     std::size_t size;
   };
   // Returns whether the strings are short enough to compute their LCS.
-  // The table may have up to 32 MB, which takes a few milliseconds to fill.
+  // The dynamic-programming table may have up to 32 MB, which takes a few milliseconds to fill.
   [[nodiscard]] static bool fits_size_limit(std::string_view first, std::string_view second) {
-    // This is the limit of Redis, which needs 4 bytes for each pair of bytes and allows 512 MB.
+    // Limit on the product of the two lengths. Redis has the same limit: its table has 4 bytes per
+    // cell and may take 512 MB.
     constexpr std::size_t kMaxBytePairs = 128U << 20;
     return (first.size() + 1) <= kMaxBytePairs / (second.size() + 1) &&
            table_bytes(first, second) <= kMaxTableBytes;
@@ -127,14 +128,15 @@ class CommonSubsequence {
   [[nodiscard]] static std::size_t words_for(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
-  // Returns whether the prefixes with i and j bytes have a longer LCS than those with i and j - 1.
+  // Returns whether L(i, j) > L(i, j - 1), where L(i, j) is the LCS length of the first i bytes of
+  // `first_` and the first j bytes of `second_`.
   [[nodiscard]] bool grows_at(std::size_t i, std::size_t j) const {
     return (rows_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits & 1U) == 0;
   }
 
   const std::string_view first_;
   const std::string_view second_;
-  const std::size_t words_per_row_;  // number of words in each table row
+  const std::size_t words_per_row_;  // number of 64-bit words in each row of the LCS table
   std::vector<Word> rows_;
   std::size_t size_ = 0;
 };
@@ -154,18 +156,20 @@ using arguments::refuses;
 struct SetOptions {
   bool nx = false;
   bool xx = false;
-  bool get = false;
+  bool get = false;  // GET: reply with the old value
   bool keep_ttl = false;
   bool persist = false;
-  std::optional<std::string_view> if_equal;
-  std::optional<std::string_view> if_not_equal;
+  std::optional<std::string_view> if_equal;  // IFEQ: the old value must equal this string
+  std::optional<std::string_view> if_not_equal;  // IFNE: the old value must differ from this string
   std::optional<ExpireTime> expire;
 };
 
+// Selects which command's options parse_options() accepts.
 enum class OptionSyntax : std::uint8_t { kSet, kGetex };
 
 // Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error. As
-// in Redis, an expiry time, KEEPTTL and PERSIST exclude each other, and so do the conditions.
+// in Redis, an expiry time, KEEPTTL and PERSIST are mutually exclusive. NX, XX, IFEQ and IFNE are
+// also mutually exclusive.
 inline bool parse_options(Args args, std::size_t from, OptionSyntax syntax, SetOptions& options) {
   const bool is_set = syntax == OptionSyntax::kSet;
   for (std::size_t i = from; i < args.size(); ++i) {
@@ -226,8 +230,9 @@ inline void increment_by(WriteCall& call, std::int64_t increment) {
   if (call.checking()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
+  // Read only the start of the value: no valid 64-bit integer has this many characters.
   constexpr std::uint64_t kIntegerReadLimitBytes =
-      32;  // longer than any integer, so read no further
+      32;
   if (const StoredValue* value = call.keys->get_string(call.args[1], kIntegerReadLimitBytes)) {
     if (refuses(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
@@ -256,7 +261,8 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// Implements MGET. If a value is not in memory, the partly written reply is discarded.
+// Implements MGET. If a value can't be read, for example because it must first be loaded from disk,
+// the partly written reply is discarded.
 inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   bool fits = true;
@@ -578,7 +584,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     texts.emplace_back(value != nullptr ? value->data : std::string_view());
     return true;
   });
-  // Fewer than two texts mean that a transaction exceeded its limit, so the reply is not used.
+  // get_strings() stops early if the enclosing transaction exceeds its limit. The reply is not used
+  // in that case, so none is written.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.is_urgent && !CommonSubsequence::is_quick(texts[0], texts[1]))
     return Lookup::kNotInMemory;

@@ -40,7 +40,8 @@ namespace string_calls_detail {
   return has_changed ? Lookup::kNotInMemory : lookup;
 }
 
-// Returns kFound if all pages that `text` has read belong to the version `mod_index` of the key.
+// Checks that the pages (stored chunks) that `text` has read belong to the value that the log entry
+// `mod_index` wrote. Returns kFound if they do.
 [[nodiscard]] inline Lookup verify_pages(const ReadCall& call, std::string_view key,
                                          Index mod_index, const String& text) {
   call.scratch.read_bytes += text.read_bytes();
@@ -49,7 +50,8 @@ namespace string_calls_detail {
   return read_if_unchanged(call, key, mod_index, value);
 }
 
-// Reads a key again, with all its pages. `value.data` then points into `call.scratch`.
+// Reads the string at `key` again and assembles it from its pages. `value.data` then points into
+// `call.scratch`.
 [[nodiscard]] inline Lookup read_with_pages(const ReadCall& call, std::string_view key,
                                             Index mod_index, StoredValue& value) {
   Lookup lookup = read_if_unchanged(call, key, mod_index, value);
@@ -64,7 +66,8 @@ namespace string_calls_detail {
 
 }  // namespace string_calls_detail
 
-// Replies by calling answer(&text) with the string in `value`, the value of the key args[1].
+// Calls answer(&text) to write the reply, where `text` is the string in `value`. The caller has
+// read `value` from the key args[1]. Replies WRONGTYPE if `value` is not a string.
 template <class Answer>
 [[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
                                         const StoredValue& value, Answer answer) {
@@ -91,14 +94,14 @@ template <class Answer>
   return call.answered(lookup);
 }
 
-// Calls visit() with the value of each key, as ReadCall::get_all() does. A paged string is passed
-// as a kString with all its bytes.
+// Calls visit() with the value of each key, as ReadCall::get_all() does. A large string that is
+// stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup get_strings(const ReadCall& call, Args keys, Visit visit) {
   // No pages can be read during get_all(). So from the first paged string on, the callback only
   // records the version of each key, and the loop below reads the values.
   std::size_t next = 0;
-  std::vector<std::optional<Index>> versions;  // nullopt: the key is absent
+  std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
     if (versions.empty() && (value == nullptr || value->type != ValueType::kPagedString)) {
       ++next;
@@ -143,6 +146,7 @@ class ChangedString {
   ChangedString(const ChangedString&) = delete;
   ChangedString& operator=(const ChangedString&) = delete;
 
+  // Returns whether the key has another type, so that the command was answered with WRONGTYPE.
   [[nodiscard]] bool is_refused() const { return !text_; }
   [[nodiscard]] String& operator*() { return *text_; }
   [[nodiscard]] String* operator->() { return &*text_; }
@@ -152,8 +156,8 @@ class ChangedString {
     const std::uint64_t min_written_bytes =
         keys_.written_bytes() + text_->size() - size_before_bytes_;
     const std::string data = text_->save(keys_.rows());
-    // Count all growth as written. Pages of zeros are not stored, but backups contain them, so one
-    // script must not be able to create terabytes of them.
+    // Charge all growth of the string to the entry's memory limit. Pages of zeros are not stored,
+    // but backups contain them, so one script must not be able to create terabytes of zeros.
     if (text_->is_paged())
       keys_.count_written(min_written_bytes - std::min(min_written_bytes, keys_.written_bytes()));
     keys_.put(key_, data, expires_at_ms_,

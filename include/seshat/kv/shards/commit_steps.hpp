@@ -66,12 +66,13 @@ class TrialBatch final : public Batch {
 
 // Applies one log entry of a two-phase commit.
 struct CommitSteps {
-  // The limit for prepared transactions. Every log entry is checked against all their locks.
+  // The maximum number of prepared transactions. Every log entry is checked against all their
+  // locks.
   static constexpr std::size_t kMaxPrepared = 1024;
 
   Keyspace& keys;
   MachineState& state;
-  GuardWriter& guard;
+  GuardWriter& guard;  // the shard's key locks and key ownership
   std::function<Result<Outcome>(const Operation&, const TransactionRecord&, Keyspace&)> run;
   std::function<Budget(const Operation&, std::size_t size_bytes)> budget_of;
 
@@ -121,7 +122,8 @@ struct CommitSteps {
   }
 
   // Returns the operation with each EVALSHA replaced by EVAL, because stored scripts are not locked
-  // and may change before kFinish. An unknown SHA-1 is replaced by a name that no script can have.
+  // and may change between prepare and commit. An unknown SHA-1 is replaced by a name that no
+  // script can have.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
                                                const TransactionRecord& part, Scripts& scripts) {
     Operation inlined = operation;
@@ -198,8 +200,9 @@ struct CommitSteps {
     return Outcome{};
   }
 
-  // Executes a prepared transaction. It gets higher limits than in kPrepare, because it must not
-  // fail, and may have to store scripts again that were deleted since then.
+  // Executes a prepared transaction after its commit. The limits are higher than in the prepare
+  // phase, because the transaction must not fail now, and may have to store scripts again that were
+  // deleted in between.
   [[nodiscard]] Result<Outcome> run_prepared(TransactionId id) {
     constexpr std::uint64_t kLimitFactor = 64;
     std::string bytes;

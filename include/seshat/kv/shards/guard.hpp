@@ -33,6 +33,7 @@ namespace seshat {
 
 inline constexpr std::string_view kOwnershipKey = "\x7a";
 inline constexpr char kTransactionPrefix = '\x7b';
+// The key of the row that stores Guard::aborted_until and Guard::refused_at.
 inline constexpr std::string_view kRefusalsKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_key(TransactionId id) {
@@ -50,18 +51,19 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
          (lookup == Lookup::kFound && protobuf::decode<proto::Ownership>(row, ownership));
 }
 
-// The keys that a request uses (kv/shards/read_write_sets.hpp). Keys with the same hash share a lock.
+// The keys that a request uses (kv/shards/read_write_sets.hpp). Keys with the same hash share a
+// lock.
 struct ReadWriteSet {
   struct Key {
-    KeyUnit unit;
-    std::uint32_t hash = 0;  // 0: all keys of the slot or database `unit`
+    KeyUnit unit;  // the key's slot in database 0, or else its database
+    std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `unit`
 
     friend auto operator<=>(const Key&, const Key&) = default;
   };
 
-  std::vector<Key> keys = {};  // sorted
+  std::vector<Key> keys = {};  // the used keys, sorted
   bool has_all = false;        // the request uses all keys of the shard
-  bool writes = false;
+  bool writes = false;  // the request may change its keys
 
   [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
   [[nodiscard]] bool is_one_key() const {
@@ -79,28 +81,35 @@ struct ReadWriteSet {
   }
 };
 
-// A transaction that is prepared in this shard, or that this shard has committed as its home shard.
+// A multi-shard transaction that is prepared in this shard, or whose commit decision this shard
+// stores.
 struct OpenTransaction {
   CommitStep step;
   Index index;
   ReadWriteSet locks;
 };
 
+// A shard's record of which keys it owns and which of them are locked by transactions.
 struct Guard {
+  // Whether a request may run now, must wait for its keys, or must be routed again.
   enum class Verdict : std::uint8_t { kFree, kWait, kMoved };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   static constexpr std::uint32_t kPipelines = 64;
   static constexpr Index kAllLocks{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
-  Transactions prepared;
-  Transactions committed;
-  std::uint64_t aborted_until = 0;  // no transaction up to this stamp can commit any more
-  // For each pipeline, the index of its last refused entry. Many connections share a pipeline.
+  Transactions prepared;  // prepared transactions, which hold locks
+  Transactions committed;  // transactions whose commit decision this shard stores
+  // Transactions whose TransactionId::stamp is at most this value can no longer commit.
+  std::uint64_t aborted_until = 0;
+  // The index of the last refused log entry for each bucket of client connections. Later pipelined
+  // writes are refused too, so that they stay in order.
   std::array<Index, kPipelines> refused_at{};
-  std::uint64_t version = 0;  // counts the changes of the guard since the process started
+  std::uint64_t version = 0;  // counts the changes of this state since the process started
 
-  // Returns whether every request routed by the map epoch `routing_epoch` may run, whatever its keys.
+  // Returns whether a request needs no check of its keys, because no key is locked, blocked by a
+  // move or routed differently now. `routing_epoch` is the epoch of the shard map that routed the
+  // request.
   [[nodiscard]] bool admits_all_keys(std::uint64_t routing_epoch) const {
     return version == 0 ||
            (prepared.empty() && !ownership->is_closed &&
@@ -143,12 +152,13 @@ struct Guard {
   }
 };
 
-// Passes the guard from the thread that applies entries to readers. A reader calls current() before
-// it reads rows, and checks afterwards whether its keys were locked or moved since then. A change
-// is announced before its rows become visible, and published afterwards.
+// Passes a shard's Guard (its key locks and ownership) from the thread that applies entries to
+// readers. A reader calls current() before it reads rows, and checks afterwards whether its keys
+// were locked or moved in between. The writer announces a change before the changed rows become
+// visible, and publishes the new Guard afterwards.
 class SharedGuard {
  public:
-  // ---- The event loop
+  // ---- Called on the event loop
   [[nodiscard]] const std::shared_ptr<const Guard>& current() const {
     if (published_version_ != current_->version) refresh();
     return current_;
@@ -165,7 +175,7 @@ class SharedGuard {
     });
   }
 
-  // ---- Applying
+  // ---- Called on the thread that applies entries
   void announce_move(std::uint64_t version) { last_move_version_ = last_change_version_ = version; }
   void announce_locks(const ReadWriteSet& locks, std::uint64_t version) {
     for (const ReadWriteSet::Key key : locks.keys)

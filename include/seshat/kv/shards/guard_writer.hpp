@@ -15,6 +15,7 @@
 
 namespace seshat {
 
+// Changes a shard's Guard (its key locks and ownership), both in memory and in the stored rows.
 class GuardWriter {
  public:
   [[nodiscard]] const Guard* operator->() const { return guard_.get(); }
@@ -45,8 +46,9 @@ class GuardWriter {
   void publish() { shared_.publish(guard_); }
 
   // ---- Entries
-  // Returns whether the entry may run. After a refusal, the entries that follow it in its pipeline
-  // are refused, too, so that they can't overtake it.
+  // Returns whether the log entry may run: the shard must own its keys, and they must not be
+  // locked. After a refusal, later pipelined entries of the same client are refused too, to keep
+  // their order.
   [[nodiscard]] bool admit(const Operation& operation, Index index, Batch& rows) {
     const std::uint32_t pipeline = operation.pipeline % Guard::kPipelines;
     const bool would_overtake = operation.ordered_since != Index{} &&
@@ -68,8 +70,8 @@ class GuardWriter {
     mutable_guard().ownership = std::make_shared<const Ownership>(std::move(next));
     if (affects_readers) shared_.announce_move(version_);
   }
-  // Stores a prepared transaction with its locks, or a commit decision. `operation` is a kPrepare,
-  // or a kCommit without its commands.
+  // Stores a prepared transaction with its locks, or a commit decision. `operation` is the prepare
+  // operation, or the commit operation without its commands.
   void open(const CommitStep& step, const Operation& operation, Index index, std::uint64_t time_ms,
             Batch& rows) {
     rows.put(transaction_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
@@ -93,8 +95,8 @@ class GuardWriter {
   }
 
  private:
-  // Returns the guard for modification. The first call in a batch copies it, because readers may
-  // hold the old one.
+  // Returns the Guard for modification. The first call in a batch makes a copy, because readers may
+  // still hold the old Guard.
   [[nodiscard]] Guard& mutable_guard() {
     if (!before_batch_) {
       const auto copy = std::make_shared<Guard>(*guard_);
@@ -144,7 +146,8 @@ class GuardWriter {
   }
 
   std::shared_ptr<const Guard> guard_ = std::make_shared<const Guard>();
-  std::shared_ptr<const Guard> before_batch_;  // the guard for undo(); null if it is unchanged
+  // The Guard that undo() restores; null if this batch has not changed the Guard.
+  std::shared_ptr<const Guard> before_batch_;
   Guard* unpublished_guard_ = nullptr;
   std::uint64_t version_ = 0;
   SharedGuard shared_;

@@ -71,17 +71,18 @@ class MoveSteps {
     if (!is_open || step.token != ownership_.token || numbers() != ownership_.numbers)
       return kFailed;
     if (step.sequence <= ownership_.sequence) return kDone;
-    if (step.sequence != ownership_.sequence + 1) return kFailed;  // a recovery has lost entries
+    // A gap in the sequence numbers means that a recovery has lost log entries.
+    if (step.sequence != ownership_.sequence + 1) return kFailed;
     if (step.kind == Kind::kClose && guard_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
-    // Wait until a prepared FLUSHALL has finished here. Otherwise it would delete moved keys that
-    // were written after the source shard ran it.
+    // Wait until a prepared FLUSHALL has finished in this target shard. Otherwise the FLUSHALL
+    // would delete moved keys that were written after the source shard was flushed.
     if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
         guard_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
-    // Catch up with the source's time, or keys that have expired there would reappear.
+    // Advance to the source shard's time, or keys that have expired in the source would reappear.
     state_.time_ms = std::max(state_.time_ms, step.time_ms);
     for_each_row(step, [this](MovedRow& row) { receive(row); });
     return kDone;
@@ -103,13 +104,14 @@ class MoveSteps {
     if (step.is_new_shard) erase_scripts_and_functions();
     return kDone;
   }
+  // Returns a hash of the internal numbers of the moving databases. A flush changes the hash.
   [[nodiscard]] std::uint64_t numbers() const {
     std::uint64_t hash = 0;
     for (const auto& [number, database] : databases_of(ownership_.keys, state_))
       hash = hash * kSplitmix64Step + number;
     return hash;
   }
-  // Deletes all scripts and functions. Those of a spare shard that is used again are outdated.
+  // Deletes all scripts and functions, because a reused spare shard still has outdated ones.
   void erase_scripts_and_functions() {
     ScriptStore scripts(rows_);
     FunctionStore functions(rows_);
@@ -160,7 +162,8 @@ class MoveSteps {
     codec::encode(value, record_);
     rows_.put(key, record_);
   }
-  // Adds the value to the counts and the expiry index if `change` is 1, or removes it if it is -1.
+  // Updates the key counts and the expiry index for a key that is added (`change` is 1) or removed
+  // (`change` is -1).
   void update_counts_and_expiry(std::string_view key, const StoredValue& value, std::int64_t change,
                                 KeyCount& count) {
     count.keys += static_cast<std::uint64_t>(change);
@@ -188,7 +191,7 @@ class MoveSteps {
     return data + collections::with_database_number(rest, number);
   }
 
-  // ---- After the decision
+  // ---- After the move was committed or cancelled
   [[nodiscard]] Outcome finish(const MoveStep& step) {
     // If the move has not begun here, record its number, so that it can't begin later.
     if (step.move > ownership_.move && ownership_.role == Role::kIdle) {
@@ -246,7 +249,7 @@ class MoveSteps {
   }
 
   // Starts deleting the rows of the keys that this shard does not keep. A database without
-  // remaining keys just gets a new number, and compactions drop its rows.
+  // remaining keys just gets a new internal number, and compactions drop its rows.
   void discard_rows() {
     for (const KeyCount& count : ownership_.counts) {
       if (counts_of(state_, count.database).key_count != 0) {

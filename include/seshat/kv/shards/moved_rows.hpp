@@ -29,11 +29,14 @@
 
 namespace seshat {
 
-// A row that a move sends. In MoveStep::rows, it is encoded as varints and length-prefixed strings.
+// A stored row that is sent to another shard when its key moves. In MoveStep::rows, the row is
+// encoded as varints and length-prefixed strings.
 struct MovedRow {
   std::string key;
   std::optional<std::string> value = {};  // nullopt: the row was erased
-  std::uint32_t database = 0;  // the index used by SELECT; for a script, its ScriptStore::Source
+  // The row's database, as passed to SELECT. For a script, this holds its ScriptStore::Source
+  // instead.
+  std::uint32_t database = 0;
 
   [[nodiscard]] std::size_t size_bytes() const {
     return 16 + key.size() + (value ? value->size() : 0);
@@ -55,7 +58,7 @@ struct MovedRow {
 };
 using MovedRows = std::deque<MovedRow>;
 
-// The databases of a move: a map from the number in row keys to the index used by SELECT.
+// The databases whose keys move. Maps each internal database number to the index used by SELECT.
 using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 
 [[nodiscard]] inline MovedDatabases databases_of(const KeySet& keys, const MachineState& state) {
@@ -66,7 +69,7 @@ using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
   return databases;
 }
 
-// The offset of the database number in the row key of a page.
+// The byte offset of the database number within the row key of a collection's page.
 inline constexpr std::size_t kPageDatabaseOffset = 3;
 
 [[nodiscard]] inline bool is_collection_row(std::string_view row) {
@@ -107,13 +110,14 @@ class RowScanner {
     return static_cast<std::uint32_t>(100 -
                                       100 * (all >> (place->position >> 48)).count() / all.count());
   }
-  // Queues the pages of a renamed collection, because the scan may already have passed its new
-  // name.
+  // Queues the pages of a renamed collection for reading, because the scan may already have passed
+  // the collection's new name.
   void add_renamed(const std::string& collection) {
     if (renamed_.insert(collection).second) collections_.push_back(collection);
   }
 
-  // Appends about `size_bytes` of either values or pages. Returns false if `map` can't be read.
+  // Appends about `size_bytes` of rows to `rows`: queued pages of collections if there are any,
+  // otherwise the next keys. Returns false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     std::string storage;
     MachineState state;
@@ -130,8 +134,8 @@ class RowScanner {
     }
     return true;
   }
-  // Appends the garbage rows of the collections in `pages`. These rows list pages that await
-  // deletion. Returns false if `map` can't be read.
+  // Appends the garbage rows (lists of pages that await deletion) of the collections to which
+  // `pages` belong. Returns false if `map` can't be read.
   [[nodiscard]] bool read_garbage(const OrderedMap& map, const MovedRows& pages, MovedRows& rows) {
     std::string last;
     for (const MovedRow& page : pages) {
@@ -156,8 +160,9 @@ class RowScanner {
     rows.push_back({std::string(row), std::string(value), database});
     remaining_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
-  // Returns the first row key to scan at or after `slot` and the database `number`. The rows of
-  // number 0 come first, sorted by slot. All other rows follow, sorted by slot and then by number.
+  // Returns the first row key to scan at or after `slot` and the internal database `number`. The
+  // rows of database number 0 come first, sorted by slot. All other rows follow, sorted by slot and
+  // then by database number.
   [[nodiscard]] std::string first_row_from(KeyUnit slot, std::uint32_t number) const {
     const SlotRange* range = slots_.range_from(slot);
     if (number == 0 && (range == nullptr || !databases_.contains(0))) return first_row_from(0, 1);
@@ -216,8 +221,8 @@ class RowScanner {
   const KeySet slots_;
   MovedDatabases databases_;
   std::string next_row_;
-  std::deque<std::string> collections_;  // prefixes of the collections that are still to be read
-  std::string next_page_;                // where to continue in the first of `collections_`
+  std::deque<std::string> collections_;  // row key prefixes of the unread collections
+  std::string next_page_;  // the next page to read in the first unread collection
   std::set<std::string> renamed_;
   std::int64_t remaining_bytes_ = 0;
   Index read_at_;
@@ -235,8 +240,8 @@ class PurgeScanner {
     return scanner_.was_flushed() || (scanner_.has_all_values() && scanner_.has_all_pages());
   }
 
-  // Reads about `size_bytes`, and appends rows without their values. Returns false if `map` can't
-  // be read.
+  // Reads about `size_bytes` of data, and appends the rows to delete, without their values. Returns
+  // false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     MovedRows found;
     if (!scanner_.read(map, size_bytes, found)) return false;
@@ -254,11 +259,11 @@ class PurgeScanner {
 
  private:
   RowScanner scanner_;
-  MovedRows keys_;  // rows of keys, held back until their pages have been returned
+  MovedRows keys_;  // main rows of keys, held back until read() has returned the keys' pages
 };
 
-// Reads the stored scripts and functions for a move. Each pass returns those that exist when it
-// begins and that no earlier pass has returned.
+// Reads the stored scripts and functions, to send them to another shard. Each pass returns the
+// scripts and functions that exist at its start, except those that an earlier pass has returned.
 class CodeScanner {
  public:
   explicit CodeScanner(bool with_functions) : with_functions_(with_functions) {}
@@ -313,25 +318,27 @@ class CodeScanner {
   bool ok_ = true;
 };
 
-// A wrapper around the batch that records changes of moving keys, on the node that sends a move. It
-// keeps only the last value of each row. The move fails at kMaxBytes of changes, but the sender
-// blocks access to the keys long before that.
+// A Batch wrapper that records writes to keys while this node sends them to another shard. It keeps
+// only the last value of each row. The move fails at kMaxBytes of changes, but the sender blocks
+// access to the keys long before that.
 class ChangeRecorder final : public Batch, public KeyObserver {
  public:
   static constexpr std::size_t kMaxBytes = 32 << 20;
   struct Changes {
-    // The changed rows by row key. In this order, pages precede the rows that mark them as garbage.
+    // The changed rows, sorted by row key. So a page precedes the row that schedules its deletion.
     std::map<std::string, MovedRow> rows;
     std::deque<std::string> renamed;  // row key prefixes of the pages of renamed collections
   };
 
-  // ---- The event loop
-  // Starts recording for `move`, or stops if it is 0. Call it before kSend is proposed.
+  // ---- Called on the event loop
+  // Starts recording changes for the move with this number, or stops if `move` is 0. Call it before
+  // proposing the log entry that starts the move.
   void record(std::uint64_t move) {
     const std::lock_guard lock(mutex_);
     restart(move);
   }
-  // Returns whether changes are recorded for `move`. A snapshot or too many changes end that.
+  // Returns whether changes are being recorded for `move`. Recording stops when a snapshot is
+  // installed or too many changes accumulate.
   [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_ == move; }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] Changes take() {
@@ -340,7 +347,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     return std::exchange(published_, {});
   }
 
-  // ---- Applying
+  // ---- Called on the thread that applies entries
   void begin_entry(Batch& batch, const Ownership& ownership, const MachineState& state) {
     batch_ = &batch;
     if (std::exchange(batch_move_, ownership.move) == ownership.move) return;
@@ -394,8 +401,9 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   }
 
  private:
-  // Records a changed row, unless the batch has recorded too much: one write can change pages
-  // millions of times. If rows are dropped, the move copies the keys again.
+  // Records a changed row, or drops it if this batch has exceeded its size limit. The limit exists
+  // because one write can change pages millions of times. After a drop, the move copies the keys
+  // again.
   void add(MovedRow row) {
     has_lost_rows_ = batch_bytes_ > 4 * kMaxBytes;
     if (has_lost_rows_) return;
@@ -407,9 +415,9 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     published_ = {};
     size_bytes_ = 0;
   }
-  // Returns the database of a row that moves, or nullopt if the row does not move. A page is taken
-  // to belong to the key that was used last. That is safe, because no command may carry a value
-  // between a slot that moves and one that does not.
+  // Returns the database of a row that moves, or nullopt if the row does not move. A collection's
+  // page is assumed to belong to the key that was accessed last. The assumption is safe, because no
+  // command may carry a value between a slot that moves and one that does not.
   [[nodiscard]] std::optional<std::uint32_t> database_of(std::string_view row) const {
     if (row[0] == outbox::kPrefix)
       return keys_.has(outbox::unit_of_mark(row)) ? std::optional(0U) : std::nullopt;

@@ -37,8 +37,8 @@ inline void add_database(ReadWriteSet& used, std::uint32_t database) {
   database == 0 ? void(used.has_all = true) : used.keys.push_back({unit_of(database, 0)});
 }
 
-// Adds the keys of a command to `used`. For a script, adds its whole scope, because a script may
-// use keys that it does not declare.
+// Adds the keys of a command to `used`. For a script, adds the whole slot, database or shard that
+// the script may access, because a script may use keys that it does not declare.
 inline void add_command(ReadWriteSet& used, const Command& command, Args args,
                         std::uint32_t database, KeyScope scope) {
   used.writes = used.writes || command.is_write();
@@ -94,8 +94,8 @@ inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
   return used;
 }
 
-// Returns the keys that an operation uses. The result is empty for the steps of moves and for the
-// removal of expired keys, which check the guard themselves.
+// Returns the keys that an operation uses. The result is empty for operations that move keys
+// between shards or remove expired keys, because those check locks and ownership themselves.
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Operation& operation) {
   ReadWriteSet used;
   const Args args = operation.arguments;

@@ -23,7 +23,7 @@
 
 namespace seshat {
 
-// Applies the entries after `applied` to `rows`.
+// Applies the log entries whose index is above `applied`, and writes their changes to `rows`.
 [[nodiscard]] inline Result<void> replay(StateMachine& machine,
                                          std::span<const raft::Entry> entries, Index applied,
                                          Batch& rows) {
@@ -50,8 +50,8 @@ class RecoveredShards {
 
   [[nodiscard]] Result<void> add(GroupId id, const Survivor::Group& group);
   [[nodiscard]] Result<void> resolve_transactions();
-  // Gives each slot and database to the shard with its newest complete copy. Then the map's epoch
-  // is above every epoch that a shard knows, and RecoveryPlan::restarts is set.
+  // Assigns each slot and database to the shard that has the newest complete copy of its keys. Also
+  // raises the map's epoch above every epoch that a shard knows, and fills RecoveryPlan::restarts.
   [[nodiscard]] Result<void> assign_keys();
 
  private:
@@ -74,17 +74,19 @@ class RecoveredShards {
     KeyValueMachine machine;
     MachineState state;
     Ownership own;
-    std::uint64_t log_begins_ms = 0;  // entries before this time are gone; 0: the log is complete
-    KeyUnits stored;                  // slots and databases of which the shard has rows
-    KeyUnits served;                  // slots and databases that it serves at the end of its log
-    KeyUnits assigned;                // slots and databases that it gets in the new cluster
+    // Log entries before this time were compacted away; 0 if the log is complete.
+    std::uint64_t log_begins_ms = 0;
+    KeyUnits stored;  // slots and databases of which the shard has rows
+    KeyUnits served;  // slots and databases that the shard serves at the end of its log
+    KeyUnits assigned;  // slots and databases that the shard gets in the new cluster
   };
 
   struct Transaction {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
     std::set<GroupId> shards;  // the shards that take part in the transaction
-    // The shards whose part of the transaction has survived, each with its first key if it writes.
+    // The shards whose share of the transaction has survived. A shard that writes is mapped to the
+    // first key of its commands.
     std::map<GroupId, std::vector<std::string>> parts;
     std::set<GroupId> finished;
   };
@@ -128,8 +130,8 @@ inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& grou
 
 // ---- Transactions -------------------------------------------------------------------------------
 
-// Records what a log entry of the shard `id` reveals about a transaction. The home shard deletes a
-// decision when all shards have finished, so only the logs may still show it.
+// Records what a log entry of the shard `id` reveals about a multi-shard transaction. The stored
+// commit decision is deleted when all shards have finished, so only the logs may still show it.
 inline void RecoveredShards::record_commit_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = commit_step_of(operation);
   if (!step) return;
@@ -230,9 +232,9 @@ inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
   return {};
 }
 
-// Returns the shard with the newest complete copy of `unit`, or null. Only one move runs at a time,
-// so the shard with the later move has the newer copy. Within a move, the target's copy wins from
-// kComplete on, unless the source knows that the move was cancelled.
+// Returns the shard with the newest complete copy of the slot or database `unit`, or null. Only one
+// move runs at a time, so the shard with the later move has the newer copy. Within a move, the
+// target wins once it has received all rows, unless the source knows that the move was cancelled.
 inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   Shard* newest = nullptr;
@@ -250,8 +252,8 @@ inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
   return newest;
 }
 
-// Returns whether `owner` has received the slot or database `unit` while it had no keys. Before
-// version 1.1, such a move left no trace in the shard.
+// Returns whether the slot or database `unit` was empty when it moved to the shard `owner`. Before
+// version 1.1, moving an empty slot or database left no trace in the receiving shard.
 inline bool RecoveredShards::was_received_empty(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& own = shards_.at(owner).own;
@@ -301,9 +303,9 @@ inline Result<void> RecoveredShards::assign_keys() {
   return {};
 }
 
-// Rewrites the shard's ownership, key counts and map entry for the keys that it gets. Only the
-// leftover rows of lost slots are deleted now; the running node later purges slots that another
-// shard gets.
+// Rewrites the shard's ownership, key counts and map entry to match the keys assigned to it.
+// Deletes the leftover rows of `lost` slots. Rows of slots that go to another shard stay until the
+// restarted node purges them.
 inline Result<void> RecoveredShards::rewrite_ownership(GroupId id, Shard& shard,
                                                        const KeyUnits& lost) {
   const KeySet remains{KeySet::of(shard.stored & shard.assigned & lost).slots};

@@ -52,7 +52,7 @@ class SplitCommand {
     for (const GroupId shard : shards) parts_[shard].assign(args.begin(), args.end());
   }
 
-  // Returns whether the command is about all keys or all scripts, so that shards get copies of it.
+  // Returns whether the command affects all keys or all scripts, so that it is sent to every shard.
   [[nodiscard]] static bool is_broadcast_command(const Command& command) {
     return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
   }
@@ -62,10 +62,11 @@ class SplitCommand {
     return reply == "-ERR Library not found\r\n";
   }
 
+  // Returns the command that each shard must execute.
   [[nodiscard]] std::map<GroupId, Words>& parts() { return parts_; }
   [[nodiscard]] const std::map<GroupId, Words>& parts() const { return parts_; }
 
-  // Returns whether this reply of one part makes the whole command fail.
+  // Returns whether this reply from one shard makes the whole command fail.
   [[nodiscard]] static bool is_failure(std::string_view reply) {
     return reply.starts_with('-') && !is_library_not_found(reply);
   }
@@ -112,7 +113,7 @@ class SplitCommand {
   }
 
  private:
-  // Calls take_number() on each reply, and returns the sum.
+  // Removes the first line of each reply, and returns the sum of the numbers in those lines.
   static std::int64_t take_numbers(Replies& replies) {
     std::int64_t sum = 0;
     for (auto& [shard, reply] : replies) sum += take_number(reply);

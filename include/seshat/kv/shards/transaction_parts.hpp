@@ -18,10 +18,11 @@ namespace seshat {
 
 class TransactionParts {
  public:
+  // One shard's share of the transaction.
   struct Part {
     std::vector<WatchedKey> watched;
     std::vector<TransactionQueue::Words> commands;
-    bool writes = false;
+    bool writes = false;  // at least one of `commands` is a write
     std::string replies;
   };
 
@@ -44,17 +45,18 @@ class TransactionParts {
   }
 
   [[nodiscard]] std::map<GroupId, Part>& parts() { return parts_; }
+  // Returns whether the operation is an MSETNX, which runs only if none of its keys exists.
   [[nodiscard]] bool needs_absent_keys() const { return needs_absent_keys_; }
   // Returns whether the operation is one command for all shards, such as FLUSHALL.
   [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
-  // Returns whether these replies of one shard abort the operation in all shards. Only a broadcast
-  // is aborted by an error; an EXEC is not.
+  // Returns whether these replies of one shard abort the operation in all shards. An error aborts a
+  // command that goes to all shards, such as FLUSHALL, but does not abort an EXEC.
   [[nodiscard]] bool is_failure(std::string_view replies) const {
     return is_broadcast_ && SplitCommand::is_failure(replies);
   }
 
-  // Returns the outcome for the client when a shard has refused its part: a watched key has
-  // changed, a key of MSETNX exists, or an import is running.
+  // Returns the outcome for the client when a shard has refused its share of the transaction,
+  // because a watched key has changed, a key of MSETNX exists, or an import is running.
   [[nodiscard]] Outcome aborted_outcome(const Outcome& part_outcome) const {
     if (std::holds_alternative<Outcome::Importing>(part_outcome.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
@@ -63,7 +65,7 @@ class TransactionParts {
     }
     return {needs_absent_keys_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
   }
-  // Returns the merged replies of all commands. Every part must have its replies.
+  // Returns the merged replies of all commands. Every shard must have replied.
   [[nodiscard]] Outcome merged() const {
     std::map<GroupId, std::string_view> unread;
     for (const auto& [shard, part] : parts_) unread[shard] = part.replies;

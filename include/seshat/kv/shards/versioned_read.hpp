@@ -19,8 +19,9 @@
 
 namespace seshat::versioned_read {
 
-// Computes a version that changes whenever one of the keys does. For an absent key, the record of
-// removals is read after the key, so that it includes every removal up to that lookup.
+// Computes a version number that changes whenever one of the command's keys changes. For an absent
+// key, the version includes the index of the last removal. That index is read after the key, so
+// that no earlier removal is missed.
 [[nodiscard]] inline Lookup read_version(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;
