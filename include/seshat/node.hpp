@@ -28,9 +28,9 @@ inline constexpr std::uint64_t kMaxTickIntervalMs = 1000;
 
 class Node final : public LocalNode, private LeadershipObserver {
  public:
-  // Restores the state on disk and opens the peer port. One of `callbacks` is called when drain()
-  // has work. After an error, no thread is left running.
-  // It is a template, so that src/units/node.cpp can compile it for the daemon and the simulator.
+  // Starts a node: restores its state from disk and opens the peer port. The node calls one of
+  // `callbacks` whenever drain() has work. After an error, no thread is left running. This function
+  // is a template so that src/units/node.cpp can compile it once for all callers.
   template <class = void>
   [[nodiscard]] static Result<std::unique_ptr<LocalNode>> start(const Config& config,
                                                                 NodeEnvironment environment,
@@ -98,7 +98,8 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   // ---- stopping
   void begin_shutdown() override {
-    // Tell the peers at once, so that they do not transfer leadership back to this node.
+    // Tell the peers at once that this node is stopping, so that they do not transfer leadership
+    // back to it.
     life_.is_stopping = is_status_dirty_ = true;
     groups_.begin_stop();
     store_.backups().begin_stop();
@@ -121,7 +122,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] bool was_removed() const override { return cluster_.was_removed(); }
 
  private:
-  // How many frames from peers may wait for the event loop. Later ones are dropped.
+  // The limit on frames from peers that are queued for the event loop. Further frames are dropped.
   static constexpr std::size_t kMaxWaitingFrames = 4096;
   // How long this node declines to take back leadership after its disk has stalled.
   static constexpr std::uint64_t kDeclinesToLeadMs = 300'000;
@@ -130,8 +131,8 @@ class Node final : public LocalNode, private LeadershipObserver {
    public:
     void send(GroupId, raft::Message) override {}
   };
-  // Transfers the leadership of each group that has no waiting requests. The other groups complete
-  // their requests first, so that clients get replies.
+  // Transfers leadership in each group that this node leads and that has no pending requests. A
+  // group with pending requests completes them first, so that clients get their replies.
   void transfer_leadership() {
     for (const auto& [id, replica] : groups_.replicas()) {
       if (replica->raft().is_leader() && replica->waiting() == 0) replica->transfer_leadership();
@@ -155,12 +156,13 @@ class Node final : public LocalNode, private LeadershipObserver {
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored);
   void tick_placement();
   void refresh_placement();
+  // Records the fatal error `what`, logs it under `headline`, and fails all pending requests.
   void fail(std::string what, std::string_view headline);
   void log_changes();
   void send_status();
   void leadership_changed(GroupId group) override;
 
-  // The order of the members matters: each is constructed from those above it.
+  // The order of the data members matters: each one may be initialized from the members above it.
   const Config& config_;
   NodeEnvironment environment_;
   const NodeClock& clock_ = environment_.clock;
@@ -172,7 +174,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   const std::function<void(std::function<void()>)> post_{
       [this](std::function<void()> work) { mailbox_.push(std::move(work)); }};
   std::unique_ptr<Storage> storage_ = std::move(environment_.storage);
-  std::unique_ptr<Network> network_;  // null: no peer port
+  std::unique_ptr<Network> network_;  // null if the node has no peer port
 
   // The Raft groups
   ClusterMember cluster_{
@@ -181,7 +183,7 @@ class Node final : public LocalNode, private LeadershipObserver {
       logger_};
   const std::uint64_t seed_ = environment_.random();
   Groups groups_{*storage_, clock_};
-  const std::unique_ptr<SqlGroup> sql_ = make_sql_group();  // null without sql.enabled
+  const std::unique_ptr<SqlGroup> sql_ = make_sql_group();  // null if SQL is disabled
   std::unique_ptr<SnapshotExchange> exchange_ = std::make_unique<SnapshotExchange>(
       SnapshotExchange::Options{
           config_.raft.snapshot_interval_entries, config_.raft.snapshot_interval_bytes,
@@ -230,10 +232,11 @@ class Node final : public LocalNode, private LeadershipObserver {
   bool reported_disk_low_ = false;
   bool logged_disk_low_ = false;
   bool logged_cut_link_ = false;
-  // The last cluster version logged. It starts at kNewest, so that a new node logs no upgrade.
+  // The last cluster version that was logged. It starts as the newest version, so that a new node
+  // does not log an upgrade.
   ClusterVersion logged_version_ = ClusterVersion::kNewest;
-  bool is_status_dirty_ =
-      false;  // this node's status has changed and should be sent to its peers now
+  // Whether this node's status has changed, and should be sent to its peers now.
+  bool is_status_dirty_ = false;
 };
 
 template <class>
@@ -252,8 +255,8 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 
 // ---- Starting -----------------------------------------------------------------------------------
 
-// Opens the peer port and starts all groups. The system group comes first, because it stores the
-// map of the others.
+// Opens the peer port and starts all Raft groups. The system group starts first, because it stores
+// the shard map, which lists the other groups.
 inline Result<void> Node::begin() {
   Result<raft::Restored> system = cluster_.restore();
   if (!system) return system.error();
@@ -317,7 +320,8 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
     if (!restored) return restored.error();
     start_group(info, group, *std::move(restored));
   }
-  // Divide the log memory among the shards that own keys. The others have hardly any entries.
+  // Divide the memory for Raft logs among the shards that own keys. Shards without keys have hardly
+  // any log entries.
   const std::set<GroupId> owners = owners_of(store_.routing().map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().share_memory(environment_.raft, owners.contains(shard->id())
@@ -329,8 +333,9 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   return {};
 }
 
-// Starts the local replica of a group and registers it. Groups that are on all nodes get the same
-// seed, so that one node tends to lead them. Their heartbeats then share messages.
+// Starts the local replica of a group and registers it. Groups that are replicated on all nodes
+// share the random seed for election timeouts. One node then tends to lead all of them, and can
+// send their heartbeats in one message.
 inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
   raft::Config config = environment_.raft;
   config.id = cluster_.id();
@@ -360,18 +365,18 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   is_status_dirty_ = true;
 }
 
-// The network stops first, so that no new work arrives. Then the storage completes its pending
-// work.
+// Shuts the node down. The network stops first, so that no new work arrives while the storage
+// completes its pending work.
 inline Node::~Node() {
   network_.reset();
   cluster_.connect(nullptr);
-  storage_->stop();  // events may arrive until it returns
+  storage_->stop();  // the storage may post events until stop() returns
   exchange_.reset();
   save_.reset();
   store_.close();
   events_.clear();
   mailbox_.take(events_);
-  events_.clear();  // the events may refer to objects of the storage
+  events_.clear();  // destroy the events first, because they may refer to the storage
   storage_.reset();
 }
 
@@ -443,9 +448,9 @@ inline void Node::log_changes() {
                {{"min_free_disk_mb", config_.limits.min_free_disk_mb}});
 }
 
-// Moves leadership to the preferred nodes, and drops replicas that the map has moved away. A
-// replica that knows a leader is kept: it may just have been added again and still be listed as
-// removed.
+// Transfers leadership to the preferred nodes, and deletes local replicas that the shard map has
+// assigned to other nodes. A replica that knows a leader is kept, because it may just have been
+// added back to its group.
 inline void Node::tick_placement() {
   Placement& placement = cluster_.placement();
   refresh_placement();
@@ -479,7 +484,7 @@ inline void Node::send_status() {
   status.disk_has_stalled = now_ms < declines_to_lead_until_ms_;
   reports_.add_to(status);
   cluster_.placement().heard(cluster_.id(), status);
-  // A node whose data is wrong must neither answer reads nor lead.
+  // Stop this node if its data differs from the other replicas: it must not serve reads or lead.
   const auto why = state_check_.check(status, cluster_, groups_.replicas(), now_ms);
   if (why) fail(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);
   network_->send_status(std::move(status));

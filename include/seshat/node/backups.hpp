@@ -64,8 +64,8 @@
 
 namespace seshat {
 
-// Converts a snapshot of a group's data into backup records, piece by piece. Only one thread at a
-// time may use it.
+// Converts a snapshot of a group's data into backup records, one chunk per read(). Only one thread
+// at a time may use the object.
 class FrozenRecords {
  public:
   explicit FrozenRecords(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
@@ -98,8 +98,8 @@ class FrozenRecords {
   }
   void include_users() { with_users_ = true; }
 
-  // Returns the next records: about `size_bytes`, but at least one if any are left. Skips keys that
-  // had expired by the time of the last write.
+  // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
+  // Skips keys that had expired by the time of the snapshot's last write.
   [[nodiscard]] Result<std::string> read(std::size_t size_bytes) {
     std::string records;
     bool is_damaged = !read_users(size_bytes, records) ||
@@ -155,7 +155,7 @@ class FrozenRecords {
   }
 
  private:
-  // Appends records with the next users. Returns false if one can't be read.
+  // Appends a record per remaining ACL user, up to `size_bytes`. Returns false on a read error.
   [[nodiscard]] bool read_users(std::size_t size_bytes, std::string& records) {
     if (std::exchange(with_users_, false)) {
       UserChanges all;
@@ -172,7 +172,7 @@ class FrozenRecords {
     return true;
   }
 
-  // Appends records with the next libraries of functions. Returns false if one can't be read.
+  // Appends the remaining function libraries, up to `size_bytes`. Returns false on a read error.
   [[nodiscard]] bool read_functions(std::size_t size_bytes, std::string& records) {
     std::vector<FunctionLibrary> libraries;
     const Lookup lookup = read_libraries(*map_, libraries);
@@ -185,8 +185,8 @@ class FrozenRecords {
     }
     return lookup == Lookup::kFound;
   }
-  // Appends the record of a string. `record` has its value as it is stored. Returns false if a page
-  // can't be read.
+  // Appends the backup record of a string key to `records`. `record.value` must be the string in
+  // its storage format. Returns false on a read error.
   [[nodiscard]] bool read_string(backup::Record record, ValueType type,
                                  std::string& records) const {
     collections::String text(*map_, record.value, type == ValueType::kPagedString);
@@ -194,8 +194,8 @@ class FrozenRecords {
     backup::append_record(record, records);
     return text.problem() == Lookup::kFound;
   }
-  // Appends a record with the next parts of a stream, starting at position `next_element_`. Returns
-  // whether there are more.
+  // Appends one backup record with a stream's contents from position `next_element_` on. Returns
+  // whether the stream needs more records.
   [[nodiscard]] Result<bool> read_stream_parts(backup::Record record, std::string& records) {
     collections::Stream stream(*map_, record.value);
     std::string value;
@@ -209,13 +209,13 @@ class FrozenRecords {
     backup::append_record(record, records);
     return next_element_ != 0;
   }
-  // Appends a record with the next elements of a collection. `record` has its value as it is stored.
-  // Returns whether there are more.
+  // Appends one backup record with the next elements of a collection. `record.value` must be the
+  // collection in its storage format. Returns whether more elements remain.
   [[nodiscard]] Result<bool> read_elements(backup::Record record, ValueType type,
                                            std::string& records) {
     if (type == ValueType::kStream) return read_stream_parts(record, records);
     collections::Collection collection(*map_, record.value, collections::order_of(type));
-    std::optional<Hash> hash;  // expired fields are included, with their times
+    std::optional<Hash> hash;  // the backup includes expired fields and their expiry times
     if (record.type == backup::Type::kExpiringHash) hash.emplace(*map_, record.value, 0);
     const std::uint64_t size = collection.size();
     std::string value;
@@ -255,20 +255,20 @@ struct BackupStep {
   enum class Kind : std::uint8_t { kBegin = 1, kRead = 2, kKeep = 3, kEnd = 4 };
   Kind kind = Kind::kBegin;
   std::uint64_t id = 0;
-  std::vector<GroupId> shards = {};  // for kBegin: the shards to freeze
+  std::vector<GroupId> shards = {};  // in a kBegin request: the shards to take snapshots of
   // The next four fields are set only in replies.
-  std::string problem = {};
+  std::string problem = {};  // error text; empty on success
   std::vector<backup::ShardPosition> positions = {};
   std::uint64_t key_count = 0;
-  std::string piece = {};
-  TransactionId hold = {};  // for kBegin: the transaction that blocks writes
+  std::string piece = {};  // the next chunk of backup records
+  TransactionId hold = {};  // in a kBegin request: the transaction that blocks writes
 };
 
 class Backups final : public BackupSource {
  public:
   static constexpr std::size_t kMaxBackups = 2;
-  static constexpr std::size_t kMaxPartialBackups =
-      64;  // limit on partial backups served to other nodes
+  // The limit on partial backups: shard snapshots that other nodes read for their own backups.
+  static constexpr std::size_t kMaxPartialBackups = 64;
   static constexpr std::uint64_t kMaxIdleMs = 60'000;
   static constexpr std::size_t kPieceSizeBytes = 256 << 10;
 
@@ -287,7 +287,7 @@ class Backups final : public BackupSource {
     };
     std::function<void(NodeId, const std::string& request, Waiter&)> call = {};
     const RoutingTable& routing = shared_default<RoutingTable>();
-    Coordinator* coordinator = nullptr;  // blocks writes while several shards are frozen
+    Coordinator* coordinator = nullptr;  // blocks writes while shard snapshots are taken
   };
   using Begun = std::function<void(Result<BackupStart>)>;
   using Read = std::function<void(Result<std::string>)>;
@@ -318,7 +318,7 @@ class Backups final : public BackupSource {
       if (remote) remote_shards[remote->leader].push_back(group);
       if (!remote) reading.groups.emplace_back(reading, group);
     }
-    // The extra 1 keeps the count above zero until all requests are sent; some complete at once.
+    // The extra 1 keeps the count above zero until all requests are sent, even if they end at once.
     reading.pending_steps = reading.groups.size() + remote_shards.size() + 1;
     for (const auto& [node, shards] : remote_shards) begin_remote(node, shards, reading);
     for (Group& group : reading.groups) environment_.catch_up(group.id, group);
@@ -389,7 +389,7 @@ class Backups final : public BackupSource {
 
     ActiveBackup& reading;
     const GroupId id;
-    std::shared_ptr<FrozenRecords> records;  // used by `pool_` while `reading.is_busy`
+    std::shared_ptr<FrozenRecords> records;  // the backup thread uses it during a read
     backup::Info info;
   };
   struct ActiveBackup {
@@ -399,13 +399,13 @@ class Backups final : public BackupSource {
     Backups& owner;
     const std::uint64_t id;
     Begun on_started;
-    TransactionId hold;
+    TransactionId hold;  // the transaction that blocks writes during the snapshots, if any
     bool has_keys_in_group_1 = true;
     std::deque<Group> groups;
-    std::size_t pending_steps = 0;  // number of catch-ups, and later of freezes, still in flight
+    std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
     std::size_t next_group = 0;
-    std::map<NodeId, std::uint64_t>
-        remote_backup_ids;  // ids of unfinished partial backups, by node
+    // For each other node whose shards are still to be read, the id of the backup on that node.
+    std::map<NodeId, std::uint64_t> remote_backup_ids;
     backup::Info remote_info;
     std::uint64_t keepalive_sent_ms = 0;
     std::string problem;  // why the backup can't begin; empty if it can
@@ -464,7 +464,8 @@ class Backups final : public BackupSource {
     const GroupInfo* group = environment_.routing.find(id);
     return group != nullptr && group->is_placed;
   }
-  // Returns how many partial backups other nodes are reading. Only full backups include group 1.
+  // Returns how many partial backups this node serves to other nodes. These are the backups without
+  // the first data group, which every full backup includes.
   [[nodiscard]] std::size_t partial_backup_count() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& reading) {
       return reading.second.groups.front().id != kFirstDataGroup;
@@ -483,15 +484,16 @@ class Backups final : public BackupSource {
   }
   void begin_remote(NodeId node, const std::vector<GroupId>& shards, ActiveBackup& reading);
   void read_remote(ActiveBackup& reading, const Read& done);
-  // Counts one completed catch-up, and freezes the groups after the last one. May delete `reading`.
+  // Counts one local group or remote node as ready for the backup. Once all are ready, takes
+  // snapshots of the local groups. May delete `reading`.
   void on_caught_up(ActiveBackup& reading) {
     if (--reading.pending_steps != 0) return;
     if (!reading.problem.empty()) return finish_begin(reading);
     reading.pending_steps = reading.groups.size();
     for (Group& group : reading.groups) freeze(group);
   }
-  // Takes a snapshot of the group. Functions are backed up only from group 1, because the other
-  // shards have copies of them.
+  // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
+  // first data group, because the other shards store the same libraries.
   void freeze(Group& group) {
     environment_.storage.freeze(group.id, [this, &group](const auto& map) {
       auto records = std::make_shared<FrozenRecords>(map, group.id == kFirstDataGroup);
@@ -530,7 +532,7 @@ class Backups final : public BackupSource {
     info.version = kVersion;
     return info;
   }
-  // Returns the next records, or an empty string after the last local group. Runs on `pool_`.
+  // Returns the next chunk of records from the local groups, or "" at the end. Runs on `pool_`.
   [[nodiscard]] static Result<std::string> read_piece(ActiveBackup& reading) {
     for (; reading.next_group < reading.groups.size(); ++reading.next_group) {
       Result<std::string> piece = reading.groups[reading.next_group].records->read(kPieceSizeBytes);
@@ -545,7 +547,7 @@ class Backups final : public BackupSource {
     reading.used_at_ms = environment_.clock.now_ms();
     if (!reading.has_ended) return;
     for (const auto& [node, its_id] : reading.remote_backup_ids) call(node, {Step::kEnd, its_id});
-    // The pool destroys the frozen map, because that may delete files.
+    // Release the snapshots on the backup thread, because releasing one may delete files.
     for (Group& group : reading.groups) {
       if (group.records != nullptr) run([records = std::move(group.records)] {});
     }
@@ -562,8 +564,8 @@ class Backups final : public BackupSource {
   Environment environment_;
   std::map<std::uint64_t, ActiveBackup> active_backups_;
   CallbackWaiters waiters_;
-  std::size_t starting_backups_ =
-      0;  // number of starting backups that are not in `active_backups_` yet
+  // The number of backups that are starting and are not in `active_backups_` yet.
+  std::size_t starting_backups_ = 0;
   std::vector<std::function<void()>> retries_;
   // The last backup id. It starts from the clock, because other nodes may still use ids from before
   // this node restarted.
@@ -591,7 +593,8 @@ inline void Backups::begin_remote(NodeId node, const std::vector<GroupId>& shard
        });
 }
 
-// Reads the next piece from another node. A failure ends the backup, because a piece may be lost.
+// Reads the next chunk of records from shards on another node. An error ends the backup, because a
+// retry could skip a chunk whose reply was lost.
 inline void Backups::read_remote(ActiveBackup& reading, const Read& done) {
   if (reading.remote_backup_ids.empty()) {
     mark_idle(reading);
@@ -664,7 +667,7 @@ class BackgroundSave {
   struct Environment {
     std::string path;  // path of the RDB file
     std::uint64_t min_free_disk_mb = 0;
-    // Runs work on the loop; any thread may call it.
+    // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
     const NodeClock& clock;
     Logger logger;
@@ -702,8 +705,8 @@ class BackgroundSave {
       });
     });
   }
-  // Appends records to the RDB file, or commits the file if `records` is empty. Runs on `pool_`;
-  // the event loop does not touch the file until it returns.
+  // Appends records to the RDB file, or commits the file if `records` is empty. Runs on `pool_`.
+  // The event loop does not touch the file until this function returns.
   [[nodiscard]] Result<void> write(std::string_view records) {
     if (Result<void> checked = check_disk(); !checked) return checked;
     if (!file_) {

@@ -36,8 +36,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     std::function<void(std::function<void()>)> post;
   };
 
-  // `origin` is part of transaction ids, and `first_id` is the first id for forwarded requests.
-  // Both must be random, so that ids differ in each process.
+  // Creates the store. `origin` becomes part of transaction ids, and `first_id` is the id of the
+  // first forwarded request. Both must be random, so that ids differ in each process.
   ClientStore(Environment node, RaftListener& listener, std::uint64_t origin,
               std::uint64_t first_id)
       : node_(std::move(node)),
@@ -52,7 +52,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool await_leader() {
     return elections_.update(node_.groups, node_.life.is_serving());
   }
-  // Ends all backups, which releases their storage snapshots. No other call may follow.
+  // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
   void close() { backups_.reset(); }
   // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t reads() const { return reads_; }
@@ -70,7 +70,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     coordinator_.tick(shards);
   }
 
-  // Posts the await_change() callbacks whose group has changed, or all of them if `is_tick`.
+  // Schedules the await_change() callbacks of groups whose routing, locks or leader have changed.
+  // If `is_tick` is set, schedules all callbacks.
   void wake(bool is_tick) {
     if (change_waiters_.empty()) return;
     std::erase_if(change_waiters_, [&](ChangeWaiter& each) {
@@ -90,8 +91,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
   }
 
-  // Initializes from the restored state. A restarted member trusts its stored ACL users, unless it
-  // was still joining and may have only some of them.
+  // Initializes the store from the state restored from disk. A restarted node treats its stored ACL
+  // users as complete, unless it was still joining the cluster.
   void start() {
     const ClusterMember& cluster = node_.cluster;
     awaits_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
@@ -100,7 +101,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                    cluster.membership().state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
-  // Returns true, once, when some paused requests can continue.
+  // Ends each pause of client requests whose cause is gone, such as a full log or an election.
+  // Returns true if a pause has ended, so that the caller should resume the requests.
   [[nodiscard]] bool end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.is_full(group); };
     bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
@@ -125,8 +127,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     if (placement().leader(group) == NodeId{}) return std::nullopt;
     return node_.groups[group].raft().is_leader();
   }
-  // Returns whether this node may have led the group within the last `ms`. The preferred leader
-  // always counts, because it may have led before a restart.
+  // Returns whether this node may have led the group within the last `ms` milliseconds. Always
+  // returns true on the group's preferred leader, which may have led before it restarted.
   [[nodiscard]] bool was_master(GroupId group, std::uint64_t ms) const override {
     return routing().find(group)->preferred_leader == node_.cluster.id() ||
            node_.groups[group].has_led_within(ms);
@@ -141,8 +143,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return elections_.is_awaited(group);
   }
-  // Appends the operation to the group's log, or forwards it to the leader. Operations that a read
-  // needs are forwarded even if the client would get a redirect (Executor::wait_for_time).
+  // Appends the operation to the group's log, or forwards it to the leader. Internal operations on
+  // behalf of a read, such as advancing the expiry clock, are forwarded even if the client's own
+  // writes would be redirected (Executor::wait_for_time).
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = node_.publishing.last_sent();
@@ -199,9 +202,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
     node_.groups.replica(group).read(after.index, waiter);
   }
-  // Returns whether requests are forwarded instead of redirected. With several shards, "auto"
-  // always forwards: clients may have been told that one node serves all slots (the gateway in
-  // cluster/topology.hpp), and MOVED would contradict that.
+  // Returns whether a follower forwards a client's requests to the leader instead of replying
+  // MOVED. With several shards, client.on_follower = "auto" always forwards, because clients may
+  // have been told that one node serves all slots (cluster/topology.hpp).
   [[nodiscard]] bool forwards(bool follows_moved) const override {
     using OnFollower = Config::OnFollower;
     const OnFollower on_follower = node_.config.client.on_follower;
@@ -214,8 +217,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] ChangedUsers take_changed_users() override {
     return node_.groups[kFirstDataGroup].take_changed_users();
   }
-  // Returns whether this node knows all ACL users. A new node does once it has applied its log up
-  // to the first up-to-date commit index that it has learned.
+  // Returns whether this node knows all ACL users of the cluster. A new node must first learn a
+  // current commit index from the leader, and apply its log up to that index.
   [[nodiscard]] bool has_cluster_users() override {
     if (knows_users_) return true;
     const raft::Raft& raft = node_.groups.replica(kFirstDataGroup).raft();
@@ -280,16 +283,17 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return !voters.empty() &&
            static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
   }
-  // Returns true if writes to the group must pause. A leader is limited by its log in memory, a
-  // follower by the requests that it has forwarded.
+  // Pauses writes to the group if too many are pending, and returns whether it did. On a leader,
+  // the limit is the log's size in memory. On a follower, the limit is on forwarded requests.
   [[nodiscard]] bool pause_if_full(GroupId group) override {
     Shard& data = node_.groups[group];
     if (data.raft().is_leader() || !forwarding_.is_full(group)) return data.pause_if_full();
     paused_groups_.insert(group);
     return true;
   }
-  // Returns true while requests should wait for a new cluster to raise its version from 1.0. The
-  // wait is bounded, because a founding node may be down or run an older release.
+  // Returns true while requests should wait for a newly created cluster to raise its cluster
+  // version from 1.0 to the newest. The wait has a timeout, because one of the initial members may
+  // be down or run an older release.
   [[nodiscard]] bool pause_for_version() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!awaits_version_ || cluster_version() == ClusterVersion::kNewest) return false;
@@ -326,6 +330,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     });
   }
 
+  // What await_change() watches: the routing epoch, the version of the group's locks and key
+  // ownership, the group's leader, and whether requests wait for an election.
   using Version = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   struct ChangeWaiter {
     GroupId group;
@@ -387,8 +393,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
           operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
     return node_.groups[group].propose(std::move(operation), waiter);
   }
-  // Returns the disk state to record in a script's log entry. Scripts that drain a queue may use
-  // half of limits.min_free_disk_mb. Only this node's free space can be measured for that.
+  // Returns how full the disks are, to be recorded in a script's log entry. kLow still lets scripts
+  // run that drain a queue, until half of the reserve limits.min_free_disk_mb is used up. That
+  // threshold is checked only against this node's disk.
   [[nodiscard]] DiskState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
       return DiskState::kHasRoom;
@@ -404,7 +411,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // "stale". The data must include `after`, the last write of the same connection.
   [[nodiscard]] bool serves_stale(GroupId group, WriteMark after) const {
     if (!reads_stale()) return false;
-    // This replica has not applied the latest key move, so it may lack writes to the moved keys.
+    // Refuse if this replica has not applied the latest move of keys between shards, because it may
+    // lack writes to the moved keys.
     if (guard(group).current()->ownership->changed_in < routing().find(group)->changed_in)
       return false;
     const raft::Raft& raft = node_.groups.replica(group).raft();
@@ -419,7 +427,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool forwards(const Waiter& waiter) const {
     return waiter.is_forwarded() || forwards(waiter.follows_moved());
   }
-  // Returns whether this node is a working follower that knows the group's leader.
+  // Returns whether this node can forward requests to the group's leader: another node is known to
+  // lead, and this node has had no fatal error.
   [[nodiscard]] bool may_forward(GroupId group) const {
     return !node_.groups[group].raft().is_leader() && placement().leader(group) != NodeId{} &&
            !node_.life.failure;
@@ -437,7 +446,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   std::vector<ChangeWaiter> change_waiters_;
   std::uint64_t reads_ = 0;
   std::vector<GroupInfo> shards_;  // the shards at the last call of on_map_changed()
-  KeyUnits former_slots_;
+  KeyUnits former_slots_;  // slots that have recently moved away from this node's shards
   std::uint64_t former_slots_until_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
   bool knows_users_ = false;

@@ -61,7 +61,7 @@ class ClusterMember final : public Group,
     std::function<std::uint64_t()> random;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
-    // Stops the node. The arguments are the reason and the log message.
+    // Stops the node after a fatal error. Its arguments are the error text and the log message.
     std::function<void(std::string, std::string_view)> fail;
     // Starts the given groups, unless they already run. The storage must have opened them.
     std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
@@ -76,8 +76,8 @@ class ClusterMember final : public Group,
   // ---- starting: call these in this order
   // Restores the system group.
   [[nodiscard]] Result<raft::Restored> restore();
-  // Decides how this node began: alone, as a founder, or by joining a cluster. Call it before a
-  // port is open, because handshakes depend on it.
+  // Determines whether this node began alone, as an initial member of a cluster, or by joining one.
+  // Call it before opening the peer port, because handshakes depend on the result.
   [[nodiscard]] Result<void> resolve_origin();
   // Sets the peer network, which is null if the node has no peer port.
   void connect(Network* network) { network_ = network; }
@@ -89,7 +89,7 @@ class ClusterMember final : public Group,
   [[nodiscard]] Result<void> open_groups();
   // Returns an error if this node has peers but no peer port.
   [[nodiscard]] Result<void> check_peer_port() const;
-  // Starts to join a cluster. On a member, checks that cluster.join_addr belongs to this cluster.
+  // Starts to join a cluster. If this node is a member already, only verifies cluster.join_addr.
   void join();
 
   // ---- the event loop
@@ -97,11 +97,11 @@ class ClusterMember final : public Group,
   [[nodiscard]] StateMachine& machine() override { return machine_; }
   void state_changed() override { read_records(); }
   void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
-  // Updates the Hello for new connections, and whether this node may vote.
+  // Updates this node's handshake message (Hello), and recomputes in which groups it may vote.
   void refresh_hello_and_voting();
   void log_lost_entries() { lost_entries_logger_.log(replicas_); }
 
-  // Accepts or refuses a peer's handshake. This and the next three functions handle PeerEvents.
+  // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
   void greet(const Hello& hello, const std::function<void(HelloReply)>& answer);
   void peer_up(NodeId peer, const Hello& hello);
   void peer_refused(NodeId peer, const HelloReply& refusal);
@@ -141,8 +141,8 @@ class ClusterMember final : public Group,
   // Returns whether this node can reach a majority of the group's voters. Voters that have lost
   // acknowledged entries do not count.
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
-  // Returns whether this node's connections show reliably which nodes are alive. They do not just
-  // after startup, or once the node is leaving the cluster and its peers disconnect it.
+  // Returns whether this node's connections show reliably which nodes are alive. Returns false just
+  // after startup, and once this node is leaving the cluster, because peers then disconnect it.
   [[nodiscard]] bool can_judge_majority() const {
     constexpr std::uint64_t kDialingMs = 2'000;
     const MemberState state = membership_.state(id()).value_or(MemberState::kActive);
@@ -189,7 +189,7 @@ class ClusterMember final : public Group,
   // Timeout for RPCs to other nodes: the timeout of ClusterChanges plus a margin for the network.
   static constexpr std::uint64_t kCallTimeoutMs = 45'000;
 
-  // The parts of this node's Hello that change. Compared in every iteration of the event loop.
+  // What this node's handshake (Hello) says about its Raft logs and votes, over all groups.
   struct History {
     bool log_is_empty = true;
     bool voted_for_another = false;
@@ -270,8 +270,8 @@ class ClusterMember final : public Group,
     if (network_ == nullptr) return;
     if (peer_statuses_.set(dialed())) network_->set_peers(peer_statuses_.dialed());
   }
-  // Forgets peers that are neither connected nor sending status reports. Does nothing once this
-  // node has data.
+  // Forgets the handshakes of peers that are neither connected nor sending status reports. Does
+  // nothing once this node has stored data.
   void forget_silent_peers() {
     if (!own_hello().empty) return;
     const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusIntervalMs;
@@ -311,7 +311,7 @@ class ClusterMember final : public Group,
   }
   void end_joining() {
     joining_.reset();
-    refresh_hello_and_voting();  // update the Hello before dialing the new peers
+    refresh_hello_and_voting();  // update the handshake before dialing the new peers
     refresh_peers();
     for (const auto& [node, greet] : std::exchange(early_hellos_, {})) greet();
   }
@@ -332,10 +332,10 @@ class ClusterMember final : public Group,
   std::unique_ptr<Joining> joining_;                      // null unless this node is joining
   std::map<NodeId, std::function<void()>> early_hellos_;  // handshakes to answer after joining
 
-  std::string fresh_cluster_id_;
+  std::string fresh_cluster_id_;  // random id to use if this node creates the cluster
   std::optional<RecordWriter> record_writer_;
   bool is_reading_ = false;       // the membership and shard map are being read from disk
-  bool must_read_again_ = false;  // the records changed during the current read
+  bool must_read_again_ = false;  // the membership or shard map changed during the read
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
@@ -345,7 +345,7 @@ class ClusterMember final : public Group,
                         environment_.config.cluster.replace_after_secs * 1000}};
   LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_peer_cleanup_ms_ = 0;
-  std::optional<HelloState> hello_state_;  // state from which the last Hello was built
+  std::optional<HelloState> hello_state_;  // inputs of the current handshake message
   bool has_reached_majority_ = false;      // this node has reached a majority since it started
   bool has_voted_ = false;
   bool may_vote_ = false;
@@ -376,7 +376,7 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                    environment_.storage.is_new()},
                   {}),
       fresh_cluster_id_(hex_16(environment_.random())) {
-  fresh_cluster_id_ += hex_16(environment_.random());  // two halves make 32 hex digits
+  fresh_cluster_id_ += hex_16(environment_.random());  // a cluster id has 32 hex digits
 }
 
 inline Result<raft::Restored> ClusterMember::restore() {
@@ -410,7 +410,7 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (!resolved->warning.empty()) logger_.warn(resolved->warning);
   if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
   membership_.set_founders(resolved->origin.founders, resolved->origin.incarnations);
-  // Use the recorded origin, because the settings may have changed since the first start.
+  // Check how the node first started, not its settings, which may have changed since then.
   const bool was_alone = !resolved->origin.joins() && resolved->origin.founders.size() == 1;
   storage.set_ends_on_damage(membership_.record() ? membership_.roles().voters.size() > 1
                                                   : !was_alone);
@@ -441,11 +441,11 @@ inline Result<void> ClusterMember::open_groups() {
   if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
   if (Result<void> started = environment_.start_groups(groups); !started) return started;
   if (routing_.is_known()) membership_.set_map(routing_.map());
-  refresh_hello_and_voting();  // may_vote_ must be correct before the first message
+  refresh_hello_and_voting();  // decide whether to vote before any Raft message arrives
   return {};
 }
 
-// Without this check, a member without a peer port would start and never find a leader.
+// Returns an error if this node has peers but no peer port, since it would never find a leader.
 inline Result<void> ClusterMember::check_peer_port() const {
   if (network_ != nullptr) return {};
   std::set<NodeId> others;
@@ -479,7 +479,7 @@ inline void ClusterMember::join() {
     network_->call(addr, request, kCallTimeoutMs,
                    [this, answer = std::move(answer)](Result<CallReply> reply) {
                      environment_.post([this, answer, reply = std::move(reply)] {
-                       // Joining also ends when the log lists this node (set_records).
+                       // set_records() may have ended the join while this RPC was in flight.
                        if (joining_) answer(reply);
                      });
                    });
@@ -510,9 +510,9 @@ inline void ClusterMember::become_founder(const Origin& origin) {
   end_joining();
 }
 
-// Stops this node if cluster.join_addr belongs to another cluster, which means that the data
-// directory is the wrong one. It is no error if nobody answers, because that node may be gone. The
-// check is skipped after `seshat recover`, when the setting still names a node of the old cluster.
+// Stops this node if the node at cluster.join_addr is in another cluster, which suggests a wrong
+// data directory. A missing reply is not an error, because that node may be gone. The check is
+// skipped after `seshat recover`, when the setting still names a node of the old cluster.
 inline void ClusterMember::check_join_addr() {
   const Config& config = environment_.config;
   const bool was_recovered = !membership_.record()->recovered_from.empty();
@@ -536,7 +536,7 @@ inline void ClusterMember::check_join_addr() {
 inline void ClusterMember::tick() {
   if (!first_tick_ms_) first_tick_ms_ = environment_.clock.now_ms();
   continue_joining();
-  // While a newer record is being read, decisions based on the old one could undo it.
+  // Make no changes while a newer membership or shard map is being read: they could undo it.
   if (!is_reading_) changes_->tick();
   if (raft().is_leader() && !is_reading_ && !is_stopping_) record_writer_->propose_next();
   record_writer_->bootstrap_sql();
@@ -564,9 +564,9 @@ inline void ClusterMember::recover_shards() {
   }
 }
 
-// A node votes in a shard with its own replica set only after it has reached a majority of the
-// cluster. Otherwise nodes that were given up as lost could return, form a majority of that shard,
-// and elect a leader before they learn that they are fenced.
+// Updates this node's handshake message and its permission to vote. In a shard that only some nodes
+// replicate, it votes only after it has reached a majority of the cluster. Otherwise nodes declared
+// lost could return and elect a shard leader before they learn that they are fenced.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -588,8 +588,8 @@ inline void ClusterMember::refresh_hello_and_voting() {
   network_->set_hello(own_hello());
 }
 
-// Checks the local Raft state first, because a leader learns of lost entries before the member's
-// next status report arrives.
+// Returns whether `node` has lost acknowledged entries of this group. Checks the local Raft state
+// first, because a leader learns of the loss before the next status report from `node` arrives.
 inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
   const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(node);
@@ -648,9 +648,9 @@ inline void ClusterMember::replace_member(NodeId node,
 
 inline void ClusterMember::greet(const Hello& hello,
                                  const std::function<void(HelloReply)>& answer) {
-  // A new node can't check its peers before it has joined, so they wait for their replies. After a
-  // restart, a node that is still joining knows the id of its cluster, and accepts the members:
-  // they send it the record that ends joining, even if the node at cluster.join_addr is gone.
+  // Delay the reply until this node has joined: it can't check a peer without the cluster id. A
+  // node that restarted while joining has the id, and replies at once. Its peers can then send it
+  // the membership that completes the join, even if the node at cluster.join_addr is gone.
   if (joining_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. The reply to the join request may be
     // lost, and the node that got the request may have left since.
@@ -668,7 +668,7 @@ inline void ClusterMember::greet(const Hello& hello,
   reply.removed = membership_.was_removed(hello);
   if (problem) log_refusal(hello, *problem);
   if (!problem) membership_.note_peer(hello);
-  refresh_peers();  // a peer with a newer record may be a member that this node does not know yet
+  refresh_peers();  // the peer may be a new member that this node does not dial yet
   answer(std::move(reply));
 }
 
@@ -706,7 +706,7 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
 // ---- The system group's records -----------------------------------------------------------------
 
 // Reads the membership record and the shard map in the background. Only one read runs at a time,
-// because the results of two could arrive in the wrong order.
+// because the results of concurrent reads could arrive in the wrong order.
 inline void ClusterMember::read_records() {
   if (is_reading_) {
     must_read_again_ = true;
@@ -759,14 +759,15 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   Storage& storage = environment_.storage;
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
   membership_.set_record(record);
-  refresh_hello_and_voting();  // update the Hello before dialing the new peers
+  refresh_hello_and_voting();  // update the handshake before dialing the new peers
   storage.set_ends_on_damage(membership_.roles().voters.size() > 1);
   if (joining_ && membership_.is_listed()) end_joining();
   refresh_peers();
   disconnect_refused();
 }
 
-// A leader that stepped down for lack of a quorum reports false, whatever its connections show.
+// Returns whether this node reaches a majority of the group's voters. Always returns false after it
+// has stepped down as leader for lack of a quorum, even if its connections look healthy.
 inline bool ClusterMember::reaches_majority(const Replica& replica) const {
   const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;

@@ -61,15 +61,15 @@ class Coordinator {
  public:
   static constexpr std::uint64_t kTimeoutMs = 2'000;
 
-  // A replica of this node that has open transactions.
+  // A local shard replica that has unfinished multi-shard transactions.
   struct LocalShard {
     GroupId id;
-    std::shared_ptr<const Guard> guard;
+    std::shared_ptr<const Guard> guard;  // the shard's open transactions and their locks
     bool leads = false;
     bool is_current = false;  // the replica knows a leader and is not far behind it
   };
 
-  // `origin` is a random number that makes the transaction ids of this process unique.
+  // Creates a coordinator. `origin` is a random number that makes its transaction ids unique.
   Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
       : store_(store), clock_(clock), origin_(origin) {}
 
@@ -86,18 +86,20 @@ class Coordinator {
       return lock_whole_shards(attempt, waited_ms);
     }
     attempt->home = parts.rbegin()->first;
-    // The rank is the priority for locks (node/lock_queue.hpp). A transaction over two shards locks
-    // them in order and can't deadlock, so it needs a rank only if it starves.
+    // Give the transaction a lock priority (`rank`; see node/lock_queue.hpp). A transaction over
+    // two shards locks them in order and can't deadlock, so it gets a priority only after a long
+    // wait.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kUnrankedMs))
       attempt->rank = waited_ms + 1;
     prepare(attempt);
   }
 
-  // Returns the last entry that this node has proposed for a transaction.
+  // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
+  // to `shard`.
   [[nodiscard]] WriteMark last_step(GroupId shard) const { return last_steps_.at(shard.value); }
 
-  // Blocks writes to all shards until release(), or for about kTimeoutMs. When the waiter gets kOk,
-  // no other transaction is in flight.
+  // Blocks writes to all shards until release(), or for about kTimeoutMs. Once `waiter` is notified
+  // of success, no other multi-shard transaction is in flight.
   void hold_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
@@ -106,6 +108,7 @@ class Coordinator {
     for (const GroupId shard : store_.routing().shards()) attempt->split_operation.parts()[shard];
     lock_whole_shards(attempt, UINT32_MAX);  // the longest wait gives the highest lock priority
   }
+  // Releases the locks of transaction `id` in `shards`, without committing it.
   void release(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards) send_until_done(shard, {.kind = Kind::kFinish, .id = id});
   }
@@ -124,6 +127,7 @@ class Coordinator {
   using Kind = CommitStep::Kind;
   enum class State : std::uint8_t { kPreparing, kDeciding, kEnded };
 
+  // One attempt to commit a multi-shard operation.
   struct Attempt {
     Attempt(TransactionId its_id, const Operation& whole, const RoutingTable& routing,
             Waiter& its_waiter)
@@ -138,7 +142,7 @@ class Coordinator {
     [[nodiscard]] bool is_prepared() {
       return locked.size() == split_operation.parts().size() - split_operation.parts().count(home);
     }
-    // Returns the waiter, which the caller must call.
+    // Marks the attempt as ended, and returns its waiter. The caller must notify the waiter.
     [[nodiscard]] Waiter& end() {
       raft::require(std::exchange(state, State::kEnded) != State::kEnded,
                     "a transaction has ended twice");
@@ -151,17 +155,17 @@ class Coordinator {
     TransactionParts split_operation;
     Waiter& waiter;
     State state = State::kPreparing;
-    GroupId home;  // the shard that stores the decision; 0 if the attempt only takes locks
-    std::uint64_t rank = 0;
-    std::vector<GroupId> locked;  // participants that have prepared, or may have
+    GroupId home;  // the shard that stores the commit decision; 0 if the attempt only takes locks
+    std::uint64_t rank = 0;  // lock priority (node/lock_queue.hpp)
+    std::vector<GroupId> locked;  // participants that may hold locks for this attempt
     std::size_t reply_bytes = 0;
   };
   using AttemptPtr = std::shared_ptr<Attempt>;
 
   // ---- kPreparing
 
-  // Locks all keys of each participant. First checks that every shard answers, because a hung shard
-  // would keep the others locked.
+  // Locks all keys of each participating shard. First checks that every shard responds, because a
+  // hung shard would keep the other shards locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation.awaits_locks = true;
     attempt->rank = waited_ms + kTimeoutMs;
@@ -206,6 +210,7 @@ class Coordinator {
 
   // ---- kDeciding
 
+  // Proposes the commit to the home shard, whose log decides the transaction.
   void decide(const AttemptPtr& attempt) {
     raft::require(attempt->state == State::kPreparing && attempt->is_prepared(),
                   "kCommit needs all participants");
@@ -228,8 +233,8 @@ class Coordinator {
                         waiters_.add(done, failed)));
   }
 
-  // Finishes all participants and replies to the client. A participant that only reads is just
-  // unlocked, because its commands need not run again.
+  // Tells all participants that the transaction has committed, and replies to the client. A
+  // participant that only reads is just unlocked, because its commands need not run again.
   void on_committed(const AttemptPtr& attempt) {
     const auto writes = [&](GroupId shard) {
       return attempt->split_operation.parts().at(shard).writes;
@@ -246,6 +251,7 @@ class Coordinator {
 
   // ---- Both states
 
+  // Proposes a prepare or commit entry to `shard`, with that shard's share of the commands.
   WriteMark send_part(Attempt& attempt, GroupId shard, CommitStep step, Waiter& waiter) {
     const TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
     step.id = attempt.id;
@@ -279,7 +285,8 @@ class Coordinator {
     return true;
   }
 
-  // Returns the outcome of the whole operation, after a part has not run.
+  // Returns the outcome of the whole operation, given the outcome from a shard that did not execute
+  // its share of the commands.
   [[nodiscard]] Outcome outcome_after_abort(const Attempt& attempt, const Outcome& part_outcome) {
     if (part_outcome.kind == Outcome::Kind::kNone)
       return attempt.split_operation.aborted_outcome(part_outcome);
@@ -289,14 +296,14 @@ class Coordinator {
     return {Outcome::Kind::kRetry, 0, attempt.bytes};
   }
 
-  // Unlocks the participants and, unless the attempt has already ended, reports `outcome`. It is
-  // called again for participants that answer after the abort.
+  // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter unless the
+  // attempt has already ended. Runs again for each participant that replies after the abort.
   void abort(Attempt& attempt, const Outcome& outcome) {
     release(attempt.id, std::exchange(attempt.locked, {}));
     if (attempt.state != State::kEnded) attempt.end().done(outcome);
   }
-  // Unlocks the participants and reports `refusal`. An unknown outcome is reported as kNotLeader,
-  // because no key changes without kCommit.
+  // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. A refusal
+  // that means "outcome unknown" becomes kNotLeader, because an aborted attempt changes no key.
   void abort(Attempt& attempt, Refusal refusal) {
     raft::require(attempt.state != State::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
@@ -307,7 +314,8 @@ class Coordinator {
 
   // ---- After the decision. Any node may take these steps, and repeat them.
 
-  // Sends kFinish to all participants, and calls `then` with whether all have applied it.
+  // Tells all participants of a committed transaction to apply it and release their locks. Calls
+  // `then` with true if all participants have done so, and otherwise with false.
   void finish_all(
       TransactionId id, GroupId home, const std::vector<GroupId>& participants,
       const std::function<bool(GroupId)>& writes,
@@ -330,6 +338,8 @@ class Coordinator {
     ended(true);
   }
 
+  // Resolves an in-doubt transaction. Asks the `home` shard, which stores the decision, to abort it
+  // unless it has committed, and passes the result on to the participants.
   void resolve_from_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release(id, participants);
     send_until_done(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
@@ -340,14 +350,15 @@ class Coordinator {
     });
   }
 
-  // Proposes the step to the shard, and retries for up to kTimeoutMs. Calls `done` with the
-  // outcome, or with null if it gives up.
+  // Proposes a two-phase commit entry to `shard`, and retries for up to kTimeoutMs. Calls `done`
+  // with the outcome, or with null if no attempt has succeeded.
   void send_until_done(
       GroupId shard, const CommitStep& step,
       const CallbackWaiters::Callback& done = [](const Outcome*) {}, std::uint64_t until_ms = 0) {
     if (until_ms == 0) until_ms = clock_.now_ms() + kTimeoutMs;
-    if (store_.routing().find(shard) == nullptr) return done(nullptr);  // this node has an old map
-    // An abandoned shard has no locks and no decisions; see MoveSender::may_lose_keys().
+    if (store_.routing().find(shard) == nullptr) return done(nullptr);  // the shard map is stale
+    // Report success for a shard that the cluster has given up for good. Such a shard has no locks
+    // and no commit decisions; see MoveSender::may_lose_keys().
     if (const Outcome nothing; store_.routing().find(shard)->is_abandoned) return done(&nothing);
     Waiter& waiter = waiters_.add(
         [done](const Outcome& outcome) { done(&outcome); },
@@ -391,7 +402,8 @@ class Coordinator {
   std::uint64_t last_id_stamp_ = 0;
   CallbackWaiters waiters_;
   std::array<WriteMark, kMaxGroups> last_steps_{};
-  // Finished transactions for which the next tick sends kForget, by home shard.
+  // Finished transactions, by the shard that stores their commit decision. The next tick() tells
+  // each shard to delete these decisions.
   std::map<GroupId, std::vector<TransactionId>> finished_;
   // When this node first saw each open transaction, or last tried to complete it.
   std::map<std::pair<GroupId, TransactionId>, std::uint64_t> seen_at_ms_;

@@ -47,8 +47,8 @@ class ApplyLag {
     samples_.push_back({now_ms, committed});
     while (now_ms - samples_.front().at_ms > kHistoryMs) samples_.pop_front();
   }
-  // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no leader, or
-  // has not caught up since it found one.
+  // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no
+  // leader, or has not caught up since it found a leader.
   [[nodiscard]] std::uint64_t behind_ms(std::uint64_t now_ms, Index applied) const {
     if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
     const auto missing =
@@ -70,7 +70,7 @@ class ApplyLag {
   bool has_caught_up_ = false;        // the node has applied `catch_up_index_`
 };
 
-// Notices that a group has work, but commits nothing.
+// Detects a Raft group whose commit index does not advance although writes are pending.
 class CommitStall {
  public:
   static constexpr std::uint64_t kLimitMs = 5000;
@@ -96,7 +96,8 @@ class CommitStall {
 //   leader ── heartbeat of round 7 ──> follower
 //          <── reply of round 7 ──────┘            the time in between is added to the histogram
 //
-// Replies repeat the latest round that they have received, so only the first one counts.
+// Every reply names the latest heartbeat round that the follower has received, so only the first
+// reply for each round is measured.
 class RoundTrips {
  public:
   using Time = std::chrono::steady_clock::time_point;
@@ -111,6 +112,7 @@ class RoundTrips {
     group.last_sent = round;
     group.rounds[round % group.rounds.size()] = {round, now()};
   }
+  // Records a round-trip time if `message` is the peer's first reply to a heartbeat round.
   template <class Now>
   void received(NodeId from, const PeerMessage& message, Now now) {
     const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
@@ -137,9 +139,9 @@ class RoundTrips {
   struct Group {
     Term term;
     std::uint64_t last_sent = 0;
-    // Ring buffer of recent rounds. A peer that lags by more rounds than fit is not measured.
+    // Ring buffer of recent heartbeat rounds. Replies to older rounds are not measured.
     std::array<Round, 64> rounds{};
-    std::map<NodeId, std::uint64_t> answered = {};  // the latest round that each peer has answered
+    std::map<NodeId, std::uint64_t> answered = {};  // the last heartbeat round each peer answered
   };
 
   std::map<GroupId, Group> groups_;
@@ -166,18 +168,19 @@ class Batching {
     std::uint64_t last;
   };
 
-  // The longest delay of a write. The delay is also limited to two rounds of replication.
+  // The longest time that a write waits for its batch. The wait is also limited to twice the
+  // average duration of a replication round.
   static constexpr std::chrono::microseconds kMaxWait{5000};
-  // The fewest concurrent writes for which batching pays off. With fewer, waiting for a late client
-  // costs more than separate rounds.
+  // The minimum number of concurrent writes for batching. With fewer writes, waiting for a late
+  // client costs more than replicating each write separately.
   static constexpr std::uint64_t kMinWrites = 4;
 
   // Enables or disables batching, from the next call of waits() on.
   void allow(bool allowed) { allowed_ = allowed; }
   [[nodiscard]] bool allowed() const { return allowed_; }
 
-  // Returns true if new entries should wait for more; call it again by until() in that case. Call
-  // it in each iteration of the event loop, before entries are sent.
+  // Returns true if new log entries should be held back to form a larger batch. Call this function
+  // in each iteration of the event loop before sending entries, and no later than until().
   [[nodiscard]] bool waits(const Log& log, Clock::time_point now) {
     note_commit(log.committed, now);
     const std::uint64_t waiting = log.last - log.handed_out;
@@ -197,6 +200,7 @@ class Batching {
     begin_round(log, now);
     return false;
   }
+  // Returns when the held-back entries must be sent, or nullopt if there are none.
   [[nodiscard]] std::optional<Clock::time_point> until() const { return deadline_; }
   // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {
@@ -210,7 +214,7 @@ class Batching {
   [[nodiscard]] std::uint64_t rounds() const { return delayed_rounds_; }
 
  private:
-  // The round that is being timed: from sending its writes until all of them are committed.
+  // A replication round that is being timed, from sending its entries until all are committed.
   struct Round {
     std::uint64_t last;
     Clock::time_point began;
@@ -221,8 +225,9 @@ class Batching {
     round_time_ += (now - round_->began - round_time_) / 8;
     round_.reset();
   }
-  // Ends the wait and starts timing a round. `expected_writes_` falls by an eighth of the difference in
-  // each round, so that disconnected clients are no longer expected after a few rounds.
+  // Ends the wait for a batch, and starts timing its replication. Also moves `expected_writes_` an
+  // eighth of the way to the current number of uncommitted writes, so that later batches stop
+  // waiting for clients that have disconnected.
   void begin_round(const Log& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;
@@ -231,9 +236,9 @@ class Batching {
   }
 
   bool allowed_ = false;
-  std::optional<Clock::time_point> deadline_;  // end of the wait; set only while writes wait
+  std::optional<Clock::time_point> deadline_;  // when the held-back writes must be sent, if any
   std::uint64_t expected_writes_ = 0;          // recent peak number of uncommitted writes
-  Clock::duration round_time_{};               // moving average of a round's duration
+  Clock::duration round_time_{};               // moving average of the time to replicate a batch
   std::optional<Round> round_;
   std::uint64_t delayed_rounds_ = 0;
 };

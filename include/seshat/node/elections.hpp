@@ -44,15 +44,18 @@ class Elections {
         awaited |= bit_of(shard->id());
       }
     }
-    // The end of the last wait needs no flag, because the return value reports it.
+    // Flag that some group's wait has ended while other groups still wait. If no group waits any
+    // more, the caller learns that from the return value.
     has_wait_ended_ = has_wait_ended_ || (awaited != 0 && (awaited_groups_ & ~awaited) != 0);
     awaited_groups_ = awaited;
     return awaited != 0;
   }
+  // Returns whether requests for `group` are waiting for it to elect a leader.
   [[nodiscard]] bool is_awaited(GroupId group) const {
     return (awaited_groups_ & bit_of(group)) != 0;
   }
-  // Returns true, once, after the wait for one group has ended while others still lack a leader.
+  // Returns and clears a flag that says: requests for some group have stopped waiting for its
+  // election, while other groups still lack a leader.
   [[nodiscard]] bool take_wait_ended() { return std::exchange(has_wait_ended_, false); }
 
  private:
@@ -88,7 +91,7 @@ class Elections {
   const ClusterMember& cluster_;
   std::vector<NodeId> connected_;  // leaders found connected during the current update()
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
-  std::uint64_t awaited_groups_ = 0;  // bit mask of the groups whose election requests wait for
+  std::uint64_t awaited_groups_ = 0;  // one bit for each group whose requests wait for a leader
   bool has_wait_ended_ = false;
 };
 

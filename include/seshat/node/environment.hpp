@@ -61,11 +61,13 @@ struct NodeEnvironment {
   // Raft settings for all groups. The node sets `id`, `voters` and `seed` itself.
   raft::Config raft;
   std::string http_addr = {};  // HTTP address advertised to peers; empty if there is none
-  // Reserves address space for scripts on the given number of additional apply threads.
+  // Reserves the address space that Lua scripts need on additional threads that apply log entries.
+  // The argument is the number of these threads.
   std::function<Result<void>(std::size_t)> reserve_appliers = [](std::size_t) {
     return Result<void>();
   };
-  std::size_t move_piece_bytes = 256 << 10;  // size of the rows in one log entry of a key move
+  // Target size of the rows in one log entry when keys move between shards.
+  std::size_t move_piece_bytes = 256 << 10;
 };
 
 }  // namespace seshat

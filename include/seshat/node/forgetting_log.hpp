@@ -19,9 +19,9 @@ class LostEntriesLogger {
   LostEntriesLogger(const Logger& logger, const std::string& data_dir)
       : logger_(logger), data_dir_(data_dir) {}
 
-  // Logs which members have lost acknowledged entries, or have caught up, since the last call. The
-  // warning about this node promises that it will not vote, so it waits until that state is on
-  // disk.
+  // Logs which members have lost acknowledged entries, or have caught up, since the last log(). A
+  // warning about this node is postponed until its Raft hard state is on disk, because the warning
+  // promises that the node will not vote.
   void log(const std::map<GroupId, Replica*>& replicas) {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
@@ -30,8 +30,8 @@ class LostEntriesLogger {
         continue;
       }
       std::vector<NodeId> now = raft.members_that_forgot();
-      // Log the postponed warning even if this node has caught up since. The next call logs that it
-      // has.
+      // Log the postponed warning about lost entries even if this node has caught up in the
+      // meantime. The next call of log() then reports the catch-up.
       if (unlogged_.erase(group) != 0 && !raft.has_forgotten()) now.push_back(raft.id());
       if (now.empty() && logged_.empty()) continue;
       const std::vector<NodeId> before = std::exchange(logged_[group], now);
@@ -69,8 +69,8 @@ class LostEntriesLogger {
 
   const Logger& logger_;
   const std::string& data_dir_;
-  std::map<GroupId, std::vector<NodeId>> logged_;
-  std::set<GroupId> unlogged_;  // groups whose warning about this node is postponed
+  std::map<GroupId, std::vector<NodeId>> logged_;  // members already logged as having lost entries
+  std::set<GroupId> unlogged_;  // groups in which this node's lost entries are not logged yet
 };
 
 }  // namespace seshat

@@ -22,6 +22,7 @@ namespace seshat {
 
 class Group {
  public:
+  // The arguments of start().
   struct Start {
     GroupId id;
     raft::Config config;
@@ -36,8 +37,8 @@ class Group {
   Group& operator=(const Group&) = delete;
   virtual ~Group() = default;
 
-  // Returns the group's state machine. The storage restores it first; start() is called next,
-  // before any other function.
+  // Returns the group's state machine. The node has the storage restore the state machine, and then
+  // calls start() before any other function of the group.
   [[nodiscard]] virtual StateMachine& machine() = 0;
   virtual void start(Start with) {
     replica_ = std::make_unique<Replica>(with.id, with.config, std::move(with.restored),
@@ -49,8 +50,9 @@ class Group {
   virtual void end_iteration(bool /*holds_proposals*/) { replica_->pump(); }
   // Called after the storage has applied entries or installed a snapshot.
   virtual void state_changed() {}
-  // Refuses proposals from now on.
+  // Begins the shutdown: the group refuses proposals from now on.
   virtual void begin_stop() { is_stopping_ = true; }
+  // Fills in the fields of `status` that depend on the kind of group.
   virtual void add_to(GroupStatus& status) const = 0;
 
   [[nodiscard]] Replica& replica() const { return *replica_; }

@@ -46,7 +46,7 @@ class Groups final : public LogStore {
   }
   [[nodiscard]] const std::map<GroupId, Replica*>& replicas() const { return replicas_; }
   [[nodiscard]] Replica& replica(GroupId id) const { return *replicas_.at(id); }
-  // Returns the groups of kind kData.
+  // Returns the shards: the groups that store Redis keys.
   [[nodiscard]] const std::vector<Shard*>& shards() const { return shards_; }
   [[nodiscard]] Shard& operator[](GroupId id) const {
     return static_cast<Shard&>(*by_id_.at(id.value));
@@ -64,9 +64,9 @@ class Groups final : public LogStore {
   void allow_for_large_changes() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
-  // Makes idle leaders probe the disk if work is waiting for it and no group makes progress. A
-  // leader would otherwise notice a stalled disk only when it writes. Call it every tick.
-  // `is_reading` means that the system group's records are being read from the disk.
+  // Makes idle leaders do a test write if work is waiting for the disk and no group makes progress.
+  // An idle leader would otherwise not notice a stalled disk. Call this function every tick.
+  // `is_reading` means that the membership and shard map are being read from the disk.
   void watch_disk(bool is_reading) {
     constexpr std::uint64_t kProbeAfterMs = 2'000;
     bool is_waiting = is_reading;
@@ -93,7 +93,7 @@ class Groups final : public LogStore {
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   void set_short_of_cpu(bool is_short) { batching_.allow(is_short); }
   [[nodiscard]] const Batching& batching() const { return batching_; }
-  // Refuses proposals from now on.
+  // Begins the shutdown: all groups refuse proposals from now on.
   void begin_stop() {
     is_stopping_ = true;
     for (Group* group : all_) group->begin_stop();

@@ -20,7 +20,7 @@ namespace seshat {
 
 class Inbox final : public StoreEvents, public PeerEvents {
  public:
-  // The receivers of the events.
+  // The components of the node to which the inbox passes events.
   struct Environment {
     Mailbox<std::function<void()>>& mailbox;
     const LocalNode::Callbacks& callbacks;
@@ -33,7 +33,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     Publishing& publishing;
     ShardReports& reports;
     RoundTrips& round_trips;
-    SqlGroup* sql;  // null without sql.enabled
+    SqlGroup* sql;  // null if SQL is disabled
     Logger logger;
     std::function<void()> refresh_placement;
     decltype(ClusterMember::Environment::fail) fail;
@@ -80,10 +80,10 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
 
   // ---- PeerEvents
-  // Queues a peer's frame for the event loop, or drops it if too many are queued; Raft resends its
-  // messages. If a dropped frame has a forwarded request or reply, the peer is disconnected, so
-  // that both nodes fail their requests in flight. SQL messages have their own bounds and are never
-  // dropped.
+  // Queues a frame (a batch of messages) from a peer for the event loop. If the queue is full,
+  // drops the frame; Raft resends lost messages. If a dropped frame has a forwarded request or
+  // reply, disconnects the peer, so that both nodes fail their requests in flight. SQL messages
+  // have their own limits and are never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
       if (!is_sql(message) || (node_.sql != nullptr && node_.sql->receive_now(from, message)))
@@ -158,9 +158,9 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
 
  private:
-  // Dispatches the contents of a frame, unless it comes from an earlier incarnation of the peer. A
-  // node that lost its disk rejoins with the same id, and late acknowledgements from its old
-  // process must not count.
+  // Dispatches the messages in a frame. Ignores the frame if `incarnation`, the id of the sender's
+  // data directory, is outdated. A node that lost its disk rejoins with the same node id, and late
+  // acknowledgements from its old process must not count.
   void receive(NodeId from, std::uint64_t incarnation, Frame& frame) {
     if (!node_.cluster.membership().is_peer(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {

@@ -46,8 +46,8 @@ struct Sources {
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_replica(group);
   }
-  // Returns whether the group has a replica here that Redis clients depend on. They do not depend
-  // on the SQL group or on shards that own no keys.
+  // Returns whether the group has a replica on this node that Redis clients depend on. Clients do
+  // not depend on the SQL group or on shards that own no keys.
   [[nodiscard]] bool is_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find(group);
     const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
@@ -102,8 +102,8 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   }
 }
 
-// Appends the INFO section "replication", with the field names of Redis. It describes the first
-// shard that this node leads, or else the first one that it has.
+// Appends the INFO section "replication", with the field names of Redis. The section describes the
+// first shard that this node leads or, if it leads none, the first shard with a local replica.
 inline void append_replication(std::string& out, const Sources& node) {
   std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
@@ -379,21 +379,22 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
-  // One stalled shard among many makes only its leader unready, so that other nodes keep serving.
+  // If a stalled shard has its own replica set, only its leader reports "not ready", so that the
+  // other nodes keep serving their other shards.
   if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_stalled() &&
       (!replica.is_placed() || replica.raft().is_leader()) &&
       node.cluster.reaches_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
-  // Members that have lost entries still answer the leader, so it does not step down even if it
-  // can't commit without them.
+  // Check for a majority even though there is a leader. Members that have lost log entries still
+  // answer heartbeats, so the leader does not step down even if it can't commit.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
 
-// Returns why the cluster can't afford to lose another node yet after this one has started, or an
-// empty string. A rolling update stops the next node as soon as this one is ready. If
-// `awaits_links` is set, this node must also reach every voter that other nodes reach.
+// Returns why it is not yet safe to stop another node after this node has started, or "" if it is
+// safe. Readiness depends on this, because a rolling update stops the next node once this node is
+// ready. If `awaits_links` is set, this node must also reach every voter that other nodes reach.
 inline std::string why_not_redundant(const Sources& node, const Topology& topology,
                                      bool awaits_links) {
   const ClusterMember& cluster = node.cluster;
@@ -418,7 +419,7 @@ inline std::string why_not_redundant(const Sources& node, const Topology& topolo
   return {};
 }
 
-// "node 2 at 127.0.0.1:7380, node 3 at 127.0.0.1:7381"
+// Lists the members that this node can't reach, such as "node 2 at 127.0.0.1:7380, node 3 at ...".
 inline std::string missing_members(const ClusterMember& cluster) {
   std::string text;
   for (const auto& [member, addr] : cluster.dialed()) {
@@ -513,7 +514,8 @@ class View final : public NodeView {
     for (const auto& [id, replica] : node_.groups.replicas()) {
       if (!node_.is_needed_by_clients(id)) continue;
       metrics.groups.push_back(group_metrics(node_, *replica));
-      // Ignore a leaderless shard while others can be served, or it would make every node unready.
+      // Ignore a leaderless shard while other shards have leaders. Otherwise a single shard could
+      // make every node fail its readiness probe.
       const bool is_leaderless = replica->raft().leader() == NodeId{};
       if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
       if (id != kSystemGroup) {
@@ -556,8 +558,9 @@ class View final : public NodeView {
 
  private:
   const Sources node_;
-  const std::uint64_t awaits_links_until_ms_ =
-      node_.clock.now_ms() + 120'000;  // long enough for cached DNS records to expire
+  // Until this time, the node is ready only if it reaches every voter that other nodes reach. Two
+  // minutes are enough for cached DNS records to expire.
+  const std::uint64_t awaits_links_until_ms_ = node_.clock.now_ms() + 120'000;
   mutable bool has_been_ready_ = false;
 };
 

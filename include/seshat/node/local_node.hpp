@@ -34,7 +34,7 @@ namespace seshat {
 // The shortest interval between ticks, used for example during elections.
 inline constexpr std::uint64_t kTickIntervalMs = 25;
 
-// Whether a node is about to end, and why.
+// Whether a node is shutting down or has had a fatal error.
 struct NodeLifecycle {
   bool is_stopping = false;
   std::optional<std::string> failure;  // the fatal error, such as a failed disk
@@ -50,7 +50,8 @@ class NodeView {
   [[nodiscard]] virtual bool is_starting_alone() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] virtual std::string waits_for() const = 0;
-  // Returns whether this node has known no leader of the cluster for longer than elections take.
+  // Returns whether this node seems partitioned from the cluster: it has known no leader of the
+  // system group for five election timeouts.
   [[nodiscard]] virtual bool is_cut_off() const = 0;
   // Returns the group's leader, or 0 if it is unknown.
   [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
@@ -58,8 +59,8 @@ class NodeView {
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
   [[nodiscard]] virtual ShardUsage usage_of(GroupId shard) const = 0;
-  // Returns how many other voters have all committed entries, or nullopt if this node does not
-  // lead.
+  // Returns how many other voters have all committed entries of the group. Returns nullopt if this
+  // node is not the group's leader.
   [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
   // Returns how many expired keys this node has removed as the leader.
   [[nodiscard]] virtual std::uint64_t keys_expired() const = 0;
@@ -73,7 +74,7 @@ class NodeView {
 
 class LocalNode {
  public:
-  // Notifications for the event loop. The node calls one of the two when drain() has work.
+  // Callbacks that notify the event loop. The node calls one of them when drain() has work.
   struct Callbacks {
     std::function<void()> wake;  // wakes the event loop from any thread; must not block
     // Called instead of wake() on a thread that can run an iteration of the event loop itself.
@@ -90,19 +91,21 @@ class LocalNode {
   virtual void tick() = 0;
   // Returns the time until the next tick() is due. The interval is long while the node is idle.
   [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
-  // Handles the events of the disk and of other nodes.
+  // Handles all queued events from the storage and from other nodes.
   virtual void drain() = 0;
+  // Passes the output of this event loop iteration to the disk and the network.
   virtual void end_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   virtual void set_short_of_cpu(bool is_short) = 0;
   // Returns the time by which end_iteration() must be called to send delayed proposals, if any.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
-  // Returns true, once, when some paused requests can continue.
+  // Ends each pause of client requests whose cause is gone, such as a full log or an election.
+  // Returns true if a pause has ended, so that the caller should resume the requests.
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
-  // Sets the handler for reads sent by nodes without a replica, which are refused until then.
-  // `reader` must outlive the node's requests.
+  // Sets the handler that executes reads for nodes that have no replica of a shard. Without a
+  // handler, these reads are refused. `reader` must outlive the node's requests.
   virtual void set_remote_reader(RemoteReader* reader) = 0;
 
   // Returns the SQL group, or null if sql.enabled is off.
@@ -127,17 +130,18 @@ class LocalNode {
   virtual void set_dial(const config::Dial& dial) = 0;
 
   // ---- stopping
-  // Refuses new proposals, and transfers leadership when earlier ones are complete.
+  // Begins a graceful shutdown: refuses new proposals, and transfers leadership once the pending
+  // proposals are complete.
   virtual void begin_shutdown() = 0;
   [[nodiscard]] virtual bool may_stop() const = 0;
-  // Ends all requests that wait for the disk or for other nodes. Writes get Refusal::kUnknown.
+  // Fails all requests that wait for the disk or for other nodes. Writes fail as "outcome unknown".
   virtual void refuse_waiting() = 0;
-  // Returns the node's fatal error, such as a failed disk. Once there is one, the process must end.
+  // Returns the node's fatal error, if any, such as a failed disk. The process must then exit.
   [[nodiscard]] virtual const std::optional<std::string>& failure() const = 0;
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;
 
-  // Starts a BGSAVE. Call it only if none is running.
+  // Starts a BGSAVE. No other BGSAVE may be running.
   virtual void begin_save() = 0;
   [[nodiscard]] virtual const SaveStatus& save_status() const = 0;
 };

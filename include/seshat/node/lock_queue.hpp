@@ -36,13 +36,14 @@ class LockQueue {
   LockQueue(const SharedGuard& guard, const Clock& clock, Append append)
       : guard_(guard), clock_(clock), append_(std::move(append)) {}
 
+  // Returns whether `operation` must be proposed through this queue.
   [[nodiscard]] static bool applies_to(const Operation& operation) {
     return operation.awaits_locks || is_commit_step(operation.type);
   }
   [[nodiscard]] bool is_idle() const { return waiting_.empty() && unapplied_.empty(); }
 
-  // Appends the operation to the log if its keys are free, and returns its index. Returns 0 if the
-  // operation was queued or refused.
+  // Appends the operation to the log if its keys are neither locked nor moving, and returns its log
+  // index. Returns 0 if the operation was queued or refused.
   Index propose(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> closing = move_step_of(operation);
     QueuedOperation next{closing ? read_write_set_of(closing->keys) : read_write_set_of(operation),
@@ -87,13 +88,13 @@ class LockQueue {
 
   struct QueuedOperation {
     ReadWriteSet used;
-    std::optional<CommitStep> step;
+    std::optional<CommitStep> step;  // set if the operation is part of a two-phase commit
     bool is_closing;
     std::uint64_t routing_epoch;
     Waiter* waiter;
     std::uint64_t until_ms;
     std::string operation = {};
-    bool is_locked = false;  // true if the operation waits for a lock, false if for a key move
+    bool is_locked = false;  // the operation waits for a lock, not for a move of keys
 
     [[nodiscard]] Waiter& take_waiter() {
       raft::require(waiter != nullptr, "an operation has left the queue twice");
@@ -103,14 +104,16 @@ class LockQueue {
   using Queue = std::list<QueuedOperation>;
 
   // Returns whether `next` can run (kFree), must wait (kWait) or must be retried from the start
-  // (kMoved). A kPrepare does not overtake operations before `place` that wait for the same locks.
+  // (kMoved). `place` is its position in the queue. The prepare of a two-phase commit does not
+  // overtake earlier operations that wait for the same locks.
   [[nodiscard]] Guard::Verdict check(QueuedOperation& next, Queue::iterator place) const {
     const Guard& guard = *guard_.current();
     const Guard::Verdict verdict = next.is_closing
                                        ? Guard::Verdict::kFree
                                        : guard.check_ownership(next.used, next.routing_epoch);
     next.is_locked = false;
-    // A step sent to all shards must not wait for a move: it would keep the move's target locked.
+    // A transaction over all shards must not wait for a move of keys. It would keep the move's
+    // target shard locked, which blocks the move.
     if (verdict == Guard::Verdict::kWait && next.step && next.step->is_broadcast)
       return Guard::Verdict::kMoved;
     if (verdict != Guard::Verdict::kFree) return verdict;
@@ -149,8 +152,8 @@ class LockQueue {
   static void refuse(QueuedOperation& next) {
     next.take_waiter().done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
   }
-  // Appends or refuses every queued operation that is done waiting. Their callbacks may add to the
-  // queue during the loop.
+  // Appends each queued operation that can run now, and refuses those that must be retried or have
+  // timed out. The operations' callbacks may add to the queue during the loop.
   void process_queue() {
     for (auto at = waiting_.begin(); at != waiting_.end();) {
       const Guard::Verdict verdict = check(*at, at);
@@ -168,7 +171,7 @@ class LockQueue {
     }
   }
 
-  const SharedGuard& guard_;
+  const SharedGuard& guard_;  // the shard's current locks and key ownership
   const Clock& clock_;
   const Append append_;
   Queue waiting_;

@@ -25,8 +25,8 @@ namespace seshat {
 struct GroupMetrics {
   GroupId id;
   std::uint64_t term = 0;
-  std::uint64_t leads = 0;       // 1: this node is the leader
-  std::uint64_t has_leader = 0;  // 1: this node knows the leader
+  std::uint64_t leads = 0;       // 1 if this node is the group's leader, else 0
+  std::uint64_t has_leader = 0;  // 1 if this node knows the group's leader, else 0
   std::uint64_t commit_index = 0;
   std::uint64_t applied_index = 0;
   std::uint64_t log_size_bytes = 0;  // size of the log on disk
@@ -54,7 +54,7 @@ struct NodeMetrics {
   NodeId id;
   std::vector<GroupMetrics> groups;
   std::size_t members = 0;
-  std::size_t reachable_members = 0;  // includes this node
+  std::size_t reachable_members = 0;  // members that this node reaches, including itself
   std::size_t shards = 0;             // number of shards that own keys
   std::size_t shards_with_leader = 0;
   MoveStatus moves;
@@ -64,13 +64,13 @@ struct NodeMetrics {
   std::map<NodeId, Histogram> round_trips;
   StoreStats store;
   bool disk_low = false;
-  std::uint64_t last_backup_secs = 0;  // Unix time; 0 if there was no backup
+  std::uint64_t last_backup_secs = 0;  // Unix time of the last backup; 0 if there was none
 
   // The health probes in admin/pages.hpp use the remaining fields.
   std::string no_majority;  // why some group has no reachable majority; empty if all have one
   std::string not_serving;  // why this node can't serve or redirect clients; empty if it can
-  std::uint64_t entries_behind = 0;
-  std::uint64_t behind_ms = 0;  // the largest ApplyLag of any shard (node/delays.hpp)
+  std::uint64_t entries_behind = 0;  // committed entries not applied yet, summed over the shards
+  std::uint64_t behind_ms = 0;  // how far applying lags behind committing in the slowest shard
 };
 
 namespace node_info {

@@ -36,15 +36,15 @@
 
 namespace seshat {
 
-// What moves need from their node, apart from its ReplicatedStore.
+// The services of the node, other than its ReplicatedStore, that moving keys between shards needs.
 class MoveHost {
  public:
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
   [[nodiscard]] virtual ClientActivity client_activity() const = 0;
-  // Returns cluster.move_mb_per_sec.
+  // Returns the rate limit for moves (cluster.move_mb_per_sec). 0 means that the rate adapts.
   [[nodiscard]] virtual std::uint64_t mb_per_sec() const = 0;
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
-  // Returns how much a move may write to a majority of the shard's disks.
+  // Returns the disk space that a move may use on each of a majority of the shard's replicas.
   [[nodiscard]] virtual std::uint64_t room_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
@@ -57,7 +57,8 @@ class MoveHost {
   ~MoveHost() = default;
 };
 
-// A background task of a key move, which proposes one step at a time until it is stopped.
+// A background task that helps to move keys between shards. It proposes one log entry (a MoveStep)
+// at a time until it is stopped.
 class MoveTask : public std::enable_shared_from_this<MoveTask> {
  public:
   struct Environment {
@@ -77,10 +78,11 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   MoveTask& operator=(const MoveTask&) = delete;
   virtual ~MoveTask() = default;
 
+  // Returns the number that identifies this task's move.
   [[nodiscard]] std::uint64_t move() const { return move_; }
   void stop() { has_ended_ = true; }
-  // Starts the next step or retries the current one, unless the task is busy or paused. Call it
-  // often.
+  // Proposes the task's next log entry, or retries the current entry. Does nothing while the task
+  // is busy, paused or stopped, so the owner must call this function repeatedly.
   void run() {
     if (is_busy_ || has_ended_ || now_ms() < not_before_ms_) return;
     step_.empty() ? advance() : propose();
@@ -89,9 +91,10 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
  protected:
   using Kind = MoveStep::Kind;
 
+  // Chooses and starts the task's next action, such as a proposal or a disk read.
   virtual void advance() = 0;
-  // Handles the outcome of a step, which is null if the step was refused or its result is unknown.
-  // Returns false to have the step retried a little later.
+  // Handles the outcome of the proposed log entry. `outcome` is null if the proposal was refused or
+  // its result is unknown. Returns false to have the proposal retried a little later.
   virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
@@ -108,7 +111,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     pace_.count_bytes(step_.size());
     propose();
   }
-  // Removes as many of `rows` as fit into one log entry, and returns them encoded.
+  // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
   [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
     std::string piece;
     for (; !rows.empty() &&
@@ -117,8 +120,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
       rows.front().append_to(piece);
     return piece;
   }
-  // Runs `work` on a storage thread, and then resumes the task. `work` returns false if it can't
-  // read.
+  // Runs `work` on a storage thread with the shard's data, and then resumes the task. `work`
+  // returns false on a read error.
   void read(GroupId shard, DiskRead how, std::function<bool(const OrderedMap&)> work) {
     is_busy_ = true;
     store_.read_from_disk(
@@ -130,7 +133,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           });
         });
   }
-  // Returns whether the next window of rows must wait. `mb_per_sec` is a fixed rate, or 0.
+  // Returns whether the rate limit delays the next batch of rows. If `mb_per_sec` is 0, the limit
+  // adapts to client latency.
   [[nodiscard]] bool must_pause(std::uint64_t mb_per_sec) {
     return pace_.must_pause(now_ms(), mb_per_sec, [this] { return host_.client_activity(); });
   }
@@ -165,7 +169,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
   const std::uint64_t move_;
   GroupId shard_;
-  std::string step_;  // the encoded step in progress; empty if there is none
+  std::string step_;  // the encoded MoveStep that is being proposed; empty if there is none
   bool step_awaits_locks_ = false;
   bool is_busy_ = false;
   bool has_ended_ = false;
@@ -175,7 +179,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
 class MoveSender final : public MoveTask {
  public:
-  // `move` must be the move in the current shard map. `token` is a random id of this process.
+  // Creates the sender for `move`, which must be the move in the current shard map. `token` is a
+  // random id of this process.
   MoveSender(const Environment& environment, const Move& move, std::uint64_t token)
       : MoveTask(environment, move.number),
         plan_(move),
@@ -206,12 +211,14 @@ class MoveSender final : public MoveTask {
   static constexpr std::size_t kMaxBacklogPieces = 8;
   static constexpr int kMaxCatchUpRounds = 8;
 
-  // The state of the keys after the last step that was sent.
+  // The state of the moving keys, as last proposed: open to clients, closed (their requests wait),
+  // or completely copied to the target shard.
   enum class KeysState : std::uint8_t { kOpen, kClosed, kComplete };
 
   void advance() override {
     if (const std::string_view why = why_failed(); !why.empty()) return fail(why);
-    // The estimate is rough, so it only stops a move that clearly does not fit.
+    // Before the move starts, wait for disk space on the target. The size estimate is rough, so
+    // only half of it is required.
     if (sequences_[plan_.to] == 0 &&
         pause_for_disk_space(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
       return;
@@ -253,8 +260,9 @@ class MoveSender final : public MoveTask {
       set_closed(true);
     }
   }
-  // Returns whether the source may give up the moving keys now. A shard without keys may be
-  // abandoned, so it keeps its last keys while other shards need its two-phase commit decisions.
+  // Returns whether the source shard may give up the moving keys now. It must keep its last keys
+  // while it stores two-phase commit decisions that other shards need, because the cluster may
+  // discard a shard that has no keys.
   [[nodiscard]] bool may_lose_keys() const {
     return store_.guard(plan_.from).current()->committed.empty() ||
            !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
@@ -276,8 +284,8 @@ class MoveSender final : public MoveTask {
     if (scanner_.was_flushed()) return "a database was emptied";
     return is_unreadable_ ? "its sender can't read the keys" : "";
   }
-  // Returns whether the local replica has applied the last step sent to the source, and all writes
-  // that the last scan saw. The recorder then has their changes.
+  // Returns whether the local replica of the source shard has applied this task's last entry and
+  // all writes that the last scan saw. If so, `recorder_` has the changes of these writes.
   [[nodiscard]] bool has_caught_up() const {
     const Ownership& own = ownership(plan_.from);
     return own.move == move() && own.sequence == sequences_.at(plan_.from) &&
@@ -293,7 +301,8 @@ class MoveSender final : public MoveTask {
   }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
-    // A refused kClose also counts as progress, because the keys stay open to clients.
+    // Even a refusal counts as progress. If the source refuses to block requests for the moving
+    // keys, clients can still use these keys.
     if (outcome != nullptr && keys_state_ != KeysState::kComplete) progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = sequences_[shard] == 1
@@ -305,10 +314,12 @@ class MoveSender final : public MoveTask {
     }
     if (outcome->kind != Outcome::Kind::kOk)
       fail("a database was emptied, or its sender has restarted");
-    // Catch up now, because a follower would learn of the commit only with the next heartbeat.
+    // Make a local follower apply the entry now. It would otherwise learn of the commit only with
+    // the next heartbeat.
     if (shard == plan_.from && store_.leads(shard) != true) host_.catch_up(shard);
     return true;
   }
+  // Tells the source shard to block or unblock client requests for the moving keys.
   void set_closed(bool is_closed) {
     raft::require(keys_state_ != KeysState::kComplete, "the keys of a complete move are reopened");
     keys_state_ = is_closed ? KeysState::kClosed : KeysState::kOpen;
@@ -317,8 +328,9 @@ class MoveSender final : public MoveTask {
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
-  // Reads the next batch of rows from a snapshot of the source. These rows are newer than all
-  // changes already sent, and the next changes are at least as new as the rows.
+  // Reads the next batch of rows from a snapshot of the source shard. The target receives versions
+  // in order: the snapshot is newer than all recorded writes already sent, and the recorded writes
+  // sent next are at least as new as the snapshot.
   void read_window() {
     report_.percent = scanner_.percent();
     has_taken_changes_ = false;
@@ -327,9 +339,9 @@ class MoveSender final : public MoveTask {
              scanner_.read_garbage(map, rows_, garbage_);
     });
   }
-  // Queues the recorded changes for sending, and then the garbage rows, which list pages to delete.
-  // The target follows the links in these pages to delete them, so it needs their last changes
-  // first.
+  // Queues the rows that clients have changed for sending, followed by the garbage rows, which list
+  // collection pages to delete. The order matters: the target follows the links in these pages to
+  // delete them, so it needs their final contents first.
   void take_changes() {
     has_taken_changes_ = true;
     ChangeRecorder::Changes changes = recorder_.take();
@@ -361,13 +373,13 @@ class MoveSender final : public MoveTask {
   RowScanner scanner_{plan_.keys};
   CodeScanner code_{is_new_shard_};
   MovedRows rows_;  // rows waiting to be sent
-  MovedRows garbage_;
-  std::map<GroupId, std::uint64_t> sequences_;
+  MovedRows garbage_;  // rows that list collection pages to delete; not queued yet
+  std::map<GroupId, std::uint64_t> sequences_;  // sequence number of the last entry sent, by shard
   MoveReport report_{plan_.number};
   std::uint64_t progress_at_ms_ = now_ms();
   int catch_up_rounds_ = 0;
-  bool has_taken_changes_ =
-      false;  // take_changes() need not run again before the next scan or kClose
+  // Whether take_changes() has run for the current batch of rows, or since the keys were closed.
+  bool has_taken_changes_ = false;
   bool knows_all_collections_ = false;
   KeysState keys_state_ = KeysState::kOpen;
 };

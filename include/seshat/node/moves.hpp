@@ -22,12 +22,14 @@
 
 namespace seshat {
 
-// Tells both shards of a move its decision. Repeats kFinish until the shard has no rows left to
-// purge. A node that lags delays this only briefly.
+// Tells the source and target shards of a move whether it has succeeded or was cancelled. Repeats
+// the message until the shard has deleted the rows that it does not own. If the shard keeps these
+// rows for a lagging node, the task waits only a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
-  // With `is_substitute`, the task stands in for the system group's leader: it starts a second
-  // later, and does not wait for the purge.
+  // Creates the task for the move in `map`. If `is_substitute` is set, the task is a fallback for
+  // the one on the system group's leader: it starts a second later, and does not wait until old
+  // rows are deleted.
   MoveFinisher(const Environment& environment, const ShardMap& map, bool is_substitute)
       : MoveTask(environment, map.move->number),
         step_{.kind = Kind::kFinish,
@@ -66,11 +68,12 @@ class MoveFinisher final : public MoveTask {
   const bool is_substitute_;
 };
 
-// Cleans up a shard after a move: releases the rows that it has kept as a spare copy, or applies a
-// cancellation that it has missed.
+// Cleans up a shard after a move of keys. Lets the shard delete its old rows of the moved keys once
+// no node needs them, or tells the shard of a cancellation that it has missed.
 class MoveReleaser final : public MoveTask {
  public:
-  // `is_needed(target)` returns whether some node still lacks the moved keys in shard `target`.
+  // Creates the task. `is_needed(target)` must return whether some node still lacks the moved keys
+  // in shard `target`.
   MoveReleaser(const Environment& environment, GroupId shard, const Ownership& own,
                std::function<bool(GroupId)> is_needed)
       : MoveTask(environment, own.move), shard_(shard), is_needed_(std::move(is_needed)) {}
@@ -91,14 +94,15 @@ class MoveReleaser final : public MoveTask {
     began_ms_ = now_ms();
     if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
       return give_up_all_keys();
-    // If the move ended without this shard's kFinish, it was cancelled: only `seshat recover
-    // --shards` can lose that entry, and it refuses to run if the keys have moved.
+    // If the move has ended but this shard never got the result, the move was cancelled. Only
+    // `seshat recover --shards` can lose the log entry with the result, and that command refuses to
+    // run if the keys have moved.
     const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
     if (has_ended) send(shard_, {.kind = Kind::kFinish});
   }
 
-  // Finishes the move as successful in an abandoned source shard. A source is abandoned only after
-  // all its keys have moved.
+  // Tells a source shard that the cluster has abandoned (given up for good) that its move has
+  // succeeded. This is safe because a shard is abandoned only after all its keys have moved.
   void give_up_all_keys() {
     const auto state = detail::read_state(store_.cached(shard_), kDataStateKey);
     if (!state) return;
@@ -135,7 +139,9 @@ class MovePurger final : public MoveTask {
       return send(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_)});
     if (is_unreadable_) return stop();
     if (scanner_.has_all()) return send(shard_, {.kind = Kind::kPurged});
-    if (must_pause(0)) return;  // it sends only keys, so a fixed rate would hardly slow it down
+    // Use the adaptive rate. A purge sends keys without values, so a limit in MB/s would hardly
+    // slow it down.
+    if (must_pause(0)) return;
     read(shard_, scanner_.has_begun() ? DiskRead::kLive : DiskRead::kScan,
          [this](const OrderedMap& map) {
            return scanner_.read(map, kWindowPieces * piece_bytes_, rows_);
@@ -150,6 +156,7 @@ class MovePurger final : public MoveTask {
   MovedRows rows_;  // rows waiting to be deleted
 };
 
+// Runs this node's tasks for moving keys between shards.
 class Moves final : private MoveHost {
  public:
   struct Environment {
@@ -163,7 +170,8 @@ class Moves final : private MoveHost {
     std::uint64_t mb_per_sec;     // rate limit (cluster.move_mb_per_sec)
   };
 
-  // `token` is a random id of this process, by which a restart of the sender is detected.
+  // Creates the task runner. `token` is a random id of this process. It reveals whether the node
+  // that copies the keys has restarted during a move.
   Moves(Environment node, ClientStore& store, std::uint64_t token)
       : node_(std::move(node)),
         store_(store),
@@ -298,8 +306,8 @@ class Moves final : private MoveHost {
     return own.move == move.number && own.awaits_decision();
   }
 
-  // Returns whether this node or a reachable follower of `shard` has a replica of `target` that has
-  // not received the moved keys yet.
+  // Returns whether some node still lacks the moved keys in its replica of `target`. Checks this
+  // node and the reachable followers of the source shard, `shard`.
   [[nodiscard]] bool lacks_copy(const Shard& shard, GroupId target, std::uint64_t move) const {
     if (node_.groups.find(target) == nullptr) return true;
     if (node_.cluster.placement().has_replica(target) &&
@@ -334,8 +342,8 @@ class Moves final : private MoveHost {
     if (!is_wanted) tasks.erase(shard.id());
   }
 
-  // Sends the system group's commit index to all peers, and logs the move's decision. Their clients
-  // are blocked until they apply the new shard map.
+  // Sends the system group's commit index to all peers, and logs the move's result, if any. The
+  // peers need the index at once, because their clients wait until the new shard map is applied.
   void announce(const Move& move) {
     for (const raft::PeerStatus& peer : node_.cluster.raft().peers())
       node_.cluster.replica().send_commit_index(peer.id);
@@ -351,15 +359,17 @@ class Moves final : private MoveHost {
   const MoveTask::Environment environment_;
   const std::uint64_t token_;
   std::uint64_t mb_per_sec_ = node_.mb_per_sec;
-  std::function<Histogram()> latencies_;  // client latencies; null without a Redis server
+  std::function<Histogram()> latencies_;  // returns client latencies; empty without a Redis server
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
   std::shared_ptr<MoveFinisher> substitute_finisher_;
   std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
   std::map<GroupId, std::shared_ptr<MoveReleaser>> releasers_;
-  std::uint64_t last_received_move_ = 0;  // the last move whose complete copy was reported
+  // Number of the last move that this node reported as received.
+  std::uint64_t last_received_move_ = 0;
   std::uint64_t epoch_ = 0;
-  std::uint64_t last_reported_move_ = 0;  // the last move whose end was reported
+  // Number of the last move whose result this node reported as sender.
+  std::uint64_t last_reported_move_ = 0;
 };
 
 }  // namespace seshat

@@ -34,8 +34,8 @@ inline constexpr const char* kFusesArithmetic =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
 
-// Returns whether the compiler emits fused multiply-add. The exact product is 1 - 2^-60, which is
-// rounded to 1 unless it is fused with the addition.
+// Returns whether the compiler emits fused multiply-add. The exact value of a * b below is 1 -
+// 2^-60, which is rounded to 1 unless the multiplication is fused with the subtraction.
 [[nodiscard]] inline bool fuses_arithmetic() {
   const volatile double a = 1 + 0x1p-30;
   const volatile double b = 1 - 0x1p-30;
@@ -53,7 +53,7 @@ inline raft::Config raft_defaults(const Config& config) {
   raft.vote_withhold_ms = config.raft.vote_withhold_ms;
   raft.lease_ms = config.raft.lease_ms;
   raft.max_log_memory_size_bytes = config.limits.max_memory_per_raft_log_mb << 20;
-  // A node without a peer port has no followers that could need applied entries.
+  // Keep few applied entries in memory if there is no peer port, since no follower can need them.
   if (!config.listens_for_peers()) raft.applied_tail_size_bytes = 1 << 20;
   return raft;
 }

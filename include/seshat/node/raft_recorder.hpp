@@ -59,10 +59,10 @@ namespace seshat {
 //
 // The steps of a leader that served a forwarded request are nested in the same way.
 
-// A request that was answered.
+// A completed client request, from which a trace is built.
 struct AnsweredRequest {
   std::string_view command = {};
-  std::uint64_t began_us = 0;  // both times are from this node's steady clock
+  std::uint64_t began_us = 0;  // start of the request, by this node's steady clock
   std::uint64_t ended_us = 0;
   bool has_failed = false;
   bool is_read = false;
@@ -70,17 +70,21 @@ struct AnsweredRequest {
   Index index = {};  // log index, if the request is a write that this node proposed
 };
 
-// The times below are microseconds of this node's steady clock. 0 means not yet, or unknown.
+// All timestamps in the following structs are microseconds of this node's steady clock. A timestamp
+// is 0 if its event has not happened yet or was not recorded.
 
-// The times of a message to another node and of its reply.
+// When a message was sent to a peer, and when the peer's reply arrived.
 struct PeerTimes {
   NodeId id;
   std::uint64_t sent_us = 0;
-  std::uint64_t answered_us = 0;      // for a write: when the peer reported the entry as on disk
-  raft::FollowerTimes follower = {};  // durations measured by the peer; 0 from older releases
+  // Arrival of the reply; for a write, of the reply that acknowledges the entry as on disk.
+  std::uint64_t answered_us = 0;
+  // How long the peer took to sync the entries and to reply, by its own clock. Both durations are 0
+  // if the peer runs an older release that does not report them.
+  raft::FollowerTimes follower = {};
 };
 
-// When the steps of one log entry happened.
+// When one log entry was proposed, written, synced, committed and applied.
 struct EntryTimes {
   std::uint64_t proposed_us = 0;
   std::uint64_t writing_us = 0;
@@ -90,14 +94,15 @@ struct EntryTimes {
   std::vector<PeerTimes> peers;
 };
 
-// A step that began with a RequestEvent.
+// One phase of a traced request, such as forwarding it or reading from disk.
 struct RequestStep {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
   std::uint64_t began_us = 0;
   GroupId group = {};
-  std::uint64_t round = 0;                   // for kAskMajority: the heartbeat round
-  std::vector<PeerTimes> peers = {};         // the peers that were sent `round`
-  std::vector<TraceStep> leader_steps = {};  // for kForward and kAskLeader: the leader's trace
+  std::uint64_t round = 0;                   // the heartbeat round that confirms a ReadIndex read
+  // Send and reply times of that heartbeat, for each peer.
+  std::vector<PeerTimes> peers = {};
+  std::vector<TraceStep> leader_steps = {};  // the leader's trace, if this phase called the leader
 };
 
 struct RequestTimes {
@@ -144,7 +149,8 @@ inline std::string_view name_of(RequestEvent::Kind kind) {
   return "reply";
 }
 
-// Collects the steps of a request. Their times are relative to its beginning.
+// Builds the trace of a request as a list of nested steps (spans). Their times are relative to the
+// start of the request.
 class Steps {
  public:
   Steps(const AnsweredRequest& request, NodeId self)
@@ -152,14 +158,14 @@ class Steps {
     add(request.command, self, 0, request.began_us, request.ended_us);
   }
 
-  // Adds a step directly below the request. It begins where the last one has ended. A time that is
-  // not known gives a step of length 0.
+  // Adds a top-level step to the trace, from the end of the previous top-level step to `until_us`.
+  // If `until_us` is 0 (unknown), the step has length 0.
   void next(std::string_view name, std::uint64_t until_us) {
     const std::uint64_t end_us = std::clamp(until_us, at_us_, request_.ended_us);
     add(name, self_, 1, at_us_, end_us);
     at_us_ = end_us;
   }
-  // The next three functions add children to the step that next() has just added.
+  // Adds a step that ran on this node, as a child of the last top-level step.
   void add_local(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
     add(name, self_, 2, from_us, to_us);
   }
@@ -181,8 +187,8 @@ class Steps {
   std::vector<TraceStep> steps_;
 };
 
-// Adds the round trip to a peer, with the peer's fsync inside it. The network delay is assumed to
-// be the same in both directions.
+// Adds a trace step for the round trip to a peer, with the peer's fsync as its child. Assumes that
+// the network delay is the same in both directions.
 inline void Steps::add_peer(const PeerTimes& peer) {
   const std::string name = "to node " + std::to_string(peer.id.value);
   if (peer.answered_us == 0) {
@@ -199,8 +205,8 @@ inline void Steps::add_peer(const PeerTimes& peer) {
   add("write and fsync", peer.id, 3, from_us, from_us + sync_us);
 }
 
-// Nests the leader's steps in the current step. Their times come from another node and may be
-// wrong, so they are clamped to the current step.
+// Adds the leader's trace as children of the last top-level step. The leader's times come from
+// another clock and may be wrong, so they are clamped to the parent step.
 inline void Steps::add_leader(const std::vector<TraceStep>& steps, std::uint64_t sent_us) {
   constexpr std::uint32_t kMaxDepth = 8;
   if (steps.empty()) return;
@@ -263,22 +269,22 @@ inline std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId se
 class RaftRecorder final : public RaftListener {
  public:
   static constexpr std::size_t kMaxEvents = 16'384;
-  // At most this many forwarded requests are reported in detail each second, because each report
-  // scans all recorded events.
+  // The limit on detailed traces of forwarded requests per second. The limit exists because
+  // building a trace scans all recorded events.
   static constexpr std::uint64_t kMaxReportsPerSecond = 500;
 
   // The source of time. It is called only while events are recorded.
   using Clock = std::function<std::chrono::steady_clock::time_point()>;
   RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), self_(self) {}
 
-  // Starts to record. Recording stops when end() was called once for each begin().
+  // Starts recording Raft events. Recording stops once end() has been called for each begin().
   void begin() {
     ++active_recordings_;
     listen_if_needed();
   }
   void end();
-  // Returns when the steps of a log entry happened. Ignores events before `since_us`, which may
-  // belong to an overwritten entry with the same index.
+  // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
+  // `since_us`, which may belong to an overwritten entry with the same index.
   [[nodiscard]] EntryTimes times_of(GroupId group, Index index, std::uint64_t since_us) const;
 
   // ---- Requests
@@ -513,8 +519,8 @@ inline RequestTimes RaftRecorder::times_of(std::uint64_t id, const AnsweredReque
   return times;
 }
 
-// Returns when each peer was sent the step's heartbeat round, and when it answered. An answer to a
-// later round counts, too: replies repeat the latest round that has arrived.
+// Returns when each peer was sent the heartbeat round `step.round`, and when the peer replied. A
+// reply to a later round also counts, because a reply names only the latest round received.
 inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) const {
   std::vector<PeerTimes> peers;
   for (std::size_t i = 0; i < ring_.size(); ++i) {
@@ -533,8 +539,9 @@ inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) co
   return peers;
 }
 
-// Ends the trace of a forwarded request and returns its steps. The forwarding node asks for a trace
-// before it knows whether the request will be slow, so a fast one gets only its total time.
+// Ends the trace of a forwarded request and returns the trace's steps. A request faster than
+// `request.min_us` gets only its total time: the forwarding node has to ask for a trace before it
+// knows whether the request will be slow.
 inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request, GroupId group,
                                                           Index index) {
   const AnsweredRequest answered{.command = "on the leader",
@@ -575,8 +582,9 @@ inline void RaftRecorder::update_rpc_times(const RaftEvent& event) {
   }
 }
 
-// Returns the timings for a reply that acknowledges `match_index`, and forgets the acknowledged
-// messages. If there are several, the timings are those of the last one.
+// Returns this follower's timings for a reply that acknowledges `match_index`, and forgets the
+// acknowledged AppendEntries messages. If the reply covers several messages, returns the timings of
+// the last message.
 inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(GroupId group,
                                                                             Index match_index) {
   std::optional<raft::FollowerTimes> times;

@@ -28,23 +28,24 @@ class RecordWriter {
     const Placement& placement;
     const ClusterChanges::OtherNodes& other_nodes;
     ClusterChanges& changes;
-    Replica& system;
+    Replica& system;  // this node's replica of the system group
     std::function<bool(NodeId)> can_reach;
-    std::string fresh_cluster_id;  // the id for a cluster that has none yet
+    std::string fresh_cluster_id;  // the cluster id to propose if the cluster has none yet
   };
 
   explicit RecordWriter(Environment node) : node_(std::move(node)) {}
 
   void set_sql(Replica& sql) { sql_ = &sql; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it
-  // every tick while this node leads and has read the records that it has applied.
+  // every tick while this node leads the system group and has loaded the latest applied records.
   void propose_next() {
     const raft::Raft& raft = node_.system.raft();
     if (is_proposing_ || raft.last_applied() != raft.log().last_index()) return;
     std::optional<ClusterMembership> next =
         membership_.proposal(node_.fresh_cluster_id, stamp_ms());
     if (next && node_.config.sql.is_restored) next->has_restored_sql = true;
-    if (!next && !node_.placement.map()) return propose_map();  // the map precedes any join
+    // The first shard map must exist before any node joins.
+    if (!next && !node_.placement.map()) return propose_map();
     if (!next) next = membership_.upgraded(node_.can_reach);
     if (!next) next = node_.changes.next_record(stamp_ms());
     if (!next) next = with_sql_founder();
@@ -82,7 +83,7 @@ class RecordWriter {
     return sql_ != nullptr && sql_->raft().configuration().voters.empty() && membership_.record();
   }
   // Returns a membership record that names this node as the founder of the SQL group. Returns
-  // nullopt if the group has begun, or if its founder is still a member.
+  // nullopt if the group may already have log entries, or if its founder is still a member.
   [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
     if (!lacks_sql_members() || !others_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next = *membership_.record();

@@ -61,10 +61,12 @@ namespace recovery_detail {
     if (routing.find(id) != nullptr || !group.has_replica() ||
         std::ranges::count(map.retired, id) != 0)
       continue;
-    // A joining node opens groups before its log has the map that lists them.
+    // Retire a group that the shard map does not list. A joining node can have such groups, because
+    // it opens groups before it receives the map that lists them.
     map.retired.push_back(id);
   }
-  // Check the shard's own rows and log, too: the map may have missed an entire reshard.
+  // The survivor's shard map may have missed an entire reshard, so also check the rows and the log
+  // of the first shard for signs of moved keys.
   Ownership own;
   const Survivor::Group& first = survivor.groups.at(kFirstDataGroup);
   has_one_shard = has_one_shard && read_ownership(*first.rows, own) && own.move == 0 &&
@@ -95,8 +97,8 @@ namespace recovery_detail {
   return done;
 }
 
-// Plans the recovery of the SQL group. If the local PostgreSQL copy can't continue the log without
-// another node, it begins a new log, as a restored database does.
+// Plans the recovery of the SQL group. If this node's PostgreSQL database can't continue the
+// group's log without another node, the database begins a new log, as it does after a restore.
 [[nodiscard]] inline Result<void> plan_sql(const Survivor& survivor, GroupId id,
                                            ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
@@ -182,7 +184,7 @@ Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& 
       survivor, sql == map->other_groups.end() ? GroupId{kMaxGroups} : sql->id, record, plan);
   if (done) done = recovery_detail::plan_shards(survivor, *map, plan);
   if (!done) return done.error();
-  // A node that has only just joined does not know where the keys are.
+  // A node that has only just joined has no shard map yet, so all keys are reported as lost.
   if (const auto known = read_shard_map(records);
       survivor.identity.origin.joins() && known && !*known)
     plan.losses.keys = founding_map(1).shards[0].keys();

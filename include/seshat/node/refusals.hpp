@@ -17,12 +17,12 @@ namespace seshat::refusals {
 inline std::string moved_text(const Membership& membership, Config::Moved form, Slot slot,
                               NodeId leader, bool by_tls) {
   const std::string addr = membership.client_addr(leader);
-  // Clients connect to this address without checking it, so it is never this node or a guess.
+  // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
   if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
   if (form == Config::Moved::kRedis) {
     const HostPort address = split_address(addr).value_or(HostPort{});
     const std::uint16_t tls_port = by_tls ? membership.client_tls_port(leader) : 0;
-    // No brackets around IPv6, as in Redis: clients split the address at the last colon.
+    // As in Redis, an IPv6 address gets no brackets: clients split the address at the last colon.
     return "MOVED " + std::to_string(slot) + " " + address.host + ":" +
            std::to_string(tls_port != 0 ? tls_port : address.port);
   }
@@ -40,10 +40,10 @@ inline std::string not_voting_text(const Membership& membership) {
 // The state of this node that error_text() needs.
 struct RefusingNode {
   const ClusterMember& cluster;
-  const Replica& replica;  // this node's replica of the group that refused
-  Config::Moved moved;
+  const Replica& replica;  // this node's replica of the group that refused the request
+  Config::Moved moved;  // the format of MOVED errors
   bool is_restoring = false;  // the replica is restoring a snapshot
-  bool has_failed = false;
+  bool has_failed = false;  // this node's storage has failed
 };
 
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
@@ -76,7 +76,8 @@ inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot
     case Refusal::kNoQuorum:
       if (placement.has_replica(group) ? !node.cluster.reaches_majority(node.replica)
                                        : placement.remote_leader(group)->lacks_quorum) {
-        if (!node.cluster.can_judge_majority()) break;  // clients do not retry after NOQUORUM
+        // Clients do not retry after NOQUORUM, so send it only when this node can be sure.
+        if (!node.cluster.can_judge_majority()) break;
         const std::string nodes =
             !placement.is_placed(group) ? "nodes" : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";

@@ -61,8 +61,9 @@ class Shard final : public Group {
 
   [[nodiscard]] StateMachine& machine() override { return machine_; }
   void start(Start with) override {
-    // A joining node starts a placed shard from a snapshot. An earlier node with the same id may
-    // have been a voter, so the first entries of the log would mislead the new one.
+    // If only some members have a replica of this shard, a joining node must start from a snapshot.
+    // An earlier node with the same id may have been a voter, so the old configurations in the log
+    // would mislead the new node.
     const bool is_new =
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.joins;
     with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
@@ -91,7 +92,7 @@ class Shard final : public Group {
   void end_iteration(bool holds_proposals) override {
     if (!locks_.is_idle()) update_locks();
     replica_->pump(holds_proposals);
-    if (!locks_.is_idle()) {  // entries may have been applied
+    if (!locks_.is_idle()) {  // pump() may have applied entries that release locks
       update_locks();
       replica_->pump(holds_proposals);
     }
@@ -105,7 +106,8 @@ class Shard final : public Group {
     status.digests = machine_.digests().read();
     status.received_move = received_move();
   }
-  // Returns the number of the latest move whose rows this replica has received completely.
+  // Returns the number of the latest move (a transfer of keys between shards) whose rows this
+  // replica has received completely.
   [[nodiscard]] std::uint64_t received_move() const {
     const Ownership& own = *guard().current()->ownership;
     return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
@@ -116,12 +118,14 @@ class Shard final : public Group {
     return raft().log().knows(index) ? raft().log().term_at(index) == led_term_
                                      : raft().is_leader();
   }
+  // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms`, or in the last
-  // kLongestScanMs if the shard had been written to. See ReplicatedStore::was_master.
+  // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
+  // had been written to when this node stepped down, the period is at least kLongestScanMs. See
+  // ReplicatedStore::was_master.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
-    // A restarted node does not know what it has led.
+    // A restarted node does not know whether it was the leader, so it assumes so for a minute.
     const bool may_have_led =
         last_restored_index_ != Index{} && environment_.clock.now_ms() < started_ms_ + 60'000;
     return was_leader_ || may_have_led ||
@@ -129,7 +133,7 @@ class Shard final : public Group {
   }
 
   // ---- clients
-  // Stamps and proposes `operation`; see Replica::propose.
+  // Adds the leader's timestamp to `operation` and proposes it; see Replica::propose.
   Index propose(Operation operation, Waiter& waiter);
   [[nodiscard]] const SharedGuard& guard() const { return machine_.guard(); }
   [[nodiscard]] ChangeRecorder& recorder() { return machine_.recorder(); }
@@ -140,20 +144,21 @@ class Shard final : public Group {
     return leader_clock_.stamp_ms(raft().current_term(), environment_.clock.now_ms(),
                                   machine_.time_ms());
   }
+  // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
   [[nodiscard]] std::uint64_t applied_steps() const { return machine_.applied_steps(); }
   // Starts to collect the keys that gain elements, for blocked clients (BLPOP). Returns false if
-  // the entries that are being applied right now will be missed.
+  // collecting starts too late for the log entries that are being applied right now.
   [[nodiscard]] bool report_gained_keys() { return machine_.gains().listen(); }
   [[nodiscard]] GainedKeys take_gained_keys() {
     return machine_.gains().take(raft().last_applied());
   }
-  // Starts to collect changed keys, for client-side caching. Returns false if the entries that are
-  // being applied right now will be missed.
+  // Starts to collect changed keys, for client-side caching. Returns false if collecting starts too
+  // late for the log entries that are being applied right now.
   [[nodiscard]] bool report_changed_keys() { return machine_.changes().listen(); }
   [[nodiscard]] ChangedKeys take_changed_keys();
   void ignore_changed_keys() { machine_.changes().ignore(); }
   [[nodiscard]] ChangedUsers take_changed_users() { return machine_.users().take(); }
-  // Returns the numbers that represent the databases in row keys. Reads need them to find rows.
+  // Returns the mapping from Redis databases to the numbers that represent them in row keys.
   [[nodiscard]] const DatabaseNumbers& databases() const { return machine_.databases(); }
   [[nodiscard]] KeyUses& key_uses() { return machine_.uses(); }
   // Pauses writes and returns true if the in-memory log is full. See end_write_pause().
@@ -170,7 +175,7 @@ class Shard final : public Group {
                      raft().log().size_bytes() > raft().config().max_log_memory_size_bytes / 4 * 3;
     return !writes_paused_;
   }
-  // Returns the most bytes that one entry has written since the last call.
+  // Returns the size of the largest change by a single log entry since this function last ran.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
     return machine_.take_largest_change_bytes();
   }
@@ -194,12 +199,12 @@ class Shard final : public Group {
   }
 
  private:
-  // A node that lags by more than kMaxBehindMs for kMaxStaleCacheMs invalidates its clients' caches.
+  // A node that lags by more than kMaxBehindMs for kMaxStaleCacheMs invalidates client caches.
   static constexpr std::uint64_t kMaxBehindMs = 1000;
   static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
 
-  // Passes key events to Environment::notify. It skips those of entries that were in the log at
-  // startup, because these may be applied for the second time.
+  // Passes key events to Environment::notify. It skips the events of entries that were already in
+  // the log at startup, because the node may have published them before it restarted.
   void report(const std::vector<KeyEvent>& events) const {
     const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
     environment_.notify(id_, {first, events.end()});
@@ -243,8 +248,9 @@ class Shard final : public Group {
   ApplyLag lag_;
   CommitStall stall_;
   Index last_restored_index_;  // the end of the log when this node started
-  std::uint64_t caught_up_at_ms_ =
-      0;  // when this node was last caught up, or invalidated all caches
+  // The time at which this node last was caught up with the leader, or last invalidated its
+  // clients' caches.
+  std::uint64_t caught_up_at_ms_ = 0;
   std::uint64_t measured_at_ms_ = 0;
   Index measured_index_;
   std::uint64_t entries_per_sec_ = 0;
@@ -271,7 +277,8 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
 }
 
 inline Index Shard::append(Operation&& operation, Waiter& waiter) {
-  if (raft().is_leader()) operation.time_ms = leader_time_ms();  // a follower refuses it below
+  // Only the leader sets the timestamp. On a follower, propose() refuses the operation.
+  if (raft().is_leader()) operation.time_ms = leader_time_ms();
   operation.cluster_version = environment_.membership.cluster_version();
   return replica_->propose(codec::encode(operation), waiter);
 }
@@ -291,8 +298,8 @@ inline ChangedKeys Shard::take_changed_keys() {
 
 // ---- Load ---------------------------------------------------------------------------------------
 
-// In a joint configuration, the result is the smaller of the numbers for the old and the new
-// voters.
+// Counts the other voters that have all committed entries. In a joint configuration, it counts the
+// old and the new voters separately and returns the smaller count.
 inline std::optional<std::size_t> Shard::caught_up_replicas() const {
   if (!raft().is_leader()) return std::nullopt;
   const std::vector<raft::PeerStatus> peers = raft().peers();

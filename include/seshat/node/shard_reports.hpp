@@ -40,7 +40,9 @@
 
 namespace seshat {
 
+// A message in which a shard's leader tells another node what applied entries have changed.
 struct ShardReport {
+  // A key that has gained elements, and so may unblock a client (BLPOP).
   struct Gain {
     std::uint32_t database = 0;
     std::string key;
@@ -48,17 +50,21 @@ struct ShardReport {
   };
   GroupId group;
   Term term;
-  std::uint64_t number = 0;  // sequence number per receiver, from 1; 0: the report has only events
-  bool has_all_gained = false;
-  bool has_all_changed = false;
-  std::vector<Gain> gained = {};
-  std::vector<std::string> changed = {};
-  std::vector<KeyEvent> events = {};  // the events of one entry are never split between reports
+  // The sequence number, which starts at 1 for each receiver. It is 0 if the report has only
+  // events.
+  std::uint64_t number = 0;
+  bool has_all_gained = false;  // any key may have gained elements
+  bool has_all_changed = false;  // any key may have changed
+  std::vector<Gain> gained = {};  // keys that have gained elements
+  std::vector<std::string> changed = {};  // keys that have changed
+  // The keyspace events. The events of one log entry are never split between reports.
+  std::vector<KeyEvent> events = {};
 };
 
 class ShardReports final : public KeyReports {
  public:
-  // `redirects` means that clients use Redis Cluster, and so subscribe on every master.
+  // `redirects` says that clients use the Redis Cluster protocol. Such clients subscribe to
+  // keyspace events on every master.
   ShardReports(Groups& shards, ClusterMember& cluster, Publishing& publishing, const Clock& clock,
                bool redirects)
       : shards_(shards),
@@ -100,13 +106,14 @@ class ShardReports final : public KeyReports {
   }
 
   // ---- events
-  // Delivers the events of entries that this node has applied to local subscribers. The leader of a
-  // placed shard also sends them to the nodes that are not its voters.
+  // Delivers the events of entries that this node has applied to local subscribers. If only some
+  // nodes have a replica of the shard, its leader also sends the events to all non-voters.
   void applied(GroupId id, std::span<const KeyEvent> events);
   void receive(std::string_view body);
   // Records which reports the node `from` requests in its status.
   void heard(NodeId from, const NodeStatus& status);
-  // Handles a change of the shard's placement. Call it when Placement::refresh() has returned `id`.
+  // Handles a change of the shard's replicas or leader. Call it when Placement::refresh() has
+  // returned `id`.
   void placement_changed(GroupId id) {
     ShardState& group = state_of(id);
     const std::uint64_t number = placement_.replica_number(id);
@@ -135,33 +142,35 @@ class ShardReports final : public KeyReports {
  private:
   static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
   static constexpr std::uint64_t kMaxSilenceMs = 2'000;
-  // An old leader sends events for this long, because it may apply its last entries as a follower.
+  // How long a former leader keeps sending events. It may apply its last entries as a follower.
   static constexpr std::uint64_t kOverlapMs = 1'000;
   static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
   static constexpr std::size_t kMaxReportBytes = 64 << 10;
 
   struct WantedReports {
-    bool gained = false;
-    bool changed = false;
+    bool gained = false;  // keys that have gained elements, for blocked clients
+    bool changed = false;  // changed keys, for client-side caching
     friend bool operator==(const WantedReports&, const WantedReports&) = default;
   };
+  // Another node that has asked this leader for reports.
   struct Listener {
     WantedReports wants;
-    WantedReports served = {};  // what the last report covered
+    WantedReports served = {};  // the kinds of keys that the last report covered
     std::uint64_t number = 0;   // sequence number of the last report
     std::uint64_t sent_ms = 0;
   };
   struct ShardState {
-    WantedReports own;
-    GainedKeys gained;  // keys that the clients of this node have not taken yet
-    ChangedKeys changed;
+    WantedReports own;  // the reports that the clients of this node need
+    GainedKeys gained;  // keys that have gained elements, until take_gained_keys() takes them
+    ChangedKeys changed;  // changed keys, until take_changed_keys() takes them
     bool has_missed_reports = false;
-    std::uint64_t replica_number = 1;
+    std::uint64_t replica_number = 1;  // the last known Placement::replica_number()
     Index delivered;  // the last entry whose events were delivered
-    // State on the leader
+    // The next two fields are used only on the shard's leader.
     std::map<NodeId, Listener> listeners;
     std::uint64_t sends_events_until_ms = 0;
-    // State on a node without a replica: the last report that it received
+    // The remaining fields are used only on a node without a replica. `term` and `number` identify
+    // the last report that the node has received.
     Term term;
     std::uint64_t number = 0;
     std::uint64_t last_report_ms = 0;
@@ -175,13 +184,14 @@ class ShardReports final : public KeyReports {
     is_dirty_ = true;
     state_of(id).last_report_ms = clock_.now_ms();
   }
-  // Returns whether the first caching client still waits for the leader's first report. That client
-  // has cached nothing yet, so the report need not invalidate anything.
+  // Returns whether client-side caching has just begun on this node and still waits for the
+  // leader's first report. No client has cached anything yet, so that report need not invalidate
+  // any key.
   [[nodiscard]] bool awaits_changes(const ShardState& group) const {
     return clock_.now_ms() < group.awaits_changes_until_ms;
   }
-  // Makes the shard collect the keys that `wants` selects. Returns false if the entries that are
-  // being applied right now will be missed.
+  // Makes the shard collect the keys that `wants` selects. Returns false if collecting starts too
+  // late for the log entries that are being applied right now.
   [[nodiscard]] bool listen(GroupId id, WantedReports wants) {
     const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
     return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
@@ -268,8 +278,8 @@ inline ShardReport ShardReports::report_of(const GainedKeys& gained, const Chang
   return size_bytes <= kMaxReportBytes ? report : ShardReport{{}, {}, 0, true, true};
 }
 
-// Handles a report from a shard's leader. If it is that leader's first one, or follows a gap, all
-// keys count as changed.
+// Handles a report from a shard's leader. If the report is the first from that leader, or if an
+// earlier report was lost, all keys count as changed.
 inline void ShardReports::receive(std::string_view body) {
   ShardReport report;
   if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
@@ -330,7 +340,8 @@ inline void ShardReports::tick() {
 
 // ---- Events -------------------------------------------------------------------------------------
 
-// Learners are sent the events, too, because their replicas may still be far behind.
+// Delivers `events` to local subscribers. If only some nodes have a replica of the shard, its
+// leader also sends them to all non-voters. That includes learners, which may be far behind.
 inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) {
   deliver(id, events);
   const raft::Raft& raft = shards_[id].raft();

@@ -36,15 +36,16 @@ namespace seshat {
 
 class SqlGroup final : public Group, public sql::Group {
  public:
-  // Any thread may call these functions.
+  // The services of the node that the SQL group uses. Any thread may call these functions.
   struct Environment {
     NodeId self;
     const Clock& clock;
-    std::function<void(std::function<void()>)> post;  // runs work on the loop
+    std::function<void(std::function<void()>)> post;  // runs work on the event loop
     // Runs work with the rows of the group, on a thread that may wait for the disk.
     std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read;
     std::function<void(NodeId, EncodedMessage)> send;
-    // Runs work on the loop, like `post`, but the calling thread may run that iteration itself.
+    // Runs work on the event loop, like `post`. The calling thread may execute the loop's iteration
+    // itself, instead of waking another thread.
     std::function<void(std::function<void()>)> run = post;
   };
 
@@ -58,7 +59,7 @@ class SqlGroup final : public Group, public sql::Group {
     with.config.voters.clear();
     with.config.max_log_memory_size_bytes = kLogMemoryBytes;
     with.config.applied_tail_size_bytes = kLogMemoryBytes / 4;
-    with.environment.listener = nullptr;  // the live page shows only keys
+    with.environment.listener = nullptr;  // the live web page does not show the SQL group
     id_ = with.id;
     seshat::Group::start(std::move(with));
     replica_->plan_transfers({[this](NodeId to) { request_transfer(to); },
@@ -69,12 +70,13 @@ class SqlGroup final : public Group, public sql::Group {
 
   // ---- the event loop
   void tick() override;
-  // Updates the view with the cluster's state. `roles` lists the voters and learners of the
-  // cluster. Call it every tick, even before start().
+  // Copies the cluster's state into the sql::View that other threads read. `roles` lists the voters
+  // and learners of the cluster. Call it every tick, even before start().
   void observe(const raft::Configuration& roles, const std::optional<ClusterMembership>& record,
                bool disk_low);
-  // Updates the view and lets the replica do its pending work. The view is updated before any
-  // message is sent, because a vote or a leadership transfer gives up this node's lease.
+  // Lets the Raft replica do its pending work, and updates the sql::View that other threads read.
+  // The view is also updated before any message is sent, because a vote or a leadership transfer
+  // gives up this node's lease.
   void end_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->readable({});  // keeps the lease alive
     publish_view();
@@ -89,8 +91,8 @@ class SqlGroup final : public Group, public sql::Group {
   void receive(NodeId from, const EncodedMessage& message) {
     notify_listener([&](Listener& listener) { listener.received(from, message); });
   }
-  // Offers a message to the listener without waiting for the event loop. If it returns false, pass
-  // the message to receive(). Any thread may call it.
+  // Offers a message to the listener without waiting for the event loop. Returns false if the
+  // listener declines; the caller must then pass the message to receive(). Any thread may call it.
   [[nodiscard]] bool receive_now(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
     notify_listener([&](Listener& listener) { is_taken = listener.received_early(from, message); });
@@ -184,7 +186,7 @@ class SqlGroup final : public Group, public sql::Group {
  private:
   // A pending call of await_copies().
   struct CopyWaiter {
-    Index index;  // the commit index to wait for; 0: the loop has not set it yet
+    Index index;  // the commit index to wait for; 0 until the event loop sets it
     std::function<void()> done;
   };
 
@@ -218,13 +220,13 @@ class SqlGroup final : public Group, public sql::Group {
   const Environment environment_;
   SqlMachine machine_{[this](const sql::WalLog& log, Term term) { committed(log, term); }};
   CallbackWaiters waiters_;
-  Index announced_commit_index_;  // the commit index at the last tick
+  Index announced_commit_index_;  // the last commit index that tick() sent to the followers
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_copy_{false};
 
-  mutable std::mutex mutex_;  // guards this block
+  mutable std::mutex mutex_;  // guards the members from view_ to copy_waiters_
   sql::View view_;
   Term applied_term_;
   std::uint64_t lease_until_ms_ = 0;
@@ -261,8 +263,9 @@ inline void SqlGroup::observe(const raft::Configuration& roles,
   if (environment_.clock.now_ms() >= transfer_until_ms_) view_.transfer_to.reset();
 }
 
-// Completes the calls of await_copies() whose entries a majority has. The primary counts regardless
-// of its Raft log, because it syncs its WAL before it sends it.
+// Runs the callbacks of await_copies() once a majority of the voters has a PostgreSQL database and
+// the awaited log entries. This node counts regardless of its Raft log, because the PostgreSQL
+// primary syncs its WAL before sending it.
 inline void SqlGroup::complete_copy_waiters() {
   std::unique_lock lock(mutex_);
   if (copy_waiters_.empty() || !raft().is_leader()) return;

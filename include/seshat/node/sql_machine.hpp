@@ -30,7 +30,8 @@ namespace seshat {
 
 class SqlMachine final : public StateMachine {
  public:
-  // Called when applied entries become visible to readers, with the log and the last entry's term.
+  // A callback that runs when applied entries become visible to readers. It receives the state of
+  // the replicated WAL and the term of the last applied entry.
   using OnCommitted = std::function<void(const sql::WalLog&, Term)>;
 
   explicit SqlMachine(OnCommitted on_committed) : on_committed_(std::move(on_committed)) {}
@@ -72,7 +73,8 @@ class SqlMachine final : public StateMachine {
   }
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
 
-  // Returns consecutive WAL pieces from `first` on, until one is missing or they reach `max_bytes`.
+  // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. It stops at
+  // a missing piece, or when the total size reaches `max_bytes`.
   [[nodiscard]] static Result<std::vector<sql::Piece>> read(const OrderedMap& map,
                                                             std::uint64_t first,
                                                             std::size_t max_bytes) {
@@ -88,7 +90,8 @@ class SqlMachine final : public StateMachine {
     return pieces;
   }
 
-  // Deletes all WAL pieces, so that a PostgreSQL copy can begin a new log as a new database.
+  // Deletes all stored WAL and resets the log's state, so that a PostgreSQL database can begin a
+  // new log.
   static void forget_database(Batch& batch, const sql::WalLog& log) {
     for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(key_of(piece));
     batch.put(kLogKey, sql::encode(sql::WalLog{}));

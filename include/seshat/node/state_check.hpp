@@ -34,18 +34,20 @@ struct ReportedDigests {
 };
 
 struct StateDifference {
-  StateDigest own;
+  StateDigest own;  // this replica's digest of the entries in question
   std::vector<NodeId> others;  // voters whose digest differs from `own`
-  // A majority of the voters agrees, and this replica has written something else.
+  // Whether a majority of the voters agrees on a digest that differs from this replica's.
   bool is_outvoted = false;
 
   friend bool operator==(const StateDifference&, const StateDifference&) = default;
 };
 
 struct StateComparison {
-  // Up to this entry, a majority of the voters has written the same as this replica. 0: not known.
+  // The index up to which a majority of the voters has written the same data as this replica, or 0
+  // if that is unknown.
   Index confirmed;
-  // The first interval in which this replica is outvoted; otherwise the last one with a difference.
+  // The first range of entries for which a majority contradicts this replica. If there is none, the
+  // last range for which any voter differs.
   std::optional<StateDifference> difference;
 };
 
@@ -81,9 +83,9 @@ class StateCheck {
  public:
   explicit StateCheck(const Logger& logger) : logger_(logger) {}
 
-  // Compares the digests in `own` with the last reports of other nodes. Returns why the data of
-  // this node is wrong; nullopt: no majority contradicts it.
-  // A joint configuration lasts only a moment, and is skipped.
+  // Compares the digests in `own` with the last reports of other nodes. Returns an error text if a
+  // majority contradicts this node's data, and nullopt otherwise. Groups in a joint configuration
+  // are skipped, because that state is brief.
   [[nodiscard]] std::optional<std::string> check(const NodeStatus& own,
                                                  const ClusterMember& cluster,
                                                  const std::map<GroupId, Replica*>& replicas,
@@ -121,7 +123,7 @@ class StateCheck {
 
   struct Group {
     Index confirmed;
-    Index last_counted_index;  // the end of the last interval that was counted in differences_
+    Index last_counted_index;  // the end of the last range of entries counted in differences_
   };
 
   // Returns the recent digests of the other connected voters. Old reports are left out, because a

@@ -23,8 +23,8 @@ class WriteLimits {
   // Replaces the limits after CONFIG SET.
   void set(const Config::Limits& limits) { limits_ = limits; }
 
-  // Returns the size of the largest log entry that every node accepts: a request, the overhead of
-  // its arguments, and watched keys.
+  // Returns the size of the largest log entry that every node accepts. The size allows for a
+  // request, the overhead of its arguments, and its watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {
     return 2 * config_.common_request_bytes() +
            TransactionQueue::kMaxWatched * config_.limits.max_key_size_bytes;
@@ -61,12 +61,14 @@ class WriteLimits {
                                          cluster_.routing().databases()});
   }
 
-  // Writes the limits for steps and memory into the operation. The leader calls it. Every node
-  // applies the entry, so the node with the least memory determines the memory limit.
+  // Writes the limits on work (counted in steps) and on memory into the operation. The leader calls
+  // it. Every node applies the entry, so the node with the least memory determines the memory
+  // limit.
   void stamp(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
-    // Release 1.0 allows no more steps than this, because only steps bound an entry's memory there.
+    // A cluster at version 1.0 uses the default instead of a very high work limit (max_steps). That
+    // release relies on the work limit to bound the memory of an entry.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
@@ -77,7 +79,8 @@ class WriteLimits {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return cluster_.membership().cluster_version();
   }
-  // Returns how large a request or its replies may be, if they exceed the usual limits.
+  // Returns the size limit for requests and replies that exceed the normal limits. Returns 0 at
+  // cluster version 1.0, which allows no such exceptions.
   [[nodiscard]] std::uint64_t max_oversize_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
   }
