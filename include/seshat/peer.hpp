@@ -85,9 +85,9 @@ class Peers final : public Network {
   // An error says why the address can't be used.
   static Result<std::unique_ptr<Peers>> start(PeerOptions options, PeerEvents& events,
                                               const Logger& log);
-  // Ends all streams and waits until gRPC has released them: usually some 10 ms, about a second if
-  // a peer does not respond. Also waits for snapshot reads and writes and for event callbacks that
-  // are running. No event follows.
+  // Ends all streams and waits until gRPC has released them. That usually takes some 10 ms, or
+  // about a second if a peer does not respond. It also waits for running snapshot I/O and
+  // PeerEvents callbacks. No callback is made afterwards.
   ~Peers() override;
   Peers(const Peers&) = delete;
   Peers& operator=(const Peers&) = delete;
@@ -180,8 +180,9 @@ class Peers final : public Network {
     }
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
-  // Closes the callback queue and joins its thread. gRPC can't release a call while its connection
-  // accepts no data. In that case the thread is detached: it ends by itself and uses only Core.
+  // Closes the callback queue and joins its thread. gRPC can't release a call while the call's
+  // connection accepts no data. In that case the thread is detached, which is safe because it uses
+  // only the shared Core.
   void end_callbacks() {
     core_->callbacks->close();
     std::unique_lock lock(core_->mutex);
@@ -205,8 +206,8 @@ class Peers final : public Network {
   std::thread timer_;
   std::thread callbacks_;
 
-  // Used only by the owner thread
-  std::shared_ptr<const peer_detail::PeerMap> peers_;  // the same map as in Core
+  // The members below are used only by the thread that calls send() and flush().
+  std::shared_ptr<const peer_detail::PeerMap> peers_;  // Core::peers, cached to avoid locking
   std::optional<NodeStatus> status_;                   // the last status that was sent
 };
 
@@ -274,7 +275,7 @@ inline void dial_due_peers(Core& core) {
 
 inline void tick(Core& core) {
   for (const GrpcLogLine& line : take_grpc_log()) core.log_repeated_fault(line.text, line.from);
-  // Outgoing streams first: their keepalive frames make those on incoming streams unnecessary.
+  // Tick outgoing streams first: their keepalives make keepalives on incoming streams unnecessary.
   for (const auto& stream : core.streams(core.outgoing)) stream->tick();
   for (const auto& stream : core.streams(core.incoming)) stream->tick();
   for (const auto& stream : core.streams(core.heartbeats)) stream->tick();
@@ -283,7 +284,8 @@ inline void tick(Core& core) {
   for (const auto& stream : core.streams(core.receiving)) stream->tick();
 }
 
-// Returns whether every stream is up and nothing else is in progress.
+// Returns whether every peer stream is up and no call or snapshot is in progress, so that the timer
+// can tick less often. Always returns false if the timer must repeat heartbeats.
 [[nodiscard]] inline bool is_stable(Core& core) {
   if (core.options.repeats_heartbeats) return false;
   {
@@ -300,7 +302,7 @@ inline void tick(Core& core) {
          std::ranges::all_of(core.streams(core.incoming), is_established);
 }
 
-// Runs the timer thread, which ticks all streams and dials peers, until the channel stops.
+// Runs the timer thread, which ticks all streams and dials peers, until Peers is destroyed.
 inline void run_timer(Core& core) {
   name_this_thread("peer-timer");
   using SteadyClock = std::chrono::steady_clock;
@@ -324,7 +326,7 @@ inline void run_timer(Core& core) {
   }
 }
 
-// ---- The peers' thread --------------------------------------------------------------------------
+// ---- The callback thread ------------------------------------------------------------------------
 
 inline void run_callbacks(Core& core) {
   name_this_thread("seshat-peers");
@@ -512,7 +514,8 @@ inline PeerOptions peer_options(const Config& config, const PeerSecurity& securi
       options.limits.usual_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.dial = settings.dial;
-  options.max_connections = file_shares(config).peers / 4 * 3;  // a quarter is for outgoing ones
+  // Leave a quarter of the file descriptors for outgoing connections.
+  options.max_connections = file_shares(config).peers / 4 * 3;
   return options;
 }
 

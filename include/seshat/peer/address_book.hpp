@@ -36,7 +36,7 @@ namespace seshat::peer_detail {
 
 using IpAddresses = std::vector<std::string>;
 
-// Asks the system's resolver, and blocks until it answers.
+// Resolves a host name with the system's resolver, and blocks until the resolver answers.
 [[nodiscard]] inline Result<IpAddresses> look_up(const std::string& name) {
   addrinfo hints{};
   hints.ai_socktype = SOCK_STREAM;
@@ -62,9 +62,10 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
 
   explicit AddressBook(LookUp resolver = look_up) : look_up_(std::move(resolver)) {}
 
-  // Returns the addresses to try, which may be none yet, and looks the name up again. `source` is
-  // where that node's authenticated connection comes from. It may belong to a proxy, so it is
-  // tried only after every second failure.
+  // Returns the IP addresses to try for `addr`, which may be none yet, and refreshes the DNS
+  // lookup. `source` is the IP address from which the same node has connected to this one. It may
+  // belong to a proxy, so it is tried only after every second failure, or if no other address is
+  // known.
   [[nodiscard]] IpAddresses candidates(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
@@ -77,7 +78,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     if (entry.has_tried_source) put_first(all, source);
     return all;
   }
-  // Records that the right node has answered at `ip`.
+  // Records that the node configured as `addr` has answered at `ip`.
   void succeeded(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
@@ -95,7 +96,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     if (!entry.candidates.empty() && entry.candidates.front() == entry.tried)
       std::rotate(entry.candidates.begin(), entry.candidates.begin() + 1, entry.candidates.end());
   }
-  // Returns whether `addr` resolves to `ip`, literally or by DNS.
+  // Returns whether the host in `addr` is `ip`, or resolves to `ip` by DNS.
   [[nodiscard]] bool is_listed(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     return std::ranges::count(entries_[addr].answer, ip) != 0;
@@ -118,7 +119,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     IpAddresses answer;  // result of the last successful lookup
     std::string last_good;
     IpAddresses candidates;  // `answer` and `last_good`, in the order to try them
-    std::string tried;       // the first candidate of the last attempt
+    std::string tried;       // the IP address that the last connection attempt tried first
     bool has_failed = false;
     bool has_tried_source = false;
     bool is_resolving = false;
@@ -168,7 +169,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
 
   const LookUp look_up_;
   std::mutex mutex_;
-  std::map<std::string, Entry> entries_;  // never erased: lookup threads refer to the entries
+  // The cache, by host:port. Entries are never erased, because lookup threads refer to them.
+  std::map<std::string, Entry> entries_;
 };
 
 }  // namespace seshat::peer_detail

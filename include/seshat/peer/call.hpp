@@ -111,7 +111,7 @@ class OutgoingCall final : public DialedCall, public Dialed {
   grpc::ByteBuffer request_;
 
   std::mutex mutex_;
-  CallDone done_;  // empty after it was called
+  CallDone done_;  // the caller's callback; empty after it was called
 };
 
 // ---- A call to us -------------------------------------------------------------------------------
@@ -188,7 +188,7 @@ class IncomingCall final : public AcceptedStream,
   const std::string from_;
   const std::uint64_t began_at_ms_;
   grpc::ByteBuffer in_;
-  grpc::ByteBuffer out_;  // used only by the thread that set finished_
+  grpc::ByteBuffer out_;  // the reply; used only by the thread that set finished_
 
   std::mutex mutex_;  // guards the members below
   bool has_request_ = false;

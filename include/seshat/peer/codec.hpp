@@ -32,10 +32,10 @@ namespace seshat::codec {
 
 // ---- Fields -------------------------------------------------------------------------------------
 
-// Limits on the number of items in a frame. Without them, a frame of empty requests would take far
-// more memory than bytes on the wire.
+// The maximum number of forwarded, published or encoded messages in a frame. Without a limit, a
+// frame of empty requests would take far more memory than bytes on the wire.
 inline constexpr std::size_t kMaxForwarded = 65'536;
-inline constexpr std::size_t kMaxSteps = 256;  // a trace has about twenty steps
+inline constexpr std::size_t kMaxSteps = 256;  // a request's trace has about twenty steps
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
   proto::ForwardedRequest::describe(field, request);
@@ -74,19 +74,19 @@ struct MessageScalars {
   Index log_index;  // last_log_index, prev_log_index, match_index or rejected_index
   Term log_term;    // last_log_term, prev_log_term or conflict_term
   Index commit_index;
-  std::uint64_t round = 0;
-  std::uint32_t withhold_ms = 0;
+  std::uint64_t round = 0;  // see raft::AppendEntries::round
+  std::uint32_t withhold_ms = 0;  // how long the follower promises not to vote
   Index conflict_index;
-  bool success = false;  // `success` or `granted`
+  bool success = false;  // AppendEntriesReply::success or RequestVoteReply::granted
   bool pre_vote = false;
-  bool transfer = false;
+  bool transfer = false;  // the election is part of a leadership transfer
   Index compactable_index;
   Index configuration_index;
-  bool asks_for_times = false;
-  std::uint32_t held_us = 0;
-  std::uint32_t sync_us = 0;
+  bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
+  std::uint32_t held_us = 0;  // how long the follower took to reply
+  std::uint32_t sync_us = 0;  // how long the follower's disk sync took
   Index catch_up_index;
-  bool is_empty = false;
+  bool is_empty = false;  // the follower has no data and needs a snapshot
 };
 
 // A Raft message in its wire layout. For encoding, it refers to its entries and configuration; for
@@ -107,8 +107,8 @@ void describe(auto& field, Message& message) {
 
 namespace detail {
 
-// Calls `visit_pair` with each scalar member of `body`, preceded by the field of `flat` that holds it on
-// the wire. Returns the type of the message.
+// Calls visit_pair(wire field, member) for each scalar member of `body`. The wire field is the
+// matching field of `flat`. Returns the type of the message.
 template <class Body>
 MessageType pair_fields([[maybe_unused]] auto visit_pair, MessageScalars& flat, Body& body) {
   if constexpr (Is<Body, raft::RequestVote>) {
@@ -272,7 +272,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   if (!read(bytes, frame) || !detail::is_valid(frame)) {
     return detail::undecodable("Frame", "it is incomplete or damaged");
   }
-  // Kinds that only newer nodes know are skipped.
+  // Skip published messages of kinds that only newer releases know.
   std::erase_if(frame.published,
                 [](const Published& part) { return part.kind > PublishedKind::kCountReply; });
   return frame;

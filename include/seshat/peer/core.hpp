@@ -52,11 +52,13 @@ inline constexpr const char* kCallMethod = "/seshat.Peer/Call";
 inline constexpr const char* kSnapshotMethod = "/seshat.Peer/Snapshot";
 inline constexpr const char* kHeartbeatsMethod = "/seshat.Peer/Heartbeats";
 inline constexpr std::size_t kMaxHelloSizeBytes = 16 * 1024;
-inline constexpr std::size_t kMaxPendingHandshakes =
-    16;                                       // incoming streams without a finished handshake
-inline constexpr std::size_t kMaxCalls = 16;  // incoming calls in progress
+// The maximum number of incoming streams that have not finished their handshake.
+inline constexpr std::size_t kMaxPendingHandshakes = 16;
+inline constexpr std::size_t kMaxCalls = 16;  // limit of concurrent incoming calls
 inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
-inline constexpr std::size_t kMaxCallSizeBytes = 1 << 20;  // a reply may contain the membership
+// The size limit of a call's messages. It is large because a reply may contain the membership
+// record.
+inline constexpr std::size_t kMaxCallSizeBytes = 1 << 20;
 inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
 inline constexpr std::size_t kDiskThreads = 2;
@@ -65,8 +67,9 @@ inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2
 inline constexpr int kKeepaliveTimeMs = 10'000;
 inline constexpr int kKeepaliveTimeoutMs = 5000;
 inline constexpr std::uint64_t kShutdownMs = 500;
-inline constexpr std::uint64_t kIdlePeriodTicks =
-    8;  // the timer's period, in ticks, while all is idle
+// The period of the timer thread, in ticks, while all streams are up and nothing else is in
+// progress.
+inline constexpr std::uint64_t kIdlePeriodTicks = 8;
 
 // ---- Frames in gRPC's buffers -------------------------------------------------------------------
 
@@ -86,7 +89,8 @@ std::string encoded(const Message& message, std::size_t size_hint = 0) {
   return bytes;
 }
 
-// Returns the result of `decode` for the bytes in `buffer`. It must not keep views into them.
+// Calls `decode` with the bytes in `buffer` and returns its result, which must not point into the
+// bytes.
 template <class Decode>
 auto decoded(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("")) {
   grpc::Slice slice;
@@ -129,12 +133,12 @@ class Dialed {
   virtual void abort_call(std::string reason) = 0;
   // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
   [[nodiscard]] virtual bool is_established() const { return false; }
-  // Returns whether this is a stream to `peer` whose end has not been reported yet. Until then,
-  // `peer` can't be dialed again.
+  // Returns whether this is a stream to `peer` whose end has not been reported yet. `peer` can't be
+  // dialed again while such a stream exists.
   [[nodiscard]] virtual bool blocks_dial_to(NodeId /*peer*/) const { return false; }
 };
 
-// A peer at one address. A new address makes a new Peer.
+// The state of the outgoing connection to one peer. If the address changes, a new Peer replaces it.
 struct Peer {
   Peer(NodeId peer, std::string address, const PeerOptions& options)
       : id(peer),
@@ -146,7 +150,7 @@ struct Peer {
   mutable std::mutex mutex;  // guards everything below, and the state of `stream`
   PeerLink link;
   std::shared_ptr<Outgoing> stream;  // the stream that is being dialed or is up
-  bool dropped = false;              // no longer in the set of peers: never dialed again
+  bool dropped = false;              // the peer was removed or replaced, and is never dialed again
 
   [[nodiscard]] std::shared_ptr<Outgoing> current() const {
     const std::lock_guard lock(mutex);
@@ -162,8 +166,8 @@ struct WriterUse {
 
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 
-// The state that all streams and calls share. It outlives Peers while the owner still holds an
-// `answer` callback or gRPC holds a call.
+// The state that all streams and calls share. It outlives the Peers object while the node still
+// holds an `answer` callback of PeerEvents, or gRPC holds a call.
 struct Core : std::enable_shared_from_this<Core> {
   Core(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
@@ -173,10 +177,11 @@ struct Core : std::enable_shared_from_this<Core> {
   const std::uint64_t tick_ms;
   // The idle time after which a stream sends a keepalive: just under half the liveness timeout.
   const std::uint64_t keepalive_ms;
-  // Changes with `peers`, so that a stream knows when to look up its Peer again.
+  // A counter that grows whenever `peers` is replaced, so that streams know when to look up their
+  // Peer again.
   std::atomic<std::uint64_t> peers_version = 1;
-  // The completion queue, which the listener creates. It outlives the channel if gRPC can't release
-  // a call.
+  // The gRPC completion queue, which the Listener creates. It outlives the Peers object if gRPC
+  // can't release a call.
   std::shared_ptr<CallbackQueue> callbacks;
   // The gRPC server, which incoming calls use until they end. It must be destroyed before the
   // completion queue.
@@ -187,10 +192,10 @@ struct Core : std::enable_shared_from_this<Core> {
   std::condition_variable changed;
   bool timer_wanted = false;  // the timer thread must wake up, to dial or to tick more often
   bool accepting = false;     // gRPC waits for the next incoming call
-  bool ended = false;         // the peers' thread has ended
+  bool ended = false;         // run_callbacks() has finished
   std::optional<Hello> hello;
-  std::shared_ptr<const PeerMap> peers;  // immutable; replaced as a whole
-  // Calls that gRPC has not released yet; this keeps them alive.
+  std::shared_ptr<const PeerMap> peers;  // the peers to dial; the map is replaced, never modified
+  // These maps keep streams and calls alive until gRPC has released them.
   std::map<Dialed*, std::shared_ptr<Dialed>> outgoing;
   std::map<Incoming*, std::shared_ptr<Incoming>> incoming;
   std::map<IncomingHeartbeats*, std::shared_ptr<IncomingHeartbeats>> heartbeats;
@@ -198,8 +203,8 @@ struct Core : std::enable_shared_from_this<Core> {
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> sending;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> receiving;
   std::map<std::weak_ptr<SnapshotWriter>, WriterUse, std::owner_less<>> writers;
-  std::shared_ptr<WorkPool> disk_threads;  // threads for disk I/O; null: stopped
-  std::map<NodeId, Incoming*> accepted;    // the newest stream of each peer
+  std::shared_ptr<WorkPool> disk_threads;  // threads for disk I/O; null after shutdown
+  std::map<NodeId, Incoming*> accepted;    // the newest accepted stream from each peer
   std::optional<std::uint64_t> fault_logged_at_ms;
   std::uint64_t suppressed_faults = 0;
   std::map<std::string, std::uint64_t> repeated_faults_at_ms;
@@ -218,8 +223,8 @@ struct Core : std::enable_shared_from_this<Core> {
     const std::lock_guard lock(mutex);
     return hello;
   }
-  // Returns the time of the channel's clock. Any thread may call it, under any lock. Times that are
-  // read under the same lock never decrease.
+  // Returns the monotonic time, excluding pauses of the process. Any thread may call it, under any
+  // lock. Times that are read under the same lock never decrease.
   [[nodiscard]] std::uint64_t now_ms() { return clock_.now_ms(); }
   void wake_timer() {
     const std::lock_guard lock(mutex);
@@ -230,14 +235,13 @@ struct Core : std::enable_shared_from_this<Core> {
     timer_wanted = true;
     changed.notify_all();
   }
-  // Keeps an outgoing stream or call alive until forget(). Returns false if the channel is
-  // stopping.
+  // Keeps an outgoing stream or call alive until forget(). Returns false during shutdown.
   [[nodiscard]] bool register_outgoing(const std::shared_ptr<Dialed>& call);
-  // Removes `ended` from the map `kept`, which destroys it. Call it when gRPC has released the
-  // call.
+  // Removes the stream `ended` from `kept`, which may destroy the stream. Call it when gRPC has
+  // released the stream.
   template <class Stream>
   void forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
-  // Runs `work` on a thread that may block on the disk. Returns false if the channel is stopping.
+  // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
   [[nodiscard]] bool post_disk_work(WorkPool::Work work) {
     const std::lock_guard lock(mutex);
     if (!disk_threads) return false;
@@ -248,7 +252,8 @@ struct Core : std::enable_shared_from_this<Core> {
   void destroy_on_disk_thread(std::shared_ptr<void> object) {
     static_cast<void>(post_disk_work([kept = std::move(object)] {}));
   }
-  // Returns how long a stream may deliver nothing, while its peer is known to be alive.
+  // Returns how long a stream to or from a live peer may deliver no data before it counts as
+  // broken.
   [[nodiscard]] std::uint64_t max_stall_ms() const { return 5 * options.liveness_timeout_ms; }
   // Returns how long a snapshot's sender may be silent: the liveness timeout, plus the time to send
   // a value of maximum size at 4 MB/s.
@@ -260,7 +265,8 @@ struct Core : std::enable_shared_from_this<Core> {
   // Logs a fault that recurs until an operator acts. Each combination of fault and host is logged
   // at most once a minute.
   void log_repeated_fault(std::string_view what, const std::string& from);
-  // Removes messages from `frame` that are not from the peer `from` to this node.
+  // Removes the Raft messages in `frame` whose sender is not `from` or whose receiver is not this
+  // node.
   void drop_misaddressed(NodeId from, Frame& frame) {
     const std::size_t dropped = std::erase_if(frame.messages, [&](const PeerMessage& message) {
       return message.message.from != from || message.message.to != options.self;
@@ -272,17 +278,17 @@ struct Core : std::enable_shared_from_this<Core> {
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
-  // Calls notify(events, log), unless the channel is stopping.
+  // Calls `notify` with the PeerEvents handler and the logger. Does nothing during shutdown.
   template <class Notify>
   void notify_owner(Notify notify);
-  // Calls work(), which reports the result of a call or transfer, even while the channel is
-  // stopping. Shutdown waits for it to return.
+  // Calls work(), which reports the result of a call or snapshot transfer. Unlike notify_owner(),
+  // it also runs during shutdown, and shutdown waits for it.
   template <class Work>
   void run_completion(Work work);
   [[nodiscard]] bool stopping() const { return stopping_; }
-  // Marks the channel as stopping, so that notify_owner() does nothing, and waits for running callbacks.
+  // Begins the shutdown: disables notify_owner(), and waits for the callbacks that are running.
   void stop_notifying();
-  // Waits until no callback to the owner is running. Call it only after stop_notifying().
+  // Waits until no notify_owner() or run_completion() is running. Call stop_notifying() first.
   void wait_for_notifications() {
     std::unique_lock lock(mutex);
     changed.wait(lock, [&] { return running_notifications_ == 0; });
@@ -347,7 +353,8 @@ inline bool Core::register_outgoing(const std::shared_ptr<Dialed>& call) {
 
 template <class Stream>
 void Core::forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended) {
-  const std::shared_ptr<Core> self = shared_from_this();  // `ended` may hold the last reference
+  // Keep this Core alive, because the stream `ended` may hold the last reference to it.
+  const std::shared_ptr<Core> self = shared_from_this();
   std::shared_ptr<Stream> last;
   const std::lock_guard lock(mutex);
   const auto place = kept.find(ended);
@@ -421,11 +428,11 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
   arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);          // peers are never behind a proxy
   arguments.SetInt(GRPC_ARG_ENABLE_RETRIES, 0);
   arguments.SetInt(GRPC_ARG_SERVICE_CONFIG_DISABLE_RESOLUTION, 1);
-  // This is also the connect timeout, which is 20 s by default.
+  // gRPC also uses the minimum backoff as its connect timeout, which is 20 s by default.
   arguments.SetInt(GRPC_ARG_MIN_RECONNECT_BACKOFF_MS, kConnectTimeoutMs);
   arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, PeerLink::kMinDialDelayMs);
   arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, PeerLink::kMaxDialDelayMs);
-  // Closes connections that no longer accept data (through TCP_USER_TIMEOUT where it exists).
+  // Keepalive closes connections that no longer accept data (with TCP_USER_TIMEOUT if available).
   arguments.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
   arguments.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
   for (const auto& [name, value] : kStreamArguments) arguments.SetInt(name, value);
@@ -434,8 +441,8 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
   return arguments;
 }
 
-// Opens a channel to the node at `addr`, and adds the secret to `call`. It tries `candidates` in
-// turn. If there are none, gRPC looks the name up.
+// Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `call`. The channel
+// tries the IP addresses in `candidates` in order. If there are none, gRPC resolves the host name.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> connect(Core& core, const std::string& addr,
                                                             const IpAddresses& candidates,
                                                             grpc::ClientContext& call,

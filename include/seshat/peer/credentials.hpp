@@ -28,7 +28,7 @@
 #include <grpc/credentials.h>
 #endif
 
-// Newer versions of gRPC log through Abseil, and their log lines are left alone.
+// gRPC's log is captured only before version 1.65, because later versions log through Abseil.
 #if GRPC_CPP_VERSION_MAJOR == 1 && GRPC_CPP_VERSION_MINOR < 65
 #define SESHAT_GRPC_HAS_LOG_FUNCTION
 #include <grpc/support/log.h>
@@ -90,7 +90,8 @@ struct GrpcLogLine {
 
   friend auto operator<=>(const GrpcLogLine&, const GrpcLogLine&) = default;
 };
-// Returns the lines collected since the last call: a few at most, without duplicates.
+// Removes and returns the lines that collect_grpc_log() has gathered: at most 16, without
+// duplicates.
 [[nodiscard]] std::vector<GrpcLogLine> take_grpc_log();
 
 // =================================================================================================
@@ -187,7 +188,7 @@ inline std::optional<std::string> why_rejected(const Metadata& metadata,
 // ---- Explanations -------------------------------------------------------------------------------
 
 struct Explanation {
-  std::string_view pattern;  // a part of gRPC's text, in lower case
+  std::string_view pattern;  // a substring of gRPC's error text, in lower case
   std::string_view advice;
 };
 
@@ -256,8 +257,8 @@ inline std::string quoted_after(std::string_view text, std::string_view name) {
   return std::string(rest.substr(0, rest.find('"')));
 }
 
-// Parses a listener's line: "Handshaking failed: UNKNOWN:why {created_time:...,
-// target_address:"who"}"
+// Converts gRPC's log line about a failed TLS handshake into a readable one. The input looks like:
+// Handshaking failed: UNKNOWN:<reason> {created_time:..., target_address:"<address>"}
 inline GrpcLogLine handshake_line(std::string_view text) {
   std::string why(explanation_of(text));
   if (why.empty() && text.find("Socket closed") != std::string_view::npos) {
@@ -277,7 +278,8 @@ inline void collect_grpc_line(gpr_log_func_args* record) {
   const std::string_view text = record->message;
   const bool is_from_listener = file.ends_with("chttp2_server.cc");
   const bool is_handshake = is_from_listener && text.starts_with("Handshaking failed");
-  // The TLS layer's line is redundant: the listener logs the failure, or the dialer's call fails.
+  // Skip lines of gRPC's TLS layer. The listener's handshake line or the dialer's failed call
+  // reports the same failure.
   const bool is_redundant = file.ends_with("ssl_transport_security.cc");
   if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
   GrpcLogLine line =

@@ -49,8 +49,8 @@ class EntryQueue {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
 
-  // Queues `next`, which must have entries. If it continues the last message of its group, the two
-  // are merged.
+  // Queues `next`, which must have entries. If they directly follow the entries of the group's last
+  // queued message, the two messages are merged.
   void push(Queued next) {
     size_bytes_ += next.size_bytes;
     const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
@@ -93,7 +93,7 @@ class EntryQueue {
            end.term == next.append().prev_log_term;
   }
   // Removes and returns the first entries of `rest`: as many as fit into `max_size_bytes`, but at
-  // least one. `rest` must be larger than that.
+  // least one. `rest` must be larger than `max_size_bytes`.
   [[nodiscard]] static Queued split_off(Queued& rest, std::size_t max_size_bytes) {
     std::vector<raft::Entry> entries = std::exchange(rest.append().entries, {});
     Queued first{rest.message, kMessageHeadBytes};

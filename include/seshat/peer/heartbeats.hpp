@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/heartbeats.hpp - a second connection to a peer, so that load never delays heartbeats.
 //
-//   the stream               entries, entries, heartbeat, entries ──> Incoming ──> on_frame
-//   this connection                            its copy ────────────────^
+//   the stream           entries, entries, heartbeat, entries ──> IncomingPeerStream ──> on_frame
+//   this connection                        its copy ────────────────^
 //
 // TCP delivers in order, so on a slow or lossy link a heartbeat can wait seconds behind entries.
 // While the stream has load, this connection carries copies of heartbeats, acknowledgements, votes
@@ -33,14 +33,16 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
     Frame frame;
     frame.stream_token = stream_token;
     out_ = to_buffer(encoded(frame));
-    hold();  // for writes from other threads; released by on_read() or on_written()
+    // Keep this object alive for writes from other threads. on_read() or on_written() releases it.
+    hold();
     begin(
         connect(*core_, peer_->addr, core_->addresses->candidates(peer_->addr), context_,
                 channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
         kHeartbeatsMethod, out_, in_);
   }
-  // Sends the copies of urgent messages that are due. On an idle connection, it sends an empty
-  // frame now and then, so that firewalls keep it open. Any thread may call it.
+  // Sends the pending duplicates of heartbeats, votes and replies. On an idle connection, it sends
+  // an empty frame now and then, so that firewalls keep the connection open. Any thread may call
+  // it.
   void tick() override {
     std::unique_lock lock(peer_->mutex);
     if (is_writing_ || has_ended_) return;
@@ -67,7 +69,8 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   }
 
  private:
-  // Handles the end of the call. The peer sends nothing, so a read completes only then.
+  // Handles the end of the call. The peer never sends on this connection, so a completed read means
+  // that the call has ended.
   void on_read(bool /*ok*/) override {
     abort_call({});
     std::unique_lock lock(peer_->mutex);
@@ -91,10 +94,10 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   const std::shared_ptr<Peer> peer_;
   grpc::ByteBuffer in_;
   grpc::ByteBuffer out_;
-  // Guarded by the peer's mutex
-  bool is_writing_ = true;  // true at first, because start() writes the token
+  // The peer's mutex guards the members below.
+  bool is_writing_ = true;  // true at first, because start() writes the first frame
   bool has_ended_ = false;
-  bool is_lost_ = false;  // the read has ended
+  bool is_lost_ = false;  // on_read() was called, so the call is over
   std::uint64_t wrote_at_ms_ = core_->now_ms();
 };
 

@@ -51,6 +51,8 @@ class IncomingStream : public AcceptedStream {
   // Called when the stream begins to end. gRPC's Finish may be called as soon as this returns.
   virtual void on_ending() {}
 
+  // Defers gRPC's Finish until release_claim(), so that the caller may use the stream. Returns
+  // false if the stream has already finished.
   [[nodiscard]] bool claim() {
     const std::lock_guard lock(mutex_);
     if (finished_) return false;
@@ -67,7 +69,8 @@ class IncomingStream : public AcceptedStream {
     }
     finish(status);
   }
-  // Ends a stream whose connection may not accept a status any more.
+  // Cancels the gRPC call and ends the stream. Use it instead of end() if the connection may be
+  // unable to deliver a final status.
   void cancel(std::string reason) {
     if (!claim()) return;
     context().TryCancel();
@@ -80,7 +83,7 @@ class IncomingStream : public AcceptedStream {
   grpc::ByteBuffer in_;   // buffer of the read in progress
   grpc::ByteBuffer out_;  // buffer of the write in progress
 
-  std::mutex mutex_;  // guards everything below, and members of derived classes that say so
+  std::mutex mutex_;  // guards the members below, and the marked members of derived classes
   int claims_ = 0;
   bool writing_ = false;
   bool ending_ = false;

@@ -67,8 +67,8 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
   return append != nullptr && append->entries.size() == 1 ? append->entries.front().data : nullptr;
 }
 
-// Puts a reassembled value into the only message of `frame`. Returns false unless the frame has
-// exactly one message, with a place for a value.
+// Puts a reassembled large value into the only message of `frame`. Returns false unless the frame
+// has exactly one message, and that message can carry a value.
 [[nodiscard]] inline bool attach_body(Frame& frame, std::string body) {
   const bool alone = frame.messages.size() + frame.forwarded.size() +
                          frame.forwarded_replies.size() + frame.encoded.size() +
@@ -97,8 +97,9 @@ class FrameAssembler {
   explicit FrameAssembler(std::size_t max_body_size_bytes)
       : max_body_size_bytes_(max_body_size_bytes) {}
 
-  // Returns a complete frame: `frame` itself, or an earlier one whose last piece is in `frame`.
-  // Returns nullopt if more pieces must follow.
+  // Consumes a received frame, and returns it if it is complete. If it has the last piece of a
+  // large value, returns the frame that announced the value, now with the value. Returns nullopt if
+  // more pieces must follow.
   [[nodiscard]] Result<std::optional<Frame>> take(Frame frame);
 
  private:
@@ -111,7 +112,7 @@ inline Result<std::optional<Frame>> FrameAssembler::take(Frame frame) {
   if (frame.body_size_bytes != 0) {
     const bool fits = !waiting_ && frame.body_size_bytes <= max_body_size_bytes_;
     if (!fits || !attach_body(frame, {})) return Error{"a frame with a body that it can't have"};
-    body_.reserve(frame.body_size_bytes);  // uses memory only as it is filled
+    body_.reserve(frame.body_size_bytes);  // reserved pages take no memory until they are filled
     waiting_ = std::move(frame);
     return std::optional<Frame>{};
   }
@@ -139,32 +140,34 @@ namespace seshat {
 
 // Limits of the queue to one peer. Sizes are estimates, slightly above the size on the wire.
 struct PeerQueueLimits {
-  std::size_t max_messages = 4096;  // applies separately to Raft messages with and without entries
+  // The maximum number of queued Raft messages. Messages with and without entries are counted
+  // separately.
+  std::size_t max_messages = 4096;
   // The total size of queued entries at which no more are accepted. The last message that is
   // accepted may be of any size. Entries share their memory with the log.
   std::size_t max_size_bytes = 64u << 20;
-  // The size of the largest message that is sent or accepted. It is independent of the settings,
-  // because the log and the data may have been written with other settings.
+  // The size of the largest message that is sent or accepted. It does not depend on the configured
+  // size limits, because existing entries and rows may have been written under higher limits.
   std::size_t max_message_size_bytes = 2040u << 20;
   // The size of the largest message that the settings of all nodes allow. A peer that runs release
   // 1.0 accepts no larger one.
   std::size_t usual_message_size_bytes = 32u << 20;
-  // Each kind of message gets a quarter of this size in a frame, or of the window if that is
-  // smaller. A larger value is sent in pieces.
+  // The target size of a frame. Each kind of message may fill a quarter of it, or a quarter of the
+  // send window if that is smaller. A value that exceeds this quota is sent in pieces.
   std::size_t frame_size_bytes = 1u << 20;
-  std::size_t min_window_bytes = 128u << 10;
-  // Forwarded requests and replies have their own queue and up to a quarter of each frame.
+  std::size_t min_window_bytes = 128u << 10;  // minimum size of the send window
+  // The limits of the queue of forwarded requests and replies.
   std::size_t max_forwarded = 65536;
   std::size_t max_forwarded_size_bytes = 64u << 20;
-  // Published messages have their own queue and share of each frame. A slow peer misses some.
+  // The limits of the queue of Pub/Sub messages. A slow peer misses the messages that do not fit.
   std::size_t max_published = 65536;
   std::size_t max_published_size_bytes = 32u << 20;
   // The size limit of the queue of each MessageKind, in the order of that enum.
   std::array<std::size_t, 7> max_encoded_size_bytes = {
       32u << 20,  128u << 20,  // remote reads, and their replies
       1u << 20,   32u << 20,   // requests for backups, and their replies
-      16u << 20,  1u << 20,    // reports of shards, and of SQL
-      256u << 20,              // the flow-control windows of 1,000 SQL tunnels
+      16u << 20,  1u << 20,    // shard reports, and SQL status reports
+      256u << 20,              // forwarded SQL sessions: enough for 1,000 full send windows
   };
 };
 
@@ -172,73 +175,76 @@ struct PeerStats {
   bool up = false;                    // the stream from this node to the peer is up
   std::size_t queued_messages = 0;    // Raft messages that are waiting now
   std::size_t queued_size_bytes = 0;  // size of the waiting messages that have entries
-  // Totals since the start
-  std::uint64_t dropped_messages = 0;   // Raft messages: stream down, queue full, or too large
+  // The counters below are totals since the link was created.
+  std::uint64_t dropped_messages = 0;
   std::uint64_t dropped_published = 0;  // published messages that did not fit into the queue
 };
 
 struct PeerOptions {
   NodeId self;
   std::string listen_addr;                   // host:port
-  std::map<NodeId, std::string> dial;        // address of each peer (set_peers)
+  std::map<NodeId, std::string> dial;        // the peers to dial at first, and their addresses
   std::uint64_t rpc_timeout_ms = 5000;       // time limit of a handshake
   std::uint64_t liveness_timeout_ms = 3000;  // silence after which a stream is broken
   PeerQueueLimits limits;                    // limits of each peer's send queue
-  // Whether the channel repeats the last heartbeat, for 5 s at most, while the event loop is busy.
-  // With very large requests, the leader would otherwise lose its followers.
+  // Whether the timer thread resends the last Raft heartbeat, for 5 s at most, while the event loop
+  // is busy. Otherwise, a very large request could make the followers start an election.
   bool repeats_heartbeats = false;
   PeerSecurity security = {};
   std::size_t max_connections = 192;  // limit of incoming connections (peer/port.hpp)
 };
 
-// Callbacks to the owner, made on threads of the channel and on the thread that calls flush(), from
-// before start() returns until the destructor has returned. Calls for one stream come one at a
-// time; calls for different streams may be concurrent. Implementations pass the event to their own
-// thread and return.
+// The callbacks through which the network reports to its node. They run on network threads and on
+// the thread that calls flush(), at any time from Peers::start() until ~Peers() returns. Calls for
+// one stream come one at a time; calls for different streams may be concurrent. Implementations
+// pass the event to their own thread and return.
 class PeerEvents {
  public:
-  // A node opened a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A refusal
-  // ends the stream. The identity in `hello` is not verified; the implementation must also check
-  // that it is not this node's own. If the reply's `self` has no node id, the Hello of set_hello()
-  // is used.
+  // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
+  // refusal ends the stream. The implementation must verify the identity in `hello`, and check that
+  // it is not this node's own. If HelloReply::self has no node id, it is replaced by the Hello that
+  // was passed to set_hello().
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
-  // Delivers a frame from a peer whose handshake was accepted; `incarnation` is from its Hello.
-  // There is no flow control: limit what waits, and drop messages above the limit.
+  // Delivers a frame from a peer whose handshake was accepted. `incarnation` is the id of the
+  // peer's data directory. There is no flow control, so the implementation must bound its queue and
+  // drop the excess.
   virtual void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) = 0;
   // Called after one or more calls of on_frame, on the same thread and without locks, so the
-  // implementation may process these frames here and call the channel. It may take some
-  // milliseconds but must not block, because the channel receives nothing during the call.
+  // implementation may process the frames here and send messages. It may take some milliseconds but
+  // must not block, because nothing is received during the call.
   virtual void on_batch_end() {}
-  // `peer` accepted our stream; `self` describes the peer.
+  // Called when `peer` has accepted this node's stream. `self` is the peer's description of itself.
   virtual void on_peer_up(NodeId peer, Hello self) = 0;
-  // `peer` refused our stream; `refusal` says why, and which node answered. The channel tries again
-  // each second and reports each refusal.
+  // Called each time `peer` refuses this node's stream. `refusal` says why, and which node
+  // answered. The peer is dialed again every second.
   virtual void on_peer_refused(NodeId peer, HelloReply refusal) = 0;
-  // A stream to or from `peer` that was up has ended. Not called for a stream that was replaced by
-  // a newer one from the same peer.
+  // Called when an established stream to or from `peer` has ended, unless a newer stream from the
+  // same peer has replaced it.
   virtual void on_peer_down(NodeId peer, std::string reason) = 0;
 
-  // A node, possibly an unknown one, made a call. Call `answer` once, on any thread; the caller
-  // waits for up to a minute. The sender's identity is not verified.
+  // Called when a node, possibly an unknown one, sends a unary request. Call `answer` once, on any
+  // thread; the sender waits for up to a minute. The sender's identity is not verified.
   virtual void on_call(CallRequest request, std::function<void(CallReply)> answer) = 0;
 
-  // A node offers a snapshot to this node. Its identity and authority are not verified: the offer
-  // contains its cluster, sender (message.from) and term. Call `answer` once, on any thread, within
-  // rpc_timeout_ms. After a broken connection the sender makes a new offer: answer it with the same
-  // writer to continue where it stopped. The channel ensures that only one stream uses a writer at
-  // a time. One of the next three callbacks follows for each writer, unless a newer stream takes it
-  // over, the stream ended before the answer, or the channel ends.
+  // Called when a node offers a snapshot. The implementation must verify the offer's cluster,
+  // sender (message.from) and term. Call `answer` once, on any thread, within rpc_timeout_ms. After
+  // a broken connection the sender makes a new offer: answer with the same SnapshotWriter to resume
+  // the transfer. Only one stream uses a writer at a time. One of the next three callbacks follows
+  // for each writer, unless a newer stream takes the writer over, the stream ends before the
+  // answer, or the network shuts down.
   virtual void on_snapshot_offer(SnapshotOffer offer,
                                  std::function<void(SnapshotAnswer)> answer) = 0;
-  // All rows have arrived and finish() has succeeded. The channel no longer uses the writer. The
-  // sender waits for `done` with kInstalled or kRefused, without a time limit.
+  // Called when all rows of a snapshot have arrived and the writer's finish() has succeeded. The
+  // network no longer uses the writer. Call `done` to report whether the snapshot was installed or
+  // refused; the sender waits without a time limit.
   virtual void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                                     std::function<void(SnapshotReply)> done) = 0;
-  // The stream ended before the snapshot was complete. No call of the writer is running. The sender
-  // usually reconnects.
+  // Called when a snapshot's stream ends before the snapshot is complete. No thread is using the
+  // writer. The sender usually reconnects.
   virtual void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                                   std::string reason) = 0;
-  // The writer failed, and the sender was informed. The writer can only be destroyed.
+  // Called when the snapshot's writer has failed. The sender gets a refusal. The writer can only be
+  // destroyed.
   virtual void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                                   std::string reason) = 0;
 
@@ -281,19 +287,19 @@ class PeerLink {
     if (stats_.up && pushed != PushResult::kQueued) ++stats_.dropped_published;
     return pushed;
   }
-  // Returns the next frame to send, with the status if that is due, or nullopt if there is nothing
-  // to send. Sets `size_bytes` to an estimate of the frame's size.
+  // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
+  // node's status if one is due. Sets `size_bytes` to an estimate of the frame's size.
   [[nodiscard]] std::optional<Frame> take(std::size_t& size_bytes);
-  // Sets the status that the next frame and all later keepalives carry. These frames also say
-  // whether anything was received from the peer since the previous one.
+  // Sets the node status that the next frame and all later keepalives carry. A frame with a status
+  // also tells the peer whether this node has received anything from it since the previous status.
   void set_status(const NodeStatus& status) {
     status_ = status;
     ++status_number_;
     is_status_due_ = true;
   }
   void request_keepalive() { is_status_due_ = true; }
-  // Called on each tick while the owner may be busy: queues the latest heartbeat of each group
-  // again if no newer one came in time. To Raft it is a duplicate message.
+  // Queues the latest heartbeat of each group again if a newer one is overdue. Call it on each tick
+  // if the event loop may be too busy to send heartbeats. Raft tolerates the duplicates.
   void repeat_heartbeats(std::uint64_t now_ms);
   // Stops repeating the heartbeat of `group`. Call it when this node no longer leads the group.
   void forget_heartbeat(GroupId group) {
@@ -301,43 +307,46 @@ class PeerLink {
     std::erase_if(copies_, [group](const PeerMessage& each) { return each.group == group; });
   }
 
-  // ---- the window, and copies for the second connection
-  // Enables the send window and the copies of urgent messages. Call it after up(), unless the peer
-  // runs release 1.0, which supports neither.
+  // ---- flow control, and duplicates for the heartbeat connection
+  // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
+  // it after up(), unless the peer runs release 1.0, which supports neither.
   void open_window() { window_.emplace(limits_.min_window_bytes); }
-  // Records the peer's acknowledgement (Frame::delivered_bytes). Afterwards, take() may have
-  // another frame.
+  // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
+  // in the send window, so take() may return another frame.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (window_) window_->delivered(total_bytes, now_ms);
   }
-  // Returns for how long bytes have been in flight without any delivery.
+  // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return window_ ? window_->stalled_ms(now_ms) : 0;
   }
   // Updates the send window and is_loaded(). Call it at least once a second.
   void tick(std::uint64_t now_ms);
-  // Returns whether urgent messages may have to wait behind others that were sent.
+  // Returns whether the stream has recently carried bulk data, which may delay heartbeats and
+  // votes.
   [[nodiscard]] bool is_loaded() const { return is_loaded_; }
   [[nodiscard]] bool has_copies() const {
     return is_loaded_ && (!copies_.empty() || copied_status_number_ != status_number_);
   }
-  // Returns a frame for the heartbeat connection: the newest urgent message of each group and type,
-  // and the status if it is new. Returns nullopt if there is nothing to send, or if the previous
-  // frame was taken less than kCopyIntervalMs ago.
+  // Returns a frame for the heartbeat connection. It has a duplicate of the newest urgent message
+  // (heartbeat, vote or reply) of each group and type, and the node's status if that has changed.
+  // Returns nullopt if there is nothing to send, or within kCopyIntervalMs of the previous frame.
   [[nodiscard]] std::optional<Frame> take_copies(std::uint64_t now_ms);
 
-  // ---- the schedule
+  // ---- the dialing schedule
   [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= dial_at_ms_; }
   void dial_at_once() { dial_at_ms_ = 0; }
   void dialed(std::uint64_t now_ms) { dialed_at_ms_ = now_ms; }
+  // Marks the stream as established. `protocol_version` is the highest that the peer supports.
   void up(std::uint64_t now_ms, std::uint32_t protocol_version = kProtocolVersion);
   // Marks the stream as down, drops all queued messages, and schedules the next dial.
   void down(std::uint64_t now_ms);
-  // Delays the next attempt by the maximum: the peer refused, or was disconnected on purpose.
+  // Delays the next dial by kMaxDialDelayMs. Call it after a refusal or a deliberate disconnect.
   void hold_off(std::uint64_t now_ms) { dial_at_ms_ = now_ms + kMaxDialDelayMs; }
-  // Records a failed dial. Returns whether to log it: once in each outage, and only after
-  // `grace_period_ms`, because nodes that start together miss each other at first.
-  // The delay counts from the start of the attempt, so a slow failure is retried at once.
+  // Records a failed dial and schedules the next one. The delay counts from the start of the failed
+  // attempt, so a slow failure is retried at once. Returns whether to log the failure. An outage is
+  // logged once, after `grace_period_ms`, because nodes that start together miss each other at
+  // first.
   [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
     dial_at_ms_ = dialed_at_ms_ + next_delay_ms();
     ++failures_;
@@ -350,7 +359,8 @@ class PeerLink {
     return std::exchange(refusal_logged_, reason) != reason;
   }
 
-  // Records that something arrived from the peer. A later frame reports that to the peer.
+  // Records that a frame has arrived from the peer. The next frame with a status confirms the
+  // receipt.
   void note_received() { has_unreported_receipt_ = true; }
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
@@ -367,18 +377,19 @@ class PeerLink {
   static constexpr std::size_t kEntriesLane = kLanes;  // the lane number that represents queue_
   struct Heartbeat {
     PeerMessage message;
-    std::optional<std::uint64_t> since_ms = {};  // when repeat_heartbeats() first saw it
-    std::uint64_t sent_at_ms = 0;                // roughly when it was last sent
+    std::optional<std::uint64_t> since_ms = {};  // when repeat_heartbeats() first saw `message`
+    std::uint64_t sent_at_ms = 0;                // roughly when `message` was last sent
   };
 
   static constexpr std::size_t kFrameHeadBytes = 64;  // estimated overhead of a frame
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   static constexpr std::uint64_t kCopyIntervalMs = 40;
-  // How long is_loaded() lasts after the last data.
+  // How long is_loaded() stays true after the last bulk data was sent.
   static constexpr std::uint64_t kLoadedDurationMs = 3000;
   // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
   static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
+  // Returns how many bytes each lane (message queue) may put into one frame.
   [[nodiscard]] std::size_t share_bytes() const {
     return std::min(limits_.frame_size_bytes, window_ ? window_->size_bytes() : SIZE_MAX) / 4;
   }
@@ -399,13 +410,14 @@ class PeerLink {
   }
   PushResult push(Lane& lane, std::size_t max_size_bytes, Item item);
   static void move_first(Lane& lane, Frame& frame);
-  // Returns whether the next message of `lane`, which may be kEntriesLane, must be sent in pieces.
+  // Returns whether the next message in the queue `lane` is so large that it must be sent in
+  // pieces. `lane` may be kEntriesLane.
   [[nodiscard]] bool has_large(std::size_t lane) const {
     if (lane == kEntriesLane) return !queue_.empty() && needs_splitting(queue_.front());
     return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > share_bytes();
   }
-  // Returns whether the next message of `lane` can be sent now in one frame. It can't while a large
-  // value of the same lane is being sent.
+  // Returns whether the next message in the queue `lane` can be sent now in one frame. Returns
+  // false while a large value from the same queue is being sent.
   [[nodiscard]] bool has_small(std::size_t lane) const {
     const bool is_empty = lane == kEntriesLane ? queue_.empty() : lanes_[lane].items.empty();
     return !is_empty && !(body_ && body_lane_ == lane) && !has_large(lane);
@@ -473,20 +485,20 @@ class PeerLink {
   std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest heartbeat of each group
 
-  // A large value that is being sent in pieces; the message it belongs to was sent before.
+  // The large value that is being sent in pieces, or null. The rest of its message was sent first.
   std::shared_ptr<const std::string> body_;
   std::size_t body_sent_bytes_ = 0;
   std::size_t body_lane_ = kEntriesLane;
   bool small_goes_next_ = true;
   std::optional<NodeStatus> status_;
   bool is_status_due_ = false;
-  bool has_unreported_receipt_ =
-      false;  // something arrived from the peer, and no frame has reported it yet
+  // Whether a frame has arrived from the peer whose receipt this node has not confirmed yet.
+  bool has_unreported_receipt_ = false;
   std::uint64_t status_number_ = 0;
 
   std::optional<peer_detail::SendWindow> window_;
   bool is_loaded_ = false;
-  bool has_sent_data_ = false;  // a non-urgent message was sent since the last tick
+  bool has_sent_data_ = false;  // bulk data (any non-urgent message) was sent since tick()
   std::uint64_t loaded_at_ms_ = 0;
   std::vector<PeerMessage> copies_;
   std::uint64_t copied_status_number_ = 0;
@@ -498,7 +510,7 @@ class PeerLink {
   std::uint64_t dialed_at_ms_ = 0;
   std::uint64_t up_at_ms_ = 0;
   std::uint64_t down_at_ms_ = 0;
-  std::uint32_t failures_ = 0;       // failed dials since the stream was last up for some time
+  std::uint32_t failures_ = 0;       // failed dials since the last stable connection
   bool unreachable_logged_ = false;  // the current outage was logged
   std::string refusal_logged_;       // the last refusal that was logged in this outage
   std::mt19937_64 random_;
@@ -658,8 +670,8 @@ inline void PeerLink::tick(std::uint64_t now_ms) {
   copies_.clear();
 }
 
-// Keeps a copy of an urgent message for the heartbeat connection, while the stream is loaded. A
-// rejection of AppendEntries is not copied: a duplicate would make the leader resend its entries.
+// Keeps a duplicate of an urgent message for the heartbeat connection, if the main stream is busy.
+// A rejection of AppendEntries is not duplicated, because the leader would resend its entries.
 inline void PeerLink::copy_urgent(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
   if (!is_loaded_ || (reply != nullptr && !reply->success)) return;

@@ -94,8 +94,8 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   [[nodiscard]] std::optional<std::string> receive(const grpc::ByteBuffer& in);
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
   void deliver(Frame frame);
-  // Acknowledges Frame::sent_bytes to the peer, now or after the current write. With 0, it sends
-  // only an acknowledgement that is still pending.
+  // Acknowledges Frame::sent_bytes to the peer, now or after the current write. If `sent_bytes` is
+  // 0, it sends only an earlier acknowledgement that is still pending.
   void confirm(std::uint64_t sent_bytes);
   void note_received() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
@@ -106,8 +106,8 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     const std::lock_guard lock(dialed_->mutex);
     dialed_->link.note_received();
   }
-  // Returns whether this node has recently told the peer, on its outgoing stream, that it receives
-  // this stream. If so, this stream needs no keepalive frame.
+  // Returns whether this node's outgoing stream has recently confirmed to the peer that the peer's
+  // frames arrive. If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool is_receipt_confirmed() {
     NodeId from;
     {
@@ -120,21 +120,24 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   }
   void answer(HelloReply reply);
   void register_accepted();
-  // Writes `frame`. The caller has claimed the stream and set writing_; on_written() undoes both.
+  // Writes `frame`. The caller must have incremented claims_ and set writing_; on_written() undoes
+  // both.
   void send(const Frame& frame) {
     out_ = to_buffer(encoded(frame));
     write(out_);
   }
 
-  FrameAssembler assembler_;  // used by read callbacks only
+  FrameAssembler assembler_;  // reassembles large values; used only by read callbacks
   // The state of the outgoing link to the same peer; null if this node does not dial it. It is
   // looked up again when the set of peers changes. Used by read callbacks only.
   std::shared_ptr<Peer> dialed_;
   std::uint64_t peers_version_ = 0;
-  std::uint64_t status_number_ = 0;  // the highest number received; used by read callbacks only
+  // The highest sequence number of a status from the peer. Only read callbacks use it.
+  std::uint64_t status_number_ = 0;
+  // The random id by which the peer's heartbeat connection refers to this stream.
   const std::uint64_t token_ = system_random() | 1;
 
-  // Guarded by mutex_
+  // mutex_ guards the members below.
   State state_ = State::kAwaitingHello;
   NodeId peer_;
   std::uint64_t incarnation_ = 0;
@@ -171,7 +174,9 @@ inline void Incoming::tick() {
   broken != nullptr ? cancel(broken) : send({});
 }
 
-inline void Incoming::on_written(bool) {  // a failed write also fails the read
+// Completes a write and sends any pending acknowledgement. A failed write needs no handling,
+// because the read fails, too.
+inline void Incoming::on_written(bool) {
   {
     const std::lock_guard lock(mutex_);
     writing_ = false;
@@ -201,7 +206,8 @@ inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) 
     const std::lock_guard lock(mutex_);
     received_at_ms_ = core_->now_ms();
     state = state_;
-    if (ending_) return std::nullopt;  // a newer stream may have delivered later frames
+    // Drop the frame if this stream is ending: a newer stream may have delivered later frames.
+    if (ending_) return std::nullopt;
   }
   if (state == State::kAwaitingOwner || state == State::kRefused)
     return "a frame before it was accepted";
@@ -218,7 +224,8 @@ inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) 
   if (frame->sent_bytes != 0) confirm(frame->sent_bytes);
   Result<std::optional<Frame>> complete = assembler_.take(std::move(*frame));
   if (!complete) return complete.error().text;
-  if (*complete) deliver(**std::move(complete));  // otherwise more pieces follow
+  // A frame with a large value is delivered only when the value's last piece has arrived.
+  if (*complete) deliver(**std::move(complete));
   return std::nullopt;
 }
 
@@ -272,9 +279,9 @@ inline void Incoming::answer(HelloReply reply) {
   send(frame);
 }
 
-// Registers this stream as the peer's accepted one, and ends an older one. Also dials the peer now,
-// because it is reachable. Two processes with copies of the same data directory replace each
-// other's streams again and again.
+// Registers this stream as the current one from its peer, and ends the previous one. It also dials
+// the peer now, because the peer is evidently up. If two processes run on copies of one data
+// directory, they keep replacing each other's streams here.
 inline void Incoming::register_accepted() {
   std::shared_ptr<Incoming> older;
   {
@@ -315,7 +322,7 @@ inline void Incoming::on_done() {
   core_->forget(core_->incoming, this);
 }
 
-// ---- Its second connection (peer/heartbeats.hpp) ------------------------------------------------
+// ---- A peer's heartbeat connection (peer/heartbeats.hpp) ----------------------------------------
 
 class IncomingHeartbeats final : public IncomingStream {
  public:
@@ -373,8 +380,8 @@ class Listener final {
 
   // Starts to listen, and creates Core::callbacks. An error says why the address can't be used.
   [[nodiscard]] Result<void> start();
-  // Ends all streams and connections, and returns when no new ones can arrive. Callbacks that still
-  // run use nothing but Core.
+  // Ends all streams and connections, and returns when no new ones can arrive. Callbacks may still
+  // run afterwards, but they use only the shared Core, not this Listener.
   void stop();
   [[nodiscard]] int port() const { return port_.number(); }
 
@@ -386,8 +393,8 @@ class Listener final {
 
   void build_server();
   void start_port();
-  // Asks gRPC for the next incoming call. The caller must have called CallbackQueue::enter() for
-  // it; the call leaves the queue when it ends.
+  // Asks gRPC for the next incoming call. Call CallbackQueue::enter() first; the matching leave()
+  // happens when the incoming call ends.
   void accept() {
     next_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
     grpc::ServerCompletionQueue* queue = core_->callbacks->queue();
@@ -413,7 +420,8 @@ class Listener final {
 
   const std::shared_ptr<Core> core_;
   grpc::AsyncGenericService service_;
-  std::unique_ptr<ServerCall> next_;  // used by the peers' thread only, once it runs
+  // The slot for the next incoming call. After start(), only the callback thread uses it.
+  std::unique_ptr<ServerCall> next_;
   std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;
   PeerPort port_;
 };
@@ -457,7 +465,7 @@ inline void Listener::build_server() {
       server_credentials(core_->security));
   builder.RegisterAsyncGenericService(&service_);
   core_->callbacks = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
-  // Closes connections whose other end is gone. Streams have a faster check of their own.
+  // gRPC's keepalive closes dead connections. Streams also have a faster liveness check.
   builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
   builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
   builder.AddChannelArgument(GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS,

@@ -33,7 +33,8 @@ namespace seshat {
 
 class Network : public Transport, public SnapshotTransport {
  public:
-  // Sets the Hello for new streams; existing ones stay up. The first call starts to dial the peers.
+  // Sets the handshake message for new streams; existing streams stay up. Dialing begins when this
+  // function is first called.
   virtual void set_hello(Hello hello) = 0;
   // Sets the certificates and secrets for new streams, calls and snapshots; existing ones stay up.
   // TLS can't be switched on or off.
@@ -44,9 +45,9 @@ class Network : public Transport, public SnapshotTransport {
   // counters restart. Incoming streams are still accepted or refused by on_hello alone.
   virtual void set_peers(const std::map<NodeId, std::string>& dial) = 0;
 
-  // Queues a forwarded request or reply; flush() sends it. Unlike Raft messages, lost ones are not
-  // repeated. kLost: the stream is down or its queue is full. kTooLarge: it exceeds the size limit.
-  // After on_peer_down, queued items may be lost.
+  // Queues a forwarded request or reply; flush() sends it. Returns kLost if the stream is down or
+  // its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may be
+  // lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
   virtual PeerLink::PushResult forward(NodeId to, Forwarded forwarded) = 0;
   // Queues an encoded message, with the same results as forward(). Messages of one kind keep their
   // order.
@@ -60,7 +61,8 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a published message; flush() sends it. It is lost if the stream breaks, or if too many
   // are waiting.
   virtual void publish(NodeId /*to*/, Published&& /*published*/) {}
-  // Sends the status to all peers with the next flush(), every keepalive, and on every new stream.
+  // Sets the status that all peers get with the next flush(), with every keepalive, and on every
+  // new stream.
   virtual void send_status(NodeStatus status) = 0;
   // Starts a write to each peer with queued messages and no write in progress. Messages queued
   // during a write are sent when it ends.
@@ -69,15 +71,16 @@ class Network : public Transport, public SnapshotTransport {
   virtual void forget_heartbeats(GroupId group) = 0;
 
   // Ends the streams to and from `peer`; on_peer_down follows for each that was up. The peer may
-  // dial again at any time. This node dials it after a second, or when its stream is accepted.
+  // reconnect at any time. This node dials the peer after a second, or as soon as the peer
+  // reconnects.
   virtual void disconnect(NodeId peer, std::string reason) = 0;
   // Returns whether the streams to and from `peer` are both up.
   [[nodiscard]] virtual bool is_connected(NodeId peer) const = 0;
 
-  // Sends a request to the node at `addr`, which need not be a peer, over a connection of its own.
-  // `done` is called exactly once, with the reply or with an error: on any thread, perhaps before
-  // this returns, and soon after timeout_ms at the latest, or when the channel ends. It must not
-  // block. After an error, the request may still have been executed.
+  // Sends a request to the node at `addr`, which need not be a peer, over a separate connection.
+  // `done` is called exactly once with the reply or an error, at the latest soon after timeout_ms
+  // or at shutdown. `done` may run on any thread, even before call() returns, and must not block.
+  // After an error, the request may still have been executed.
   virtual void call(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
                     std::function<void(Result<CallReply>)> done) = 0;
 };
@@ -89,8 +92,8 @@ struct NetworkSettings {
   std::size_t max_operation_size_bytes{};  // size of the largest operation that a message must hold
 };
 
-// Opens the peer port of the daemon. A template, so that another translation unit can compile it:
-// the body is in peer.hpp.
+// Opens the peer port of the daemon. It is a template so that its body, which is in peer.hpp, can
+// be compiled in another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Network>> open_network(const Config& config,
                                                             const PeerSecurity& security,

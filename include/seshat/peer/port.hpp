@@ -48,7 +48,8 @@ class PeerPort {
  public:
   struct Options {
     std::size_t max_connections = 0;
-    int max_unacknowledged_ms = 0;  // the kernel ends a connection whose data waits longer
+    // TCP_USER_TIMEOUT: how long sent data may stay unacknowledged before the kernel disconnects.
+    int max_unacknowledged_ms = 0;
     // Takes ownership of an accepted, non-blocking socket.
     std::function<void(int listener, int connection)> on_accepted;
     // Reports a problem, and the address that it concerns.
@@ -81,22 +82,22 @@ class PeerPort {
 
   struct Connection {
     int fd;
-    ino_t inode;  // reveals whether `fd` was closed or reused
+    ino_t inode;  // the socket's inode, which reveals whether `fd` was closed or reused
     HostPort from;
-    Clock::time_point auth_deadline;  // when it is disconnected, unless it has authenticated
+    Clock::time_point auth_deadline;  // when the connection is closed unless it has authenticated
     bool is_disconnected = false;
   };
 
   void take(int listener, Acceptors::Socket& socket);
   [[nodiscard]] bool make_room();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
-  // one.
+  // deadline.
   void end_overdue();
   void disconnect(UnauthenticatedConnections::Id id);
 
   Options options_;
   Acceptors acceptors_;
-  std::optional<asio::steady_timer> timer_;  // created by listen()
+  std::optional<asio::steady_timer> timer_;  // fires at the next authentication deadline
   int number_ = 0;
 
   std::mutex mutex_;  // guards everything below
@@ -111,7 +112,7 @@ class PeerPort {
 
 // ---- Addresses ----------------------------------------------------------------------------------
 
-// Returns `host` without its IPv6 zone ("%eth0"), and an IPv4-mapped address as plain IPv4.
+// Returns `host` without its IPv6 zone ("%eth0"). An IPv4-mapped address becomes plain IPv4.
 [[nodiscard]] inline std::string plain_host(std::string_view host) {
   constexpr std::string_view kMapped = "::ffff:";
   if (host.starts_with(kMapped)) host.remove_prefix(kMapped.size());
@@ -176,9 +177,9 @@ inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
   end_overdue();
 }
 
-// Returns whether another connection fits now. Unauthenticated ones are disconnected before the
-// port is full, so that a flood is accepted as fast as gRPC closes connections, and the kernel's
-// queue stays short.
+// Returns whether another connection can be accepted now. If the port is three quarters full, it
+// closes an unauthenticated connection. Closing early keeps the kernel's accept queue short during
+// a flood.
 inline bool PeerPort::make_room() {
   const std::size_t limit = options_.max_connections;
   std::unique_lock lock(mutex_);
@@ -225,7 +226,8 @@ inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   connection.is_disconnected = true;
   if (socket_inode(connection.fd) != connection.inode) return;
   const int duplicate = ::fcntl(connection.fd, F_DUPFD_CLOEXEC, 0);
-  const int fd = duplicate < 0 ? connection.fd : duplicate;  // the process may lack descriptors
+  // Use the original descriptor if the process has no descriptor left for a duplicate.
+  const int fd = duplicate < 0 ? connection.fd : duplicate;
   if (socket_inode(fd) == connection.inode) (void)::shutdown(fd, SHUT_RDWR);
   if (duplicate >= 0) ::close(duplicate);
 }

@@ -2,9 +2,9 @@
 // seshat/peer/reactor.hpp - gRPC calls as objects with callbacks, all on one thread of the channel.
 //
 //   any thread       read, write, finish ──> gRPC ──> completion queue
-//   the peers' thread                                   └──> on_read, on_written, on_done
+//   the callback thread                                 └──> on_read, on_written, on_done
 //
-// The peers' thread polls the completion queue, and with it the sockets: the thread that a message
+// The callback thread polls the completion queue, and thus the sockets: the thread that a message
 // wakes also handles it. gRPC's own callback API has the same form, but runs at least two threads,
 // and a thread that takes an event from a socket first wakes another one to continue polling. With
 // few cores, this wake-up is a large part of the cost of a message.
@@ -13,7 +13,7 @@
 //             callback. Callbacks run one at a time, in the queue's order. on_done() is the last
 //             one, after all operations have ended and, for an incoming call, after the call has
 //             ended; the object may be destroyed in it.
-// Threads:    callbacks run on the peers' thread and must not wait. read and write: any thread, as
+// Threads:    callbacks run on the callback thread and must not wait. read, write: any thread, as
 //             long as an operation or a hold() keeps the object alive.
 // Needs:      libgrpc++ (the completion queue API).
 #ifndef SESHAT_PEER_REACTOR_HPP
@@ -43,7 +43,7 @@ namespace seshat::peer_detail {
 
 // ---- The queue and its thread -------------------------------------------------------------------
 
-// The callback of one kind of operation; `ok` says whether the operation succeeded.
+// The completion callback of a gRPC operation, such as a read. `ok` says whether it succeeded.
 class Callback {
  public:
   explicit Callback(std::function<void(bool ok)> call) : call_(std::move(call)) {}
@@ -69,17 +69,19 @@ class CallbackQueue {
       : queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* queue() { return queue_.get(); }
-  // Runs callbacks as their operations complete, and calls `then` after each. Returns after
-  // close(), when all calls have left. This is the main function of the peers' thread.
+  // Runs callbacks as their operations complete, and calls `then` after each. Returns once close()
+  // was called and all gRPC calls have ended. This is the main function of the callback thread,
+  // which is named "seshat-peers".
   void run(const std::function<void()>& then = [] {});
   // Calls start(), which must start an operation whose callback is `done`. Returns true if the
   // operation completed within that call, as a small write usually does. `done` is then not called,
-  // which saves waking the peers' thread.
+  // which saves waking the callback thread.
   [[nodiscard]] bool completes_inline(const Callback& done, const std::function<void()>& start);
-  // Schedules callback(ok) on the peers' thread. Its gRPC call must be between enter() and leave().
+  // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must still be
+  // registered with enter().
   void post(Callback& callback, bool ok);
-  // Registers a gRPC call before its first operation; leave() follows its last one. After close(),
-  // only a call that is still registered may register another one.
+  // Registers a gRPC call, which keeps the queue open until the matching leave(). Call it before
+  // the gRPC call's first operation. After close(), only a registered call may register another.
   void enter() { active_calls_.fetch_add(1); }
   void leave() {
     if (active_calls_.fetch_sub(1) == 1) queue_->Shutdown();
@@ -95,13 +97,13 @@ class CallbackQueue {
 
   std::mutex posted_mutex_;  // guards the members below
   std::vector<std::pair<Callback*, bool>> posted_;
-  std::optional<grpc::Alarm> alarm_;  // set while callbacks are posted
+  std::optional<grpc::Alarm> alarm_;  // wakes the callback thread; set while posted_ is not empty
 };
 
 // ---- Reactors -----------------------------------------------------------------------------------
 
-// A gRPC call in progress. It enters the callback queue when it starts and leaves it when it is
-// over.
+// The reference-counted base of a gRPC call in progress. The call is registered with the
+// CallbackQueue from its start to its end.
 class Reactor {
  public:
   Reactor(const Reactor&) = delete;
@@ -119,7 +121,8 @@ class Reactor {
     on_released();  // this object may be destroyed now
     callbacks->leave();
   }
-  virtual void on_released() = 0;  // the last call; the object may be destroyed in it
+  // Called when the last reference is released. It may destroy this object.
+  virtual void on_released() = 0;
 
   const std::shared_ptr<CallbackQueue> callbacks_;
 
@@ -127,7 +130,7 @@ class Reactor {
   std::atomic<int> references_ = 0;
 };
 
-// Either end of a stream.
+// The common base of the client end and the server end of a gRPC stream.
 class StreamReactor : public Reactor {
  protected:
   using Reactor::Reactor;
@@ -167,8 +170,8 @@ class DialedStream : public StreamReactor {
   }
 
   // Writes `out`, and returns true if the write has already completed; on_written() is then not
-  // called. The caller must hold() the object. A large write always completes on the peers' thread,
-  // because many more may follow.
+  // called. The caller must hold() the object. A large write always completes on the callback
+  // thread, so that a long series of large writes does not occupy the caller.
   [[nodiscard]] bool write_at_once(const grpc::ByteBuffer& out) {
     constexpr std::size_t kLargeBytes = 128 << 10;
     if (out.Length() > kLargeBytes) {
@@ -190,8 +193,8 @@ class DialedStream : public StreamReactor {
  private:
   void on_released() override { on_done(status_); }
 
-  // Orders one read after another. The first read sets a flag in the context after Callback::tag(),
-  // so ThreadSanitizer would not see that order otherwise.
+  // A mutex that shows ThreadSanitizer the order of consecutive reads. Callback::tag() does not
+  // suffice, because gRPC's first Read sets a flag in context_ after tag() has returned.
   std::mutex metadata_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status status_;
@@ -209,7 +212,7 @@ class DialedCall : public Reactor {
                     const grpc::ByteBuffer& request);
 
   grpc::ClientContext context_;
-  grpc::ByteBuffer answer_;  // valid in on_done if the status is OK
+  grpc::ByteBuffer answer_;  // the reply; valid in on_done() if the status is OK
 
  private:
   void on_released() override { on_done(status_); }
@@ -221,7 +224,7 @@ class DialedCall : public Reactor {
 
 class AcceptedStream;
 
-// An incoming call, or the place where gRPC will put the next one.
+// The gRPC state of an incoming call. It is allocated before the call arrives.
 struct ServerCall {
   explicit ServerCall(std::function<void(bool ok)> on_arrived) : arrived(std::move(on_arrived)) {
     context.AsyncNotifyWhenDone(ended.tag());
@@ -229,7 +232,7 @@ struct ServerCall {
 
   grpc::GenericServerContext context;
   grpc::GenericServerAsyncReaderWriter stream{&context};
-  AcceptedStream* reactor = nullptr;  // set before the call can end
+  AcceptedStream* reactor = nullptr;  // the call's handler; set before the call can end
   Callback arrived;
   Callback ended{[this](bool) { on_ended(); }};
 
@@ -237,7 +240,7 @@ struct ServerCall {
   void on_ended();
 };
 
-// An incoming stream. It entered the callback queue when gRPC began to wait for it.
+// The server end of a stream. The Listener has already called CallbackQueue::enter() for it.
 class AcceptedStream : public StreamReactor {
  protected:
   AcceptedStream(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> arrival);
@@ -288,7 +291,8 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
   }
 }
 
-// This imitates grpc::CompletionQueue::DoThenAsyncNext(), but takes no events of other threads.
+// Starts an operation and returns whether it completed on this thread. It works like
+// grpc::CompletionQueue::DoThenAsyncNext(), but never takes the events of other threads.
 inline bool CallbackQueue::completes_inline(const Callback& done,
                                             const std::function<void()>& start) {
   grpc_completion_queue_thread_local_cache_init(queue_->cq());
@@ -301,7 +305,8 @@ inline bool CallbackQueue::completes_inline(const Callback& done,
   if (!static_cast<grpc::internal::CompletionQueueTag*>(tag)->FinalizeResult(&tag, &ok))
     return false;
   if (tag == &done) return true;
-  post(*static_cast<Callback*>(tag), ok);  // gRPC has used this thread to end another operation
+  // gRPC has completed a different operation on this thread. Pass it to the callback thread.
+  post(*static_cast<Callback*>(tag), ok);
   return false;
 }
 
@@ -327,7 +332,7 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
                                 const std::string& method, const grpc::ByteBuffer& out,
                                 grpc::ByteBuffer& in) {
   callbacks_->enter();
-  hold();  // until Finish completes
+  hold();  // keeps this object alive until gRPC's Finish completes
   context_.set_initial_metadata_corked(true);
   call_ = grpc::GenericStub(channel).PrepareCall(&context_, method, callbacks_->queue());
   call_->StartCall(nullptr);  // the metadata is sent with the first write
@@ -340,7 +345,7 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
 inline void DialedCall::send_request(const std::shared_ptr<grpc::Channel>& channel,
                                      const std::string& method, const grpc::ByteBuffer& request) {
   callbacks_->enter();
-  hold();  // until Finish completes
+  hold();  // keeps this object alive until gRPC's Finish completes
   call_ =
       grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, request, callbacks_->queue());
   call_->StartCall();
@@ -353,8 +358,8 @@ inline AcceptedStream::AcceptedStream(std::shared_ptr<CallbackQueue> callbacks,
                                       std::unique_ptr<ServerCall> arrival)
     : StreamReactor(std::move(callbacks)), arrival_(std::move(arrival)) {
   arrival_->reactor = this;
-  hold();  // until the call has ended
-  hold();  // until Finish completes
+  hold();  // keeps this object alive until the call has ended
+  hold();  // keeps this object alive until gRPC's Finish completes
 }
 
 inline void ServerCall::on_ended() { reactor->call_ended(); }

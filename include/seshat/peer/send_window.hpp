@@ -31,7 +31,7 @@ class SendWindow {
     return ack_requested_bytes_ - delivered_bytes_ >= size_bytes();
   }
   [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < ack_requested_bytes_; }
-  // Returns for how long bytes have been in flight without any delivery.
+  // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return now_ms - waiting_since_ms_.value_or(now_ms);
   }
@@ -43,7 +43,8 @@ class SendWindow {
     if (sent_bytes_ - ack_requested_bytes_ < interval_bytes) return 0;
     return ack_requested_bytes_ = sent_bytes_;
   }
-  // Records the peer's acknowledgement. Ignores a total that is old, or was never sent.
+  // Records that the peer has acknowledged `total_bytes` in total. Ignores an outdated
+  // acknowledgement, and one for more bytes than the peer was asked to acknowledge.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= delivered_bytes_ || total_bytes > ack_requested_bytes_) return;
     recent_.push_back({now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
@@ -58,8 +59,8 @@ class SendWindow {
   }
 
  private:
-  // The window is as large as the deliveries of this period. TCP needs several round trips to
-  // repair a loss, and should have data to send in that time.
+  // The period over which acknowledged bytes are summed to give the window's size. It spans several
+  // round trips, so that TCP has data to send while it repairs a loss.
   static constexpr std::uint64_t kPeriodMs = 500;
 
   struct Delivery {

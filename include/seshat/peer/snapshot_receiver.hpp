@@ -44,7 +44,8 @@
 
 namespace seshat::peer_detail {
 
-inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;  // an offer contains the membership
+// The size limit of a SnapshotOffer. It is large because an offer contains the membership record.
+inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;
 
 class IncomingSnapshotStream final : public IncomingStream,
                                      public std::enable_shared_from_this<IncomingSnapshotStream> {
@@ -53,7 +54,7 @@ class IncomingSnapshotStream final : public IncomingStream,
       : IncomingStream(std::move(core), std::move(arrival)) {}
 
   void tick();
-  // Ends this stream because a newer one needs its writer. The owner is not notified.
+  // Ends this stream because a newer stream needs its SnapshotWriter. PeerEvents is not notified.
   void end_as_replaced();
 
  private:
@@ -104,9 +105,11 @@ class IncomingSnapshotStream final : public IncomingStream,
   void begin();
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
-  // kBusy: another stream still uses the writer. kClosed: the writer has finished or failed.
+  // The result of acquire_writer(). kBusy means that another stream still uses the writer, and
+  // kClosed that the writer has finished or failed.
   enum class AcquireResult : std::uint8_t { kAcquired, kBusy, kClosed };
-  // Tries to become the only stream that uses `writer`. If another stream uses it, ends that one.
+  // Tries to give this stream exclusive use of `writer`. Ends any other stream that uses the
+  // writer.
   [[nodiscard]] AcquireResult acquire_writer(const std::shared_ptr<SnapshotWriter>& writer);
   // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
   [[nodiscard]] bool release(const std::shared_ptr<SnapshotWriter>& writer) {
@@ -122,8 +125,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     core_->writers[writer].is_closed = true;
   }
 
-  // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread; the
-  // caller has claimed the stream and set is_using_writer_.
+  // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread. The
+  // caller must have incremented claims_ and set is_using_writer_.
   void store_chunk(const SnapshotChunk& chunk) {
     const bool written = write_rows(chunk);
     if (written && chunk.last) finish();
@@ -158,7 +161,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     {
       const std::lock_guard lock(mutex_);
       is_using_writer_ = false;
-      received_at_ms_ = core_->now_ms();  // the stream was not read in the meantime
+      // Restart the silence timeout, because the stream was not read while the writer was busy.
+      received_at_ms_ = core_->now_ms();
     }
     release_writer_if_ending();
   }
@@ -195,16 +199,17 @@ class IncomingSnapshotStream final : public IncomingStream,
     write(out_);
   }
 
-  std::string
-      rows_;  // bytes of partial chunks; used only by the thread that has set is_using_writer_
+  // The bytes of partial chunks that are not written yet. Only the thread that has set
+  // is_using_writer_ uses them.
+  std::string rows_;
 
-  // Guarded by mutex_
+  // mutex_ guards the members below.
   State state_ = State::kAwaitingOffer;
   GroupId group_;
-  std::shared_ptr<SnapshotWriter> writer_;  // null once the outcome was reported to the owner
+  std::shared_ptr<SnapshotWriter> writer_;  // null once the outcome was reported to PeerEvents
   bool is_using_writer_ = false;            // a thread is using the writer
   bool is_replaced_ = false;
-  std::uint64_t received_chunks_ = 0;  // number of chunks
+  std::uint64_t received_chunks_ = 0;
   std::optional<SnapshotReply> reply_;
   bool has_final_reply_ = false;  // reply_, or the reply being written, is the final one
 };
@@ -260,7 +265,8 @@ inline void IncomingSnapshotStream::tick() {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-inline void IncomingSnapshotStream::on_written(bool) {  // on_cancelled() handles a failure
+// Completes a write and sends the next reply, if any. on_cancelled() handles a failed write.
+inline void IncomingSnapshotStream::on_written(bool) {
   {
     const std::lock_guard lock(mutex_);
     writing_ = false;
@@ -374,7 +380,8 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
 }
 
 inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
-  SnapshotWriter& writer = *writer_;  // no other thread uses it while is_using_writer_ is set
+  // No lock is needed: no other thread uses writer_ while is_using_writer_ is set.
+  SnapshotWriter& writer = *writer_;
   rows_ += chunk.rows;
   std::optional<std::string> fault;
   if (fnv1a(chunk.rows) != chunk.checksum) fault = "a chunk has a wrong checksum";
@@ -391,8 +398,8 @@ inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   return static_cast<bool>(done);
 }
 
-// Finishes the writer after the last chunk and passes it to the owner, even if the stream breaks
-// during this call.
+// Finishes the writer after the last chunk and passes it to PeerEvents::on_snapshot_received(),
+// even if the stream breaks during this call.
 inline void IncomingSnapshotStream::finish() {
   std::shared_ptr<SnapshotWriter> writer;
   {

@@ -4,7 +4,7 @@
 //   OutgoingSnapshot: the transfer            SnapshotStream: one attempt
 //         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
 //                                               <─ kContinue after_key ─────
-//         read_more() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow MB
+//         read_more() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most 4 MB
 //                                               <─ kContinue received_chunk ─  unacknowledged
 //         done <─────────────────────────────   <─ kInstalled, kRefused ────
 //
@@ -44,9 +44,11 @@
 namespace seshat::peer_detail {
 
 inline constexpr std::size_t kWindow = 4;
-// Rows are sent in parts of this size, so that both ends see progress on a slow link.
+// The size of the chunks into which a batch of rows is split, so that both ends see progress on a
+// slow link.
 inline constexpr std::size_t kPartSizeBytes = 128 << 10;
-inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;  // a reply contains a key
+// The size limit of a SnapshotReply, which may contain the key to resume after.
+inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;
 
 using SnapshotDone = std::function<void(Result<Index>)>;
 
@@ -65,7 +67,9 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     return progress_;
   }
 
-  void tick();  // dials if it is time, and gives up if there is no progress
+  // Dials the receiver if an attempt is due. Fails the transfer if it has made no progress for too
+  // long.
+  void tick();
   void give_up(const std::string& reason) { report_end(failure(reason)); }
 
   // ---- called by SnapshotStream
@@ -81,7 +85,8 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   }
   void report_end(Result<Index> result);
   void on_stream_lost(const SnapshotStream& stream, const std::string& reason);
-  // Reads the next rows on a disk thread, if the window and the rate limit allow it.
+  // Reads the next rows on a disk thread, unless too many chunks are unacknowledged or the rate
+  // limit is reached.
   void read_more();
 
  private:
@@ -114,23 +119,25 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   const SnapshotTransferOptions options_;
   const std::size_t chunk_size_bytes_;
 
-  mutable std::mutex mutex_;  // guards the rest; a stream's mutex may be locked under it
-  SnapshotDone done_;         // empty after it was called
+  // Guards the members below. A SnapshotStream's mutex may be locked while this one is held.
+  mutable std::mutex mutex_;
+  SnapshotDone done_;         // the caller's callback; empty after it was called
   std::shared_ptr<SnapshotReader> reader_;
   bool is_end_reported_ = false;
   bool reading_ = false;
-  std::shared_ptr<SnapshotStream> stream_;  // the current attempt
+  std::shared_ptr<SnapshotStream> stream_;  // the stream of the current attempt, or null
   std::uint64_t dial_at_ms_ = 0;
   std::uint64_t failures_ = 0;  // failed attempts since the last progress
   std::uint64_t progress_at_ms_;
-  std::string furthest_key_;  // the furthest position that the receiver asked to continue from
+  std::string furthest_key_;  // the highest key after which the receiver has asked to resume
   std::string last_failure_ = "nothing was heard from it";
   std::int64_t budget_bytes_;  // bytes that the rate limit allows now
   std::uint64_t refilled_at_ms_;
   SnapshotProgress progress_;
 };
 
-// The stream of one attempt to send a snapshot. It ends like Outgoing (peer/stream.hpp).
+// The gRPC stream of one attempt to send a snapshot. A failed read reveals its end, as in
+// `Outgoing` (peer/stream.hpp).
 class SnapshotStream final : public DialedStream, public Dialed {
  public:
   SnapshotStream(std::shared_ptr<Core> core, std::shared_ptr<OutgoingSnapshot> transfer)
@@ -212,7 +219,8 @@ class SnapshotStream final : public DialedStream, public Dialed {
   grpc::ByteBuffer in_;   // buffer of the read in progress
   grpc::ByteBuffer out_;  // buffer of the write in progress
 
-  std::atomic<bool> splits_rows_ = false;  // false if the receiver runs release 1.0
+  // Whether the receiver accepts rows that are split over several chunks. Release 1.0 does not.
+  std::atomic<bool> splits_rows_ = false;
   mutable std::mutex mutex_;               // guards everything below
   bool answered_ = false;
   bool writing_ = true;  // true at first, because start() writes the offer
@@ -223,11 +231,11 @@ class SnapshotStream final : public DialedStream, public Dialed {
   std::uint64_t began_at_ms_;
   std::uint64_t received_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
-  std::string position_;                   // the last key in the queue
+  std::string position_;                   // the next read of rows starts after this key
   bool all_queued_ = false;                // the last rows are queued or sent
   std::deque<SnapshotChunk> queue_;        // unsent chunks; write_next() numbers them
-  std::uint64_t sent_chunks_ = 0;          // number of chunks
-  std::uint64_t acknowledged_chunks_ = 0;  // number of acknowledged chunks
+  std::uint64_t sent_chunks_ = 0;
+  std::uint64_t acknowledged_chunks_ = 0;
 };
 
 // ---- A transfer ---------------------------------------------------------------------------------
@@ -308,8 +316,9 @@ inline void OutgoingSnapshot::read(const std::shared_ptr<SnapshotStream>& stream
     if (rows) budget_bytes_ -= static_cast<std::int64_t>(rows->rows.size());
     progress_.unreadable = !rows;
   }
-  if (rows) stream->push(std::move(*rows));  // ignored if that attempt has ended
-  end_reading();                             // only after push() has advanced the position
+  if (rows) stream->push(std::move(*rows));  // ignored if the stream has ended
+  // Allow the next read only now, after push() has recorded the key at which it must start.
+  end_reading();
   rows ? read_more() : give_up("its rows can't be read: " + rows.error().text);
 }
 
@@ -362,7 +371,9 @@ inline void SnapshotStream::start(const std::string& addr, std::string offer) {
       *core_, addr, core_->addresses->candidates(addr), context_,
       channel_arguments(kMaxSnapshotReplySizeBytes, max_chunk_size_bytes(core_->options.limits)));
   out_ = to_buffer(std::move(offer));
-  hold();  // for writes from other threads; released by on_stream_lost() or on_written()
+  // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
+  // it.
+  hold();
   begin(channel, kSnapshotMethod, out_, in_);
 }
 
@@ -432,7 +443,8 @@ inline void SnapshotStream::write_next() {
   write(out_);
 }
 
-inline void SnapshotStream::on_written(bool) {  // a failed write also fails the read
+// Continues with the next chunk. A failed write needs no handling, because the read fails, too.
+inline void SnapshotStream::on_written(bool) {
   bool last = false;
   {
     const std::lock_guard lock(mutex_);
@@ -453,8 +465,8 @@ inline bool SnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
     first = !std::exchange(answered_, true);
     if (first) position_ = reply.after_key;
     if (first) splits_rows_ = reply.takes_partial_chunks;
-    // Installing the complete snapshot may take long; any message from the receiver counts as
-    // progress then.
+    // Once all chunks are acknowledged, any reply counts as progress, because the receiver may take
+    // long to install the snapshot.
     has_progressed =
         reply.received_chunk > acknowledged_chunks_ || (all_queued_ && chunks_in_flight() == 0);
     acknowledged_chunks_ = std::max(acknowledged_chunks_, reply.received_chunk);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/stream.hpp - the gRPC stream from this node to a peer.
 //
-//   Outgoing (here)                  Incoming (peer/listener.hpp)
+//   OutgoingPeerStream (here)        IncomingPeerStream (peer/listener.hpp)
 //         ── Hello ──────────────────────> on_hello
 //         <───────────── HelloReply ────── answer
 //         ── Frame{messages} ────────────> on_frame       one frame for everything that is queued
@@ -63,13 +63,14 @@ class Outgoing final : public DialedStream, public Dialed {
   void abort_call(std::string reason) override;
   // Cancels the stream, and delays the next dial by a second.
   void abort_and_back_off(std::string reason);
-  // Records that the peer has confirmed, on its own stream, that it receives this stream.
+  // Records that the peer has confirmed that this stream's frames arrive. The confirmation comes on
+  // the stream in the opposite direction.
   void note_receipt_confirmed() {
     const std::lock_guard lock(peer_.mutex);
     received_at_ms_ = core_->now_ms();
   }
-  // Returns whether this node has recently confirmed, on this stream, that it receives the peer's
-  // stream. Returns false while this stream is loaded.
+  // Returns whether this stream has recently confirmed to the peer that the peer's frames arrive.
+  // Returns false while this stream is busy with bulk data, which may delay the confirmation.
   [[nodiscard]] bool has_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
     return !peer_.link.is_loaded() && confirmed_receipt_at_ms_ &&
@@ -88,7 +89,8 @@ class Outgoing final : public DialedStream, public Dialed {
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override;
 
-  // kRefused: the peer refused the Hello. kUnauthenticated: its listener rejected the secret.
+  // The state of the handshake. kRefused means that the peer refused the Hello, and
+  // kUnauthenticated that the peer rejected the cluster secret.
   enum class State : std::uint8_t { kDialing, kUp, kRefused, kUnauthenticated };
 
   void on_reply(const HelloReply& reply, std::uint64_t stream_token);
@@ -129,20 +131,22 @@ class Outgoing final : public DialedStream, public Dialed {
   grpc::ByteBuffer in_;   // buffer of the read in progress
   grpc::ByteBuffer out_;  // buffer of the write in progress
 
-  // Guarded by the peer's mutex
+  // The peer's mutex guards the members below.
   State state_ = State::kDialing;
   bool writing_ = true;  // true at first, because start() writes the Hello
   bool lost_ = false;
   bool is_end_reported_ = false;
   bool hold_off_ = false;
   std::string reason_;  // why the stream ended; the first reason is kept
-  HelloReply refusal_;  // the reply for on_peer_refused; reason_ replaces its reason
+  HelloReply refusal_;  // the peer's handshake reply; on_peer_refused() gets it with reason_
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
   std::uint64_t received_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
   std::optional<std::uint64_t> confirmed_receipt_at_ms_;
-  std::uint64_t stream_token_ = 0;  // 0: the peer accepts no heartbeat connection
+  // The id by which the heartbeat connection refers to this stream. It is 0 if the peer accepts no
+  // heartbeat connection.
+  std::uint64_t stream_token_ = 0;
   std::weak_ptr<OutgoingHeartbeats> heartbeats_;
   std::uint64_t dial_heartbeats_at_ms_ = 0;
 };
@@ -155,7 +159,9 @@ inline void Outgoing::start(const Hello& hello, const IpAddresses& candidates) {
   frame.hello = hello;
   frame.hello->to = peer_.id;
   out_ = to_buffer(encoded(frame));
-  hold();  // for writes from other threads; released by on_stream_lost() or on_written()
+  // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
+  // it.
+  hold();
   begin(channel, kMethod, out_, in_);
 }
 
@@ -189,8 +195,8 @@ inline void Outgoing::write_next() {
     out_ = to_buffer(encoded(*frame, size_bytes));
     if (!write_at_once(out_)) return;
     lock.lock();
-    // After a few frames, let the peers' thread continue: other threads may keep the queue filled,
-    // and the calling thread has other work.
+    // After a few frames, leave the writing to the callback thread. Other threads may keep the
+    // queue filled, and the calling thread has other work.
     constexpr int kMaxFramesPerCall = 4;
     writing_ = lost_ || ++frames == kMaxFramesPerCall;
     if (!writing_) continue;
@@ -245,7 +251,7 @@ inline void Outgoing::abort_call(std::string reason) {
     if (reason_.empty()) reason_ = std::move(reason);
     if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
   }
-  core_->wake_timer();  // tick() reports the end if gRPC does not
+  core_->wake_timer();  // tick() reports the stream's end if gRPC is slow to do so
   context_.TryCancel();
 }
 
@@ -299,7 +305,7 @@ inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_tok
   }
   {
     const std::lock_guard lock(peer_.mutex);
-    if (!reason_.empty()) return;  // canceled in the meantime
+    if (!reason_.empty()) return;  // the stream was canceled during the handshake
     reason_ = refusal;
     refusal_ = reply;
     if (!refusal.empty()) ended_at_ms_ = core_->now_ms();
@@ -362,7 +368,7 @@ inline void Outgoing::report_end(const std::string& reason) {
                        : state == State::kDialing
                            ? "can't reach peer; still trying"
                            : "a peer refuses this node; trying again each second";
-    // The owner logs a refusal of the handshake, because it knows whether it is temporary.
+    // A refused handshake is logged by the PeerEvents handler, which knows whether it is temporary.
     if (log_it && state != State::kRefused && reason_ != kNoLongerPeer) {
       log.warn(what, {{"peer", peer_.id},
                       {"addr", peer_.addr},
