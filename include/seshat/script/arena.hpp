@@ -38,8 +38,8 @@ namespace seshat::script {
 
 class Arena {
  public:
-  // Where the memory of scripts begins. The interpreter before it may grow in a later release
-  // without changing the addresses that scripts see.
+  // The offset at which the memory of scripts begins. It is fixed, so that the interpreter's memory
+  // below it can grow in a later release without changing the addresses that scripts see.
   static constexpr std::uint32_t kScriptStart = 256 << 10;
 
   static constexpr std::size_t kMaxBytes = 256 << 20;
@@ -67,7 +67,7 @@ class Arena {
   // Limits the sum of the arena's memory and the memory that is counted with hold().
   void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
-  // Counts memory that a script needs outside of the arena, until release_held(). Returns false, and
+  // Counts memory that a script needs outside the arena, until release_held(). Returns false, and
   // counts nothing, if there is no room.
   [[nodiscard]] bool hold(std::size_t bytes) {
     if (!has_room(bytes)) return false;
@@ -75,12 +75,14 @@ class Arena {
     return true;
   }
   void release_held(std::size_t bytes) { held_bytes_ -= bytes; }
-  // Returns the memory of a large run to the system. Call restore() before the next use.
+  // Returns the pages above kKeptBytes to the operating system, if the last script has used any.
+  // Call restore() before the arena is used again.
   void return_to_system() {
     if (std::exchange(peak_bytes_, 0) <= kKeptBytes) return;
     (void)madvise(base_ + kKeptBytes, kMaxBytes - kKeptBytes, MADV_DONTNEED);
   }
 
+  // A saved copy of the arena's memory.
   struct Image {
     std::string interpreter;
     std::string script;
@@ -92,18 +94,20 @@ class Arena {
  private:
   using Offset = std::uint32_t;  // distance from base_; 0: none
 
-  // Blocks up to kMaxSmall are cut from chunks, and have one free list per size class. Larger
-  // blocks are multiples of kPage, and share one free list that is sorted by address.
+  // The granularity of small blocks. Blocks up to kMaxSmall are carved out of chunks, and have one
+  // free list per size class. Larger blocks are multiples of kPage, and share one free list that is
+  // sorted by address.
   static constexpr std::size_t kUnit = 16;
   static constexpr std::size_t kLinearClasses = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmall = 32 << 10;
-  static constexpr std::size_t kSizeClasses =
-      kLinearClasses + 4 * 6;  // plus four classes per doubling
+  // The number of size classes: the linear ones, plus four for each doubling up to kMaxSmall.
+  static constexpr std::size_t kSizeClasses = kLinearClasses + 4 * 6;
   static constexpr std::size_t kChunk = 64 << 10;
   static constexpr std::size_t kPage = 4096;
-  // After a run that used more than this, the memory is returned to the system.
+  // How much memory the arena keeps between scripts. The rest is returned to the operating system.
   static constexpr std::size_t kKeptBytes = 2 << 20;
 
+  // The allocator's state, which is stored at the start of the arena.
   struct Head {
     Offset end = 0;        // the end of the last block
     Offset chunk = 0;      // the start of the unused part of the current chunk
@@ -115,7 +119,7 @@ class Arena {
 
   struct FreeBlock {
     Offset next;
-    std::uint32_t size;  // set only in large blocks
+    std::uint32_t size;  // the block's size in bytes; set only in large blocks
   };
 
   [[nodiscard]] static std::size_t small_index(std::size_t size) {
@@ -249,7 +253,8 @@ class Arena {
 namespace arena_detail {
 
 // Maps address space that begins at a multiple of 4 GB. Returns null if the system refuses. The
-// first attempt lets the system choose; later ones pass the multiples below that address as hints.
+// first attempt lets the system choose an address. Later attempts ask for successively lower
+// multiples of 4 GB.
 inline char* map_addresses() {
   constexpr std::uintptr_t kAlignment = std::uintptr_t{1} << 32;
   constexpr int kMaxAttempts = 1000;

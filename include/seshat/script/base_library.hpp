@@ -101,7 +101,7 @@ inline int protected_call(lua_State* lua) {
 inline int protected_call_with_handler(lua_State* lua) {
   luaL_checkany(lua, 2);
   lua_settop(lua, 2);
-  lua_insert(lua, 1);  // the handler comes first
+  lua_insert(lua, 1);  // move the error handler below the function to call
   const int status = lua_pcall(lua, 0, LUA_MULTRET, 1);
   stop_or_charge(lua, status != 0);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
@@ -111,14 +111,15 @@ inline int protected_call_with_handler(lua_State* lua) {
 
 // ---- Loading ------------------------------------------------------------------------------------
 
-// Lua looks up each name, text and number of the source in hash tables whose keys can be chosen so
-// that they all collide. Then 1 MB of source takes a minute. So Lua gets the source in pieces, and
-// before each piece, next_piece() looks at the longest chain of these tables.
+// The cost of compiling one byte of source, in steps (the unit of a script's work limit).
 
 inline constexpr std::size_t kStepsPerSourceByte = 8;
 
-// Returns the next piece of the source, as a lua_Reader. Pieces grow with the compiler's hash
-// tables, because inspecting larger tables takes longer.
+// Returns the next piece of the source to Lua's compiler; it is a lua_Reader. The compiler looks up
+// each name and constant in hash tables. An attacker can make all keys collide, so that 1 MB of
+// source takes a minute. This function therefore charges each piece to the script's work limit
+// according to the longest hash chain. Larger tables take longer to inspect, so they get larger
+// pieces.
 inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kSmallestPiece = 1024;
   constexpr std::size_t kBytesPerName = 2;  // the shortest name, plus a separator
@@ -142,7 +143,8 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
 [[nodiscard]] inline std::optional<std::string> replace_operators(lua_State* lua,
                                                                   std::string_view text) {
   constexpr std::size_t kStepsPerByte = 4;
-  constexpr std::size_t kStepsPerOperator = 100;  // this also limits the memory for the edits
+  // The work charged for each replaced operator. The charge also bounds the memory of the rewrite.
+  constexpr std::size_t kStepsPerOperator = 100;
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
   const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
   if (operators == 0) return std::nullopt;
@@ -150,11 +152,12 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   return with_operator_calls(text);
 }
 
-// Compiles a text and pushes the function, or the error message. Returns a status of Lua. Call
-// rethrow_if_stopped() after it.
+// Compiles `text` and pushes the function, or the error message. Returns a Lua status code. Call
+// rethrow_if_stopped() afterwards.
 //
-// Lua never sees the original operators, not even to check the syntax. It would compute constants
-// with them, and the addresses of later objects depend on how many of these are equal.
+// The operators ^, % and / are replaced before Lua sees the source, even for a syntax check. Lua
+// would otherwise fold constants with them. The addresses of later objects depend on how many
+// constants are equal, and must be the same on every node.
 //
 // The garbage collector stops until the text is compiled. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
@@ -218,9 +221,9 @@ inline std::uint64_t identity_of(lua_State* lua, int index) {
   }
 }
 
-// Implements next(). A traversal visits each slot of the table once, and is charged for all of them
-// when it begins. A script could also repeat one call that skips many empty slots, so a call that
-// does not continue a traversal is charged as a new one.
+// Implements next(). A traversal of a large table is charged to the script's work limit when it
+// begins, for all slots at once. A call that does not continue a traversal is charged as a new one,
+// because a script could repeat a call that skips many empty slots.
 inline int next(lua_State* lua) {
   constexpr std::size_t kSmall = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -260,7 +263,7 @@ inline int raw_set(lua_State* lua) {
 
 inline int pairs(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  lua_pushvalue(lua, lua_upvalueindex(1));  // next
+  lua_pushvalue(lua, lua_upvalueindex(1));  // the iterator function, next()
   lua_pushvalue(lua, 1);
   lua_pushnil(lua);
   return 3;
@@ -277,7 +280,7 @@ inline int next_item(lua_State* lua) {
 
 inline int item_pairs(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  lua_pushvalue(lua, lua_upvalueindex(1));  // next_item
+  lua_pushvalue(lua, lua_upvalueindex(1));  // the iterator function, next_item()
   lua_pushvalue(lua, 1);
   lua_pushinteger(lua, 0);
   return 3;
@@ -387,14 +390,15 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   return results;
 }
 
-// Implements coroutine.create(). It charges steps in advance, because a coroutine may end before
-// the hook first counts its instructions.
+// Implements coroutine.create(). It charges work to the script in advance, because a coroutine may
+// end before the instruction-counting hook first runs.
 inline int create(lua_State* lua) {
   charge(lua, Runtime::kInterval);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
-  // Draw a new hook interval, or the hook would sample the same instruction in every coroutine.
+  // Choose a new interval for the instruction-counting hook. Otherwise, the hook would sample the
+  // same instruction in every coroutine.
   Runtime::of(lua).set_interval(thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);

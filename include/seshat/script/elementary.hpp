@@ -22,7 +22,8 @@
 
 namespace seshat::script::elementary {
 
-// The sum of two doubles, where `low` is at most half a unit in the last place of `high`.
+// A number with about 31 digits, stored as the sum of two doubles. `low` is at most half a unit in
+// the last place of `high`.
 struct Wide {
   double high = 0;
   double low = 0;
@@ -67,6 +68,7 @@ inline Wide wide_sqrt(Wide a) {
 inline constexpr Wide kLog2{6.931471805599452862e-01, 2.319046813846299558e-17};
 inline constexpr Wide kLog10{2.302585092994045901e+00, -2.170756223382249351e-16};
 inline constexpr Wide kHalfPi{1.570796326794896558e+00, 6.123233995736766036e-17};
+// The part of pi / 2 that the two doubles of kHalfPi can't hold.
 inline constexpr double kHalfPiTail = -1.497384904859169777e-33;
 inline constexpr double kNan = std::numeric_limits<double>::quiet_NaN();
 inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
@@ -119,8 +121,8 @@ inline Wide wide_log(double x) {
   return sum + sum + Wide{static_cast<double>(k), 0} * kLog2;
 }
 
-// Evaluates first[0] + first[1] x + ... + tail[0] x^n + ... The terms of `tail` must be so small
-// that their rounding errors do not matter.
+// Evaluates the polynomial first[0] + first[1] x + ... + tail[0] x^n + ..., where n is the size of
+// `first`. The terms of `tail` must be so small that their rounding errors do not matter.
 template <std::size_t kFirst, std::size_t kTail>
 Wide polynomial(Wide x, const std::array<Wide, kFirst>& first,
                 const std::array<double, kTail>& tail) {
@@ -197,7 +199,8 @@ inline Angle reduce_angle(double x) {
   constexpr double kExactBelow = 1e15;
   if (std::abs(x) > kExactBelow) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
-  // Subtract k * pi / 2 as exact products with each part of pi / 2, the largest first.
+  // Subtract k * pi / 2. For precision, pi / 2 is a sum of three doubles; multiply and subtract
+  // them one by one, the largest first.
   const double first = k * kHalfPi.high;
   const double second = k * kHalfPi.low;
   Wide remainder = Wide{x - first, 0} - Wide{std::fma(k, kHalfPi.high, -first), 0};
@@ -349,7 +352,7 @@ inline Wide angle_of(Wide x, Wide y) {
 
 [[nodiscard]] inline double tanh(double x) {
   constexpr double kSmall = 1e-5;
-  constexpr double kLarge = 20;  // above this, tanh x rounds to 1
+  constexpr double kLarge = 20;  // for any larger x, tanh x rounds to 1
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
   if (std::abs(x) < kSmall) return x - x * x * x / 3;
   if (std::abs(x) > kLarge) return std::copysign(1.0, x);

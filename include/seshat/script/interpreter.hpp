@@ -60,7 +60,7 @@
 namespace seshat::script {
 
 struct Script {
-  std::string_view sha1;  // identifies the body
+  std::string_view sha1;  // SHA-1 of `body`; identifies the script in the cache
   std::string_view body;
   std::span<const std::string_view> keys = {};
   std::span<const std::string_view> args = {};
@@ -69,7 +69,8 @@ struct Script {
 };
 
 struct Limits {
-  std::int64_t steps = 50'000'000;  // about a quarter of a second
+  // The limit on execution time, in steps (simple Lua instructions). The default is about 0.25 s.
+  std::int64_t steps = 50'000'000;
   std::size_t max_reply_bytes = kMaxTextBytes;
   std::uint32_t seed = 0;  // seed of math.random()
   // Whether the calling thread must return quickly. If so, compiling a large script is aborted.
@@ -94,7 +95,7 @@ class Interpreter {
   // the reason and appends nothing.
   [[nodiscard]] Stop run(const Script& script, const Limits& limits, Commands& commands,
                          resp::Writer& reply);
-  // Returns the steps that the last run() used, not counting compilation.
+  // Returns the cost of the last run() in steps (simple Lua instructions), without compilation.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
@@ -107,14 +108,15 @@ class Interpreter {
   struct Compilation {
     std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
     bool succeeded = false;
-    bool is_cached = false;       // the next run need not compile again
-    bool was_cache_miss = false;  // false if an earlier call had cached the result
+    bool is_cached = false;       // the compiled code is in the cache now
+    bool was_cache_miss = false;  // the compiled code was not in the cache before
   };
   [[nodiscard]] const Compilation& compilation() const { return compilation_; }
 
   struct Library {
     std::vector<LibraryFunction> functions;
     std::uint64_t steps = 0;  // cost of compiling and loading the library
+    // Whether compiling or loading made a value so large that each instruction must be metered.
     bool has_large_text = false;
   };
   // Runs the body of a library, without its header line, and returns what it registered. The result
@@ -128,8 +130,8 @@ class Interpreter {
     return compiled_.contains(cache_key({sha1, {}}));
   }
 
-  // Remembers which scripts and functions write, so that callers do not try to run them as reads.
-  // This is forgotten when the compiled script is evicted.
+  // Records that a script or function has executed a write, so that callers do not try to run it as
+  // a read. The record is lost when the script is evicted from the cache.
   void note_write(const Script& script) {
     const auto known = compiled_.find(cache_key(script));
     if (known != compiled_.end()) known->second.writers.emplace(script.function.value_or(""));
@@ -140,59 +142,65 @@ class Interpreter {
   }
 
  private:
-  // The memory of an interpreter that has compiled a script.
+  // A cache entry: an image of the interpreter's memory just after it has compiled a script.
   struct Compiled {
     Arena::Image image;
+    // The value of `runs_` when this entry was last used. The entry with the lowest is evicted.
     std::uint64_t used_at = 0;
     Library library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
     std::set<std::string, std::less<>> writers = {};
   };
 
-  // Returns the cache key. It includes the kind: a script and a library may have the same body.
+  // Returns the key of `script` in the cache of compiled scripts. The key tells scripts from
+  // libraries, because a script and a library may have the same body.
   [[nodiscard]] std::string cache_key(const Script& script) const {
     return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
         script.sha1);
   }
-  // Returns how many of the `given` steps were used.
+  // Returns how much of a budget of `given` steps (simple Lua instructions) has been used.
   [[nodiscard]] std::uint64_t steps_used_from(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
-  // Creates a Lua state for the current version, and returns an image of its memory.
+  // Creates a Lua state for the selected cluster version, and returns an image of its memory.
   [[nodiscard]] Arena::Image open();
   void collect_garbage();
   // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
-  // registry. The result is valid until the next call. On failure, appends an error and returns
-  // null.
+  // registry. The returned pointer is valid until prepare() is called again. On failure, appends an
+  // error to `reply` and returns null.
   [[nodiscard]] const Library* prepare(const Script& script, bool is_urgent, resp::Writer& reply);
   [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
   [[nodiscard]] bool load_functions(resp::Writer& reply);
-  // Caches an image of the current memory under `id`. Returns false if the image is too large.
+  // Caches an image of Lua's memory under `id`. Returns false if the image is too large.
   bool add_to_cache(const std::string& id);
 
   static constexpr std::size_t kMaxCompiled = 64;
-  // The largest cached image. A larger script is compiled for each run; a larger library is
-  // refused.
+  // The size limit for one cached image of Lua's memory. A script with a larger image is compiled
+  // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // total size of all cached images
-  // The memory limit while compiling. It is independent of Limits, because some nodes compile the
-  // script of a log entry while others have it cached.
+  // The memory limit while compiling. It is a constant, so that a node that compiles a script gets
+  // the same result as a node that cached the script earlier under other Limits.
   static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kStepsToCompile = 10'000'000;
   static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
-  static constexpr std::int64_t kStepsToLoad = 2'000'000;  // low: loading may run on the event loop
-  // Fixed costs of copying the memory: at the start of each run, and after each compilation.
+  // The limit for running a library's body. It is low, because loading may block the event loop.
+  static constexpr std::int64_t kStepsToLoad = 2'000'000;
+  // The fixed costs of copying Lua's memory: from an image before a run, to one after compiling.
   static constexpr std::uint64_t kStepsToBegin = 1500;
   static constexpr std::uint64_t kStepsToSave = 20'000;
 
   Runtime runtime_;
   lua_State* lua_ = nullptr;
   std::string_view problem_;
-  // The memory image without any script, for each cluster version. lua_ is valid in all of them.
+  // For each cluster version, an image of Lua's memory before any script is compiled. The Lua state
+  // has the same address, lua_, in every image.
   std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> initial_images_;
   std::map<std::string, Compiled, std::less<>> compiled_;
   std::size_t compiled_bytes_ = 0;
-  std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;  // run() derives it from its memory limit
+  // The size limit of the script cache. run() derives it from Limits::memory_bytes.
+  std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;
+  // The number of hits and insertions in the script cache; serves as the clock for LRU eviction.
   std::uint64_t runs_ = 0;
   std::uint64_t used_steps_ = 0;
   Compilation compilation_;
@@ -275,8 +283,8 @@ inline void push_function(lua_State* lua, std::string_view name) {
   lua_remove(lua, -2);
 }
 
-// Creates the table `os`, which has only clock(), as in Redis. The clock counts steps, so that all
-// nodes get the same result.
+// Creates the table `os`, which has only clock(), as in Redis. clock() derives the time from the
+// work that the script has done, so that all nodes get the same result.
 inline void open_os_library(lua_State* lua) {
   const auto clock = [](lua_State* thread) {
     constexpr double kStepsPerSecond = 250e6;
@@ -335,6 +343,7 @@ inline int load_protected(lua_State* lua) {
   return 0;
 }
 
+// The arguments of run_protected().
 struct Run {
   const Script& script;
   const Limits& limits;
@@ -440,7 +449,8 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
   return &library_;
 }
 
-// Compiles the body into a function in Lua's registry. Appends an error if it returns false.
+// Compiles the script's body into a function in Lua's registry. On failure, appends an error to
+// `reply` and returns false.
 inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
                                       resp::Writer& reply) {
   runtime_.begin(lua_, steps, 0);
@@ -495,7 +505,8 @@ inline const Interpreter::Library* Interpreter::load(std::string_view sha1, std:
   return prepare(script, false, reply);
 }
 
-// Runs the compiled library. Its functions stay in the registry.
+// Runs the body of the compiled library, which puts its functions into Lua's registry. On failure,
+// appends an error to `reply` and returns false.
 inline bool Interpreter::load_functions(resp::Writer& reply) {
   std::string problem;
   runtime_.commands = nullptr;

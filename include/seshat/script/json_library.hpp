@@ -46,7 +46,7 @@ class Encoder {
   explicit Encoder(lua_State* lua) : lua_(lua), settings_(Runtime::of(lua).json), out_(lua) {}
   int push() { return out_.push(); }
 
-  // Appends the value at the top of the stack.
+  // Appends the value at the top of the Lua stack to the output, as JSON.
   void append(int depth) {
     charge(lua_, 4);
     switch (lua_type(lua_, -1)) {
@@ -205,7 +205,7 @@ class Decoder {
   Decoder(lua_State* lua, std::string_view text)
       : lua_(lua), settings_(Runtime::of(lua).json), text_(text) {}
 
-  // Parses the whole input and pushes its value.
+  // Parses the JSON text, and pushes the decoded value onto the Lua stack.
   void decode() {
     if (text_.size() >= 2 && (text_[0] == '\0' || text_[1] == '\0')) {
       raise(lua_, "JSON parser does not support UTF-16 or UTF-32");
@@ -271,7 +271,7 @@ class Decoder {
     return true;
   }
 
-  // ---- Texts
+  // ---- Strings
 
   void read_text() {
     Text text(lua_);
@@ -393,7 +393,7 @@ class Decoder {
 
   // ---- Values
 
-  // Pushes the value of the current token.
+  // Parses the JSON value that begins with the current token, and pushes it onto the Lua stack.
   void push_value(int depth) {
     switch (token_) {
       case '"':
@@ -458,7 +458,7 @@ class Decoder {
   const JsonSettings& settings_;
   std::string_view text_;
   std::size_t position_ = 0;
-  // The most recently read token
+  // The type, offset and error message of the most recently read token.
   char token_ = kEnd;
   std::size_t token_at_ = 0;
   const char* problem_ = "";
@@ -498,7 +498,8 @@ inline int update_setting(lua_State* lua, int index, bool& setting) {
   return 1;
 }
 
-// Gets or sets kSetting. For an integer, kLimits are its minimum and, optionally, its maximum.
+// Gets or sets the cjson setting that the member pointer kSetting selects. For an integer setting,
+// kLimits holds the minimum and, optionally, the maximum.
 template <auto kSetting, int... kLimits>
 int setting(lua_State* lua) {
   return update_setting(lua, 1, Runtime::of(lua).json.*kSetting, kLimits...);
@@ -530,7 +531,7 @@ inline int encode_invalid_numbers(lua_State* lua) {
   return 1;
 }
 
-// Implements cjson.new(): pushes a new `cjson` table. All these tables share their settings.
+// Implements cjson.new(): pushes a new `cjson` table. All `cjson` tables share their settings.
 inline int new_instance(lua_State* lua) {
   namespace lib = json_library;
   charge(lua, 200);

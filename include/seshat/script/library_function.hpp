@@ -14,7 +14,8 @@
 
 namespace seshat::script {
 
-// The names of the flags, indexed by bit number. The bits are stored, so add flags only at the end.
+// The names of the function flags, indexed by bit number. Add new flags only at the end, because
+// the bit numbers are stored on disk.
 inline constexpr std::array<std::string_view, 5> kFunctionFlags = {
     "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"};
 inline constexpr std::uint32_t kNoWrites = 1;

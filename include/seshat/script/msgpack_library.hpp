@@ -82,7 +82,7 @@ struct TableShape {
   bool is_array = true;
 };
 
-// Returns the shape of the table at the top of the stack.
+// Counts the keys of the table at the top of the Lua stack, and checks whether it is an array.
 [[nodiscard]] inline TableShape shape_of(lua_State* lua) {
   TableShape shape;
   double greatest = 0;
@@ -99,7 +99,7 @@ struct TableShape {
   return shape;
 }
 
-// Appends the value at the top of the stack, and pops it.
+// Pops the value at the top of the Lua stack, and appends it to `out` as MessagePack.
 inline void append_value(lua_State* lua, Text& out, int depth);
 
 inline void append_table(lua_State* lua, Text& out, int depth) {
@@ -158,7 +158,7 @@ class Reader {
   Reader(lua_State* lua, std::string_view rest) : lua_(lua), rest_(rest) {}
   [[nodiscard]] std::size_t bytes_left() const { return rest_.size(); }
 
-  // Pushes the next value.
+  // Decodes the next MessagePack value, and pushes it onto the Lua stack.
   void read() {
     constexpr int kMaxDepth = 2000;  // the recursion must fit on the stack of a thread
     if (++depth_ > kMaxDepth) raise(lua_, "stack overflow (in function cmsgpack.unpack)");

@@ -169,7 +169,8 @@ class Rewriter {
       if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor)))
         replace_by_call(begin, at);
     }
-    // Without a semicolon, a next statement that begins with "(" would call the result.
+    // If the next statement begins with "(", insert a semicolon. Otherwise Lua would parse that
+    // statement as arguments for the result of the inserted call.
     const bool ends_with_call = !edits_.empty() && edits_.back().at == tokens_.previous_end();
     if (ends_with_call && tokens_.is("(")) add_edit(tokens_.previous_end(), EditKind::kSemicolon);
   }
@@ -200,8 +201,8 @@ class Rewriter {
     }
   }
 
-  // Enters a nesting level. If that is too deep, skips the remaining source, which Lua rejects
-  // anyway (it allows 200 levels).
+  // Enters a nesting level. If the nesting is too deep, skips the remaining source; Lua will reject
+  // the source anyway, because it allows only 200 levels.
   void descend() {
     constexpr int kMaxDepth = 250;
     if (++depth_ <= kMaxDepth) return;
@@ -232,7 +233,8 @@ class Rewriter {
     add_edit(at, EditKind::kComma);
     add_edit(tokens_.previous_end(), EditKind::kClosing);
   }
-  // Records an edit. Openings sort in reverse: an outer call is found last, but must open first.
+  // Records an edit of the source at offset `at`. Edits that open calls at the same offset sort in
+  // reverse order, because the outer call is found last but must be written first.
   void add_edit(std::size_t at, EditKind part, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(at), part == EditKind::kOpening ? -order : order,
@@ -253,7 +255,8 @@ inline std::optional<std::string> Rewriter::rewrite() {
   std::size_t copied = 0;
   for (const Edit& edit : edits_) {
     out += source_.substr(copied, edit.at - copied);
-    copied = edit.at + (edit.part == EditKind::kComma ? 1 : 0);  // it replaces the operator
+    // A comma replaces the operator, so skip the operator's character.
+    copied = edit.at + (edit.part == EditKind::kComma ? 1 : 0);
     if (edit.part == EditKind::kOpening)
       out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
     if (edit.part == EditKind::kComma) out += ',';

@@ -41,7 +41,8 @@ inline int call_metamethod(lua_State* lua, const char* event) {
 
 template <class Compute>
 int apply(lua_State* lua, const char* event, Compute compute) {
-  lua_settop(lua, 2);  // the right operand may be a call with any number of results
+  // Keep exactly two operands: the right one may have been a call with any number of results.
+  lua_settop(lua, 2);
   if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0) return call_metamethod(lua, event);
   lua_pushnumber(lua, with_fixed_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
   return 1;

@@ -27,8 +27,8 @@ class Matcher {
  public:
   static constexpr std::size_t kNone = std::string_view::npos;
 
-  // `subject` and `pattern` must outlive the matcher. A leading `^` has no special meaning here: to
-  // anchor a pattern, callers remove it and try only one position.
+  // Creates a matcher. `subject` and `pattern` must outlive it. A leading `^` has no special
+  // meaning: to anchor a pattern, the caller removes the `^` and tries only one position.
   Matcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
     if (Runtime::of(lua).version >= ClusterVersion::k1_1)
@@ -51,7 +51,7 @@ class Matcher {
     return static_cast<int>(count);
   }
 
-  // Pushes one capture, counted from 0.
+  // Pushes capture `number` (counted from 0) of the last match onto the Lua stack.
   void push_capture(std::size_t number, std::size_t from, std::size_t end) {
     if (number >= capture_count_) {
       if (number != 0) raise(lua_, "invalid capture index");
@@ -67,16 +67,18 @@ class Matcher {
  private:
   struct Capture {
     std::size_t from = 0;
-    std::size_t size = 0;  // length in bytes, or kIsOpen or kIsPosition
+    std::size_t size = 0;  // length in bytes, or one of the two special values below
   };
+  // The special values of Capture::size: the ")" is not reached yet; the capture is "()".
   static constexpr std::size_t kIsOpen = kNone;
   static constexpr std::size_t kIsPosition = kNone - 1;
   static constexpr std::size_t kMaxCaptures = 32;
   static constexpr int kMaxDepth = 1000;
   static constexpr std::uint32_t kTicksPerCharge = 256;
 
-  // Below, `from` is an offset in the subject and `at` an offset in the pattern. The functions up
-  // to close_capture() match all the remaining pattern, and the later ones a single item.
+  // In the functions below, `from` is an offset in the subject and `at` an offset in the pattern.
+  // The functions up to close_capture() match the whole remaining pattern. The functions after it
+  // match a single pattern item.
 
   [[nodiscard]] std::size_t match_rest(std::size_t from, std::size_t at) {
     if (++depth_ > kMaxDepth) raise(lua_, "pattern too complex");
@@ -302,7 +304,7 @@ class Matcher {
     ticks_ = 0;
   }
 
-  // match_item() returns this after it has advanced; the next item of the pattern follows.
+  // The result of match_item() that means "this item matched; continue with the next item".
   static constexpr std::size_t kContinue = kNone - 2;
 
   lua_State* lua_;

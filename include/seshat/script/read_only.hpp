@@ -25,15 +25,18 @@ namespace seshat::script {
 namespace read_only {
 
 // Integer keys in the metatable of a read-only table.
-inline constexpr int kMark = 1;      // holds refuse_assignment(), which no script can obtain
-inline constexpr int kContents = 2;  // holds the real contents, as __index does
-inline constexpr int kVisibleMetatable = 3;  // holds the result of getmetatable()
+// The key that marks a table as read-only. Its value is refuse_assignment(), which no script can
+// obtain.
+inline constexpr int kMark = 1;
+inline constexpr int kContents = 2;  // key of the table that holds the real contents
+inline constexpr int kVisibleMetatable = 3;  // key of the value that getmetatable() returns
 
 inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly table";
 
 inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
 
-// Pushes metatable[part] of the read-only table at `index`. Returns false for any other value.
+// Pushes metatable[part] of the read-only table at `index`. Returns false and pushes nothing if the
+// value at `index` is not a read-only table.
 [[nodiscard]] inline bool push_hidden_field(lua_State* lua, int index, int part) {
   if (lua_getmetatable(lua, index) == 0) return false;
   lua_rawgeti(lua, -1, kMark);
@@ -44,8 +47,9 @@ inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyE
   return is_read_only;
 }
 
-// ---- Wrappers: their upvalue is the wrapped function, which has none itself ---------------------
+// ---- Wrappers of functions that ignore metatables -----------------------------------------------
 
+// Calls the wrapped C function, which is the wrapper's upvalue and must have no upvalues itself.
 inline int call_wrapped(lua_State* lua) { return lua_tocfunction(lua, lua_upvalueindex(1))(lua); }
 
 inline int write_wrapper(lua_State* lua) {
@@ -63,7 +67,8 @@ inline int getmetatable_wrapper(lua_State* lua) {
   return push_hidden_field(lua, 1, kVisibleMetatable) ? 1 : call_wrapped(lua);
 }
 
-// Wraps functions of the table at the top of the stack.
+// Replaces each named function of the table at the top of the stack by its wrapper. The original
+// function becomes the wrapper's upvalue.
 inline void wrap(lua_State* lua, std::initializer_list<Function> wrappers) {
   for (const auto& [name, wrapper] : wrappers) {
     lua_getfield(lua, -1, name);
@@ -120,7 +125,7 @@ inline void protect(lua_State* lua) {
 
 inline void replace_by_copy(lua_State* lua) {
   lua_newtable(lua);
-  lua_getfield(lua, -2, "__index");  // these metatables have no other metamethod
+  lua_getfield(lua, -2, "__index");  // __index is the only metamethod to copy
   lua_setfield(lua, -2, "__index");
   lua_remove(lua, -2);
   protect(lua);

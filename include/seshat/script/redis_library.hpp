@@ -36,7 +36,7 @@ namespace seshat::script {
 inline constexpr const char* kRedisVersion = "7.4.7";
 inline constexpr int kRedisVersionNumber = 0x00070407;
 
-// The registry index of the table that maps names to the functions of the loaded library.
+// The index in Lua's registry of the table that holds the loaded library's functions, by name.
 inline constexpr int kFunctionsSlot = 2;
 
 namespace redis_library {
@@ -149,7 +149,7 @@ int reply_with(lua_State* lua, Push push) {
 inline int error_reply(lua_State* lua) {
   return reply_with(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
-    // A message of a single word has no error code, so it gets "ERR".
+    // A message of a single word has no error code, so prefix it with "ERR".
     const bool has_code = text.find(' ') != text.npos;
     push_error(lua, has_code ? std::string(text) : "ERR " + std::string(text));
   });
@@ -310,7 +310,8 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   return function;
 }
 
-// Implements redis.register_function(). Names must differ in more than case, which FCALL ignores.
+// Implements redis.register_function(). Refuses a name that differs from a registered name only in
+// case, because FCALL ignores case.
 inline int register_function(lua_State* lua) {
   std::vector<LibraryFunction>* const functions = Runtime::of(lua).registered_functions;
   if (functions == nullptr) {

@@ -36,7 +36,7 @@ class ReplyReader {
   ReplyReader(lua_State* lua, std::string_view rest)
       : lua_(lua), rest_(rest), is_resp3_(Runtime::of(lua).protocol == resp::Protocol::kResp3) {}
 
-  // Pushes the next value.
+  // Parses the next RESP value, and pushes it onto the Lua stack.
   void read() {
     luaL_checkstack(lua_, 4, "the reply is nested too deep");
     charge(lua_, 12);
@@ -94,7 +94,7 @@ class ReplyReader {
     return text;
   }
   void push_null() { is_resp3_ ? lua_pushnil(lua_) : lua_pushboolean(lua_, 0); }
-  // Replaces the value at the top by {name = value}.
+  // Replaces the value at the top of the Lua stack by the table {name = value}.
   void wrap(const char* name) {
     lua_createtable(lua_, 0, 1);
     lua_insert(lua_, -2);
@@ -144,7 +144,7 @@ class ReplyBuilder {
   ReplyBuilder(lua_State* lua, resp::Writer& reply, std::size_t max_bytes)
       : lua_(lua), reply_(reply), begin_(reply.size()), max_bytes_(max_bytes) {}
 
-  // Appends the value at the top of the stack, and pops it.
+  // Pops the value at the top of the Lua stack, and appends it to the RESP reply.
   void append(int depth) {
     if (depth > kMaxDepth || lua_checkstack(lua_, 4) == 0) {
       reply_.error("ERR reached lua stack limit");
@@ -160,8 +160,8 @@ class ReplyBuilder {
   }
 
  private:
-  // The nesting limit. resp::Limits::none() must accept it, because the reply is parsed again
-  // later.
+  // The nesting limit for a script's reply. It must not exceed the nesting that the RESP parser
+  // accepts with resp::Limits::none(), because the reply is parsed again later.
   static constexpr int kMaxDepth = 30;
 
   void append_value(int depth) {
@@ -184,8 +184,8 @@ class ReplyBuilder {
     value ? reply_.integer(1) : reply_.null();
   }
 
-  // Pushes the field `name` of the table at the top of the stack, if the field has this type.
-  // Returns whether it did.
+  // Pushes the field `name` of the table at the top of the stack. Returns false and pushes nothing
+  // if the field does not have the Lua type `type`.
   [[nodiscard]] bool push_field(const char* name, int type) {
     lua_pushstring(lua_, name);
     charge_lookup(lua_, -2, -1);
@@ -281,12 +281,14 @@ class ReplyBuilder {
 
 }  // namespace reply_detail
 
-// Pushes a reply, which must be well-formed and in the protocol of the script.
+// Converts a command's RESP reply to a Lua value, and pushes that value. `reply` must be
+// well-formed, and in the RESP version that the script has selected.
 inline void push_reply(lua_State* lua, std::string_view reply) {
   reply_detail::ReplyReader(lua, reply).read();
 }
 
-// Appends the value at the top of the stack. A reply above `max_bytes` stops the script.
+// Appends the value at the top of the Lua stack to `reply`, as RESP. Stops the script if the
+// encoded value exceeds `max_bytes`.
 inline void append_reply(lua_State* lua, resp::Writer& reply, std::size_t max_bytes) {
   lua_pushvalue(lua, -1);
   reply_detail::ReplyBuilder(lua, reply, max_bytes).append(0);

@@ -48,8 +48,9 @@ namespace seshat::script {
 
 // The size limit for strings in a script. Larger ones could not be stored anyway.
 inline constexpr std::size_t kMaxTextBytes = 64 << 20;
-inline constexpr std::size_t kBytesPerStep = 32;  // bytes that one step copies or compares
-// Characters that one step scans one by one.
+// Copying or comparing this many bytes costs one step (the time of a simple Lua instruction).
+inline constexpr std::size_t kBytesPerStep = 32;
+// Scanning this many characters one by one costs one step.
 inline constexpr std::size_t kCharactersPerStep = 2;
 inline constexpr std::uint64_t kStepsOfNumberText = 150;  // cost of converting a number to a string
 
@@ -59,10 +60,10 @@ enum class Stop : std::uint8_t {
   kSteps,      // the script ran too long
   kMemory,     // the script needed too much memory
   kReply,      // the script's reply was too large
-  kAbandoned,  // Commands::call() returned false
+  kAbandoned,  // the host aborted the script: Commands::call() returned false
 };
 
-// Runs the commands of redis.call() and redis.pcall(), and writes the texts of redis.log().
+// The interface through which a script runs Redis commands (redis.call) and logs (redis.log).
 class Commands {
  public:
   virtual ~Commands() = default;
@@ -70,7 +71,8 @@ class Commands {
   // the script must stop at once; the script's result is then discarded.
   [[nodiscard]] virtual bool call(std::span<const std::string_view> args, resp::Protocol protocol,
                                   std::string& reply) = 0;
-  // Returns the steps to charge for this command on top of the usual cost of call().
+  // Returns what the command in `args` costs beyond the usual cost of call(), in steps (simple Lua
+  // instructions).
   [[nodiscard]] virtual std::uint64_t extra_steps(
       std::span<const std::string_view> /*args*/) const {
     return 0;
@@ -81,14 +83,15 @@ class Commands {
       std::span<const std::string_view> /*args*/) const {
     return true;
   }
-  // Synchronizes the step budget, which a script shares with its commands. Takes the steps that the
-  // script has left, and returns how many it may still use. Called before and after each command.
+  // Synchronizes the execution budget, which a script shares with the commands that it calls.
+  // `left` is the script's remaining budget in steps (simple Lua instructions). Returns the new
+  // remaining budget. The script calls this function before and after each command.
   [[nodiscard]] virtual std::int64_t share_steps(std::int64_t left) { return left; }
   // Writes a message of redis.log(). Levels range from 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
 };
 
-// The generator of drand48(), whose numbers math.random() returns in Redis.
+// The random number generator of math.random(). It uses the algorithm of drand48(), as Redis does.
 class Random {
  public:
   void seed(std::uint32_t seed) { state_ = (std::uint64_t{seed} << 16) + 0x330E; }
@@ -109,15 +112,17 @@ struct JsonSettings {
   int decode_depth = 1000;
   int precision = 14;
   bool converts_sparse = false;
+  // An array is too sparse if its greatest index exceeds both `sparse_ratio` times its number of
+  // elements and `sparse_safe`.
   int sparse_ratio = 2;
   int sparse_safe = 10;
-  bool keeps_buffer = true;                     // encode_keep_buffer(); has no effect
+  bool keeps_buffer = true;                     // set by cjson.encode_keep_buffer(); has no effect
   Invalid encodes_invalid = Invalid::kRefused;  // how NaN and infinity are encoded
   bool decodes_invalid = true;
 };
 
-// Remembers the last key that next() returned for a few large tables, so that continuing a
-// traversal is not charged like starting one.
+// Remembers, for a few large tables, the last key that Lua's next() returned. A script then pays
+// the cost of starting a table traversal only once, instead of for each key.
 class Traversals {
  public:
   [[nodiscard]] bool ended_at(const void* table, std::uint64_t key) const {
@@ -145,6 +150,7 @@ class Runtime {
   // The instruction hook runs at random intervals of up to about this many instructions; see
   // vm_costs.hpp.
   static constexpr int kInterval = 1024;
+  // Costs that are slow to measure are measured in one of this many calls, and then multiplied.
   static constexpr std::uint64_t kSampleEvery = 8;
 
   [[nodiscard]] static Runtime& of(lua_State* lua) {
@@ -172,10 +178,10 @@ class Runtime {
     set_interval(lua);
   }
   void end() { is_running_ = false; }
-  // Returns whether a string above kLargeBytes was allocated since begin().
+  // Returns whether a string longer than kLargeBytes was allocated since begin().
   [[nodiscard]] bool has_large_text() const { return has_large_text_; }
   [[nodiscard]] bool counts_each_instruction() const { return counts_each_instruction_; }
-  // Deducts `steps` from the budget. Returns false if the budget is exceeded.
+  // Deducts `steps` from the script's execution budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool spend(std::uint64_t steps) {
     if (!is_running_) return true;
     spent_steps_ += steps;
@@ -183,15 +189,17 @@ class Runtime {
     return steps_left_ >= 0;
   }
   [[nodiscard]] std::int64_t steps_left() const { return steps_left_; }
-  // Returns the steps since begin(), without those inside of commands.
+  // Returns the script's cost since begin(), in steps (simple Lua instructions). The work inside
+  // the Redis commands that the script called is not included.
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
-  // Updates the budget through Commands::share_steps(). Returns false if it is exceeded.
+  // Synchronizes the script's execution budget with that of the commands it calls. Returns false if
+  // the budget is exceeded.
   [[nodiscard]] bool share_steps() {
     steps_left_ = commands->share_steps(steps_left_);
     return steps_left_ >= 0;
   }
-  // Returns the extra cost of accessing an object: in a large heap, that is usually a CPU cache
-  // miss.
+  // Returns the extra cost of accessing a Lua object when the heap is too large for the CPU cache.
+  // Returns 0 for a small heap.
   [[nodiscard]] std::uint64_t cache_miss_steps() const {
     constexpr std::size_t kCachedBytes = 4 << 20;
     constexpr std::uint64_t kStepsOfMiss = 30;
@@ -210,15 +218,16 @@ class Runtime {
     if (lua_gethook(thread) != hook || counts_each != counts_each_instruction_)
       set_interval(thread);
   }
-  // Decides when the hook is called next.
+  // Sets the number of instructions after which Lua next calls the hook that meters `thread`.
   void set_interval(lua_State* thread) {
     const auto drawn = static_cast<int>(sampler_.next() % kInterval);
     lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_instruction_ ? 1 : 2 + drawn);
   }
-  // Returns true once in kSampleEvery calls on average. The script's seed determines when.
+  // Returns whether the caller should measure the cost of its operation this time. The result is
+  // true once in kSampleEvery calls on average, as determined by the script's seed.
   [[nodiscard]] bool draw_sample() { return sampler_.next() % kSampleEvery == 0; }
-  // Makes the hook run for every instruction from now on. With very large strings or lists, a
-  // single instruction can take long. May be called at any time, even during an allocation.
+  // Meters every instruction from now on instead of a sample, because a single instruction on a
+  // very large string or array can take long. May be called at any time, even during an allocation.
   void count_each_instruction() {
     if (counts_each_instruction_) return;
     counts_each_instruction_ = true;
@@ -241,7 +250,7 @@ class Runtime {
         return nullptr;
       }
       if (is_large(old_size, size)) {
-        // A block that grows is a list, because strings are never resized.
+        // Only a new block can be a string, because Lua never resizes strings.
         runtime.has_large_text_ = runtime.has_large_text_ || old_size == 0;
         runtime.count_each_instruction();
       }
@@ -252,9 +261,10 @@ class Runtime {
   }
 
   Arena arena;
-  ClusterVersion version = ClusterVersion::kNewest;  // version whose rules the script follows
-  Commands* commands = nullptr;                      // null: a library is being loaded
-  // Receives the functions of a library while it is loaded.
+  // The cluster version whose rules the script follows.
+  ClusterVersion version = ClusterVersion::kNewest;
+  Commands* commands = nullptr;  // runs redis.call(); null while a library is being loaded
+  // The list to which redis.register_function() adds; null unless a library is being loaded.
   std::vector<LibraryFunction>* registered_functions = nullptr;
   std::string script_sha1;
   resp::Protocol protocol = resp::Protocol::kResp2;  // protocol of the replies to redis.call()
@@ -274,8 +284,8 @@ class Runtime {
     return kStepsPerBlock + 2 * cache_miss_steps() + size / kBytesPerStep +
            (touched_bytes_ - before) / kNewBytesPerStep;
   }
-  // Returns whether an allocation looks like the hash part of a table: a new block whose size is a
-  // power of two times 40 bytes (one node). No instruction copies these blocks.
+  // Returns whether an allocation looks like the hash part of a Lua table: a new block that holds a
+  // power of two of 40-byte hash nodes. No Lua instruction copies a hash part.
   [[nodiscard]] static bool is_node_array(std::size_t old_size, std::size_t size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::Node);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
@@ -300,14 +310,15 @@ class Runtime {
   std::size_t touched_bytes_ = 0;  // peak usage of the arena since begin()
 };
 
-// Ends the script.
+// Aborts the running script for `reason`, by raising an error that the script can't catch.
 [[noreturn]] inline void stop(lua_State* lua, Stop reason) {
   Runtime::of(lua).set_stopped(reason);
   (void)lua_newuserdata(lua, 1);  // the allocation fails, so Lua throws
   std::abort();
 }
 
-// Ends the script if a stop is pending. Functions that catch Lua errors must call it.
+// Aborts the script again if stop() has been called. Every function that catches Lua errors must
+// call this function, so that a script can't escape its limits.
 inline void rethrow_if_stopped(lua_State* lua) {
   const Stop reason = Runtime::of(lua).stopped();
   if (reason != Stop::kNone) stop(lua, reason);
@@ -318,8 +329,8 @@ inline void charge(lua_State* lua, std::uint64_t steps) {
   if (!Runtime::of(lua).spend(steps)) stop(lua, Stop::kSteps);
 }
 
-// Ends the script if a stop is pending. Otherwise charges for the caught error, if any: a Lua error
-// is a C++ exception, which takes a few microseconds.
+// Aborts the script again if stop() has been called. Otherwise, if `has_caught` is set, charges the
+// script for a caught Lua error, which is a C++ exception and takes a few microseconds.
 inline void stop_or_charge(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
@@ -340,7 +351,8 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
   return count <= kFreeCollisions ? 0 : count * each;
 }
 
-// Returns the cost of `a < b` for strings. Lua compares the parts between zero bytes one by one.
+// Returns the cost of `a < b` for strings. Each zero byte costs extra, because Lua splits the
+// strings at zero bytes and compares the segments one by one.
 [[nodiscard]] inline std::uint64_t steps_to_compare(std::string_view a, std::string_view b) {
   constexpr std::uint64_t kStepsPerPart = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
@@ -438,7 +450,8 @@ inline void push_text(lua_State* lua, std::string_view text) {
   }
 }
 
-// A string builder for library functions. Its size counts against the script's steps and memory.
+// A string builder for library functions. Appending counts against the script's time and memory
+// limits.
 class Text {
  public:
   explicit Text(lua_State* lua) : lua_(lua) {}
@@ -477,7 +490,8 @@ class Text {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-// These functions charge for the empty slots and the hash collisions of the table at `index`.
+// The functions below charge the script for the time that Lua spends on empty slots and hash
+// collisions. `index` is the position of the table on the Lua stack.
 
 // Charges for scanning all slots of the table, and pushes nil as the initial key for next_key().
 inline void begin_traversal(lua_State* lua, int index) {
@@ -511,7 +525,8 @@ inline void set_field_at(lua_State* lua, int index) {
   lua_rawset(lua, index);
 }
 
-// Charges for accessing the items `first` to `last`, `times` times each. Call it before the access.
+// Charges the script for accessing table[first] to table[last]. `times` is the number of accesses
+// to each element. Call this function before the accesses.
 inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, std::int64_t last,
                                 std::uint64_t times = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
@@ -523,7 +538,7 @@ inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, s
   }
 }
 
-// Returns lua_objlen() of the table, and charges for the search for its end.
+// Returns the length (`#`) of the table at `index`, and charges the script for computing it.
 [[nodiscard]] inline int list_size(lua_State* lua, int index) {
   vm::Lookups lookups(lua);
   lookups.find_end(*static_cast<const vm::Table*>(lua_topointer(lua, index)));

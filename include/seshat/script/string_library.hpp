@@ -28,7 +28,7 @@ namespace seshat::script {
 
 namespace string_library {
 
-// Converts a position that counts from the end (negative) to one that counts from 1 at the front.
+// Converts a negative string position (-1 is the last byte) to a 1-based position from the front.
 [[nodiscard]] inline std::int64_t absolute_position(std::int64_t position, std::size_t size) {
   if (position >= 0) return position;
   const auto end = static_cast<std::int64_t>(size);
@@ -286,12 +286,12 @@ inline int replace(lua_State* lua) {
 
 // ---- string.format() ----------------------------------------------------------------------------
 
-// One conversion, such as "%-5.2f".
+// One conversion specification of string.format(), such as "%-5.2f".
 struct Conversion {
   std::array<char, 24> format{};  // printf() format, including the length modifier
   char type = '\0';
   bool has_precision = false;
-  unsigned digits = 0;  // the precision
+  unsigned digits = 0;  // the precision: 2 for "%.2f"
 };
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }

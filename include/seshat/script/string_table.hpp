@@ -37,7 +37,7 @@ inline vm::UserData* new_user_data(
     lua_State* lua, std::size_t size,
     const vm::Table* environment) asm("_Z13luaS_newudataP9lua_StatemP5Table");
 
-// The garbage collector alternates between two bits for objects that it has not reached yet.
+// The two "white" mark bits. Lua's garbage collector uses them in turn for unreached objects.
 inline constexpr std::uint8_t kWhiteBits = 3;
 
 [[nodiscard]] inline vm::Global& global_of(lua_State* lua) {
@@ -47,7 +47,7 @@ inline constexpr std::uint8_t kWhiteBits = 3;
 // Returns the hash of a string. The order of pairs() depends on it, so the algorithm may change
 // only with the cluster's version.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
-  const std::size_t stride = text.size() / 32 + 1;  // Lua hashes only bytes this far apart
+  const std::size_t stride = text.size() / 32 + 1;  // Lua hashes one byte in every `stride`
   if (stride > 1 && version >= ClusterVersion::k1_1)
     return static_cast<std::uint32_t>(sip_hash(text, {}));
   auto hash = static_cast<std::uint32_t>(text.size());

@@ -39,7 +39,8 @@ class Format {
   Format(lua_State* lua, std::string_view text)
       : lua_(lua), rest_(text.substr(0, text.find('\0'))) {}
 
-  // Reads the next option, whose value would begin at offset `position`. Returns false at the end.
+  // Reads the next option of the format string. `position` is the current offset in the packed
+  // data, and determines the padding. Returns false at the end of the format string.
   [[nodiscard]] bool next(std::size_t position) {
     if (rest_.empty()) return false;
     option_ = rest_[0];
@@ -59,7 +60,8 @@ class Format {
   [[nodiscard]] bool is_little_endian() const { return is_little_endian_; }
   [[nodiscard]] bool is_integer() const { return kIntegers.find(option_) != kIntegers.npos; }
 
-  // Applies an option that has no value: byte order or alignment. Raises an error if it is unknown.
+  // Applies the current option, which sets the byte order or alignment. Raises a Lua error if the
+  // option is unknown.
   void set_routing_epoch() {
     if (option_ == '<' || option_ == '>') {
       is_little_endian_ = option_ == '<';

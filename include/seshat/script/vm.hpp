@@ -20,6 +20,7 @@
 
 namespace seshat::script::vm {
 
+// The first fields of every garbage-collected Lua object.
 struct Header {
   Header* next;
   std::uint8_t type;
@@ -46,7 +47,7 @@ struct String {
 };
 struct Node {
   Value value;
-  Value key;  // Lua stores nothing in this field's padding
+  Value key;  // Lua's TKey, without its `next` pointer
   const Node* next;
 };
 struct Table {
@@ -77,10 +78,12 @@ struct Closure {
   const Table* environment;
   const Prototype* prototype;
 };
+// The first fields of Lua's CallInfo: one frame of the call stack.
 struct Call {
   const Value* base;
   const Value* function;
 };
+// The first fields of Lua's global_State, which all coroutines share.
 struct Global {
   String** strings;  // hash table of all interned strings
   std::uint32_t string_count;
@@ -95,6 +98,7 @@ struct Global {
   const Table* metatables[9];          // indexed by Lua type
   const Header* metamethod_names[17];  // __index, __newindex, ...
 };
+// The first fields of lua_State: one coroutine.
 struct Thread {
   Header header;
   const Value* top;
@@ -130,7 +134,7 @@ enum Opcode : std::uint8_t {
   kVarArg = 37,
 };
 
-// One instruction, with its operands.
+// One Lua bytecode instruction, with its operands.
 struct Instruction {
   std::uint32_t code;
   [[nodiscard]] unsigned opcode() const { return code & 0x3f; }
@@ -140,12 +144,13 @@ struct Instruction {
   [[nodiscard]] unsigned bx() const { return code >> 14; }
 };
 
-// A view of the call frame of the running function, for use in hooks.
+// A view of the call frame of the running Lua function, for use in Lua's debug hooks.
 class Frame {
  public:
   explicit Frame(lua_State* lua) : thread_(*reinterpret_cast<const Thread*>(lua)) {}
 
-  // Returns whether the function is written in Lua and has started. This is always true in a hook.
+  // Returns whether the running function is written in Lua and has reached its first instruction.
+  // Inside the instruction hook, the result is always true.
   [[nodiscard]] bool has_instruction() const {
     const Value& function = *thread_.call->function;
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
@@ -234,7 +239,7 @@ template <class Link>
 
 // Returns the length of the hash chain that Lua searches for this key.
 [[nodiscard]] inline std::size_t key_chain_length(const Table& table, const Value& key) {
-  if (key.type == LUA_TNIL) return 0;  // the bits of a nil are arbitrary
+  if (key.type == LUA_TNIL) return 0;  // nil can't be hashed: its value bits are arbitrary
   return length_of(table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes));
 }
 
@@ -247,7 +252,7 @@ template <class Link>
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
 struct ChainStats {
-  static constexpr std::size_t kMaxLength = 200;  // longer chains are not followed further
+  static constexpr std::size_t kMaxLength = 200;  // chain length at which counting stops
   std::size_t longest = 0;
   std::size_t buckets = 0;  // total number of buckets in all tables
 };

@@ -51,8 +51,8 @@ namespace seshat::script {
   return steps;
 }
 
-// Returns how many steps beyond the first the current instruction costs, given its operands. Call
-// it only from a hook.
+// Returns how much more the current instruction costs than a simple one, given its operands. Only
+// the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t extra_steps(lua_State* lua) {
   constexpr std::uint64_t kStepsOfIterator = 20;
   constexpr std::uint64_t kStepsOfConcat = 12;
@@ -99,7 +99,7 @@ namespace seshat::script {
 }
 
 // Returns the cost of the current instruction's hash lookups, including collisions of keys and of
-// interned strings. Call it only from a hook.
+// interned strings. Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t lookup_steps(lua_State* lua) {
   const vm::Frame frame(lua);
   const vm::Instruction current = frame.current();
@@ -133,7 +133,7 @@ namespace seshat::script {
   return steps + steps_of_collisions(count) + vm::steps_of_tables(lua);
 }
 
-// Charges for the instructions that ran since the last call. This is Lua's count hook.
+// Implements Lua's count hook: charges the script for the instructions since the hook last ran.
 inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   Runtime& runtime = Runtime::of(lua);
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
@@ -147,8 +147,8 @@ inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   runtime.set_interval(lua);
 }
 
-// Returns whether the structures in vm.hpp match the linked Lua. It checks the cost of a string
-// comparison, which is known exactly because it allocates nothing. `lua` must be idle.
+// Returns whether the structures in vm.hpp match the linked Lua library. As a test, meters a string
+// comparison whose cost is known in advance. No script may be running in `lua`.
 [[nodiscard]] inline bool is_supported_lua(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare(text, text));

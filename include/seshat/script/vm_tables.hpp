@@ -24,7 +24,7 @@
 
 namespace seshat::script::vm {
 
-// Hash chains up to this length cost no extra steps.
+// A script is not charged for searching hash chains up to this length.
 inline constexpr std::size_t kMaxFreeChainLength = 16;
 // Lua follows __index and __newindex through this many tables.
 inline constexpr int kMaxMetatables = 100;
@@ -33,7 +33,7 @@ inline constexpr int kMaxMetatables = 100;
   return value.type == LUA_TTABLE ? reinterpret_cast<const Table*>(value.object) : nullptr;
 }
 
-// Repeats Lua's table lookups, to add up the cost of long hash chains.
+// Simulates Lua's table lookups, and adds up what they cost because of long hash chains.
 class Lookups {
  public:
   explicit Lookups(lua_State* lua) : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
@@ -48,7 +48,8 @@ class Lookups {
   // Adds the cost of `#table`, by searching for the end of the list as luaH_getn() does.
   void find_end(const Table& table) {
     std::int64_t last = table.list_size;
-    if (last > 0 && !has_item(table, last)) return;  // Lua then searches only the array part
+    // If the array part ends with nil, Lua searches only the array part, without any hash lookup.
+    if (last > 0 && !has_item(table, last)) return;
     std::int64_t after = last + 1;
     for (; has_item(table, after); after *= 2) {
       last = after;
@@ -112,7 +113,7 @@ class Lookups {
 };
 
 // Returns what the current instruction costs for metatable lookups and for the length operator.
-// Call it only from a hook.
+// Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t steps_of_tables(lua_State* lua) {
   const Frame frame(lua);
   const Instruction current = frame.current();
@@ -151,7 +152,7 @@ class Lookups {
   };
   const Frame frame(lua);
   if (!frame.has_instruction()) {
-    // Libraries and the compiler have the table near the top of the stack.
+    // A C function or Lua's compiler is running. Both keep the table near the top of the stack.
     constexpr std::ptrdiff_t kSearchedSlots = 8;
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
     for (std::ptrdiff_t i = 1; i <= std::min(kSearchedSlots, thread.top - thread.base); ++i) {
@@ -165,8 +166,8 @@ class Lookups {
   return found;
 }
 
-// Returns the cost of the collisions when a table is rehashed into `nodes` nodes. Keys that did not
-// collide before may all collide then, so the cost must be known before Lua begins.
+// Returns the cost of the collisions when `table` is rehashed into `nodes` hash nodes. The cost is
+// computed before Lua rehashes, because keys that are well spread now may all collide afterwards.
 [[nodiscard]] inline std::uint64_t steps_to_grow(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> lengths(nodes);
   std::uint64_t steps = 0;
