@@ -24,6 +24,7 @@ namespace seshat {
 
 class Server {
  public:
+  // A callback that receives the RESP replies to the requests of execute().
   using Answer = std::function<void(std::string replies)>;
 
   virtual ~Server() = default;
@@ -37,7 +38,7 @@ class Server {
   // Executes `requests` (RESP), and calls `answer` with the replies on the event loop. If the
   // server ends first, `answer` is destroyed without being called.
   virtual void execute(std::string requests, Answer answer) = 0;
-  // Ends run(), as SIGTERM does.
+  // Shuts the server down as SIGTERM does, so that run() returns.
   virtual void stop() = 0;
 };
 
@@ -46,10 +47,11 @@ template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);
 
-// Opens the data directory, the peer port and the ports for clients. After an error, no thread is
-// left running. `credentials` are the files that `config` names; `config` must outlive the server.
-// `reload` reads both again; without it, no signals are handled. If node.client_addr is empty, no
-// port for clients is opened. A template, so that it can be compiled in another translation unit.
+// Creates a server: opens the data directory, the peer port and, unless node.client_addr is empty,
+// the ports for clients. After an error, no thread is left running. `config` must outlive the
+// server. `credentials` holds the contents of the files that `config` names. `reload` reads the
+// configuration and credentials again; if `reload` is empty, the server handles no signals. The
+// function is a template so that it can be compiled in another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Server>> open_server(const Config& config,
                                                           const Credentials& credentials,

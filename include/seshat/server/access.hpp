@@ -58,7 +58,7 @@ using acl::kDefaultUser;
 inline constexpr std::string_view kNoAuthText = "NOAUTH Authentication required.";
 inline constexpr std::string_view kWrongPassText =
     "WRONGPASS invalid username-password pair or user is disabled.";
-// The error message of protected mode: that of Redis, with the names of Seshat's settings.
+// The error message of protected mode. It is Redis's message, adapted to Seshat's settings.
 inline constexpr std::string_view kDeniedText =
     "DENIED Seshat is running in protected mode because protected mode is enabled and no password "
     "is set for the default user. In this mode connections are only accepted from the machine that "
@@ -78,15 +78,16 @@ class AclLog {
   struct Entry {
     std::string_view reason;   // "command", "key", "channel" or "auth"
     std::string_view context;  // "toplevel", "multi" or "lua"
-    std::string object;        // the command, key or channel
+    std::string object;        // the command, key or channel that was denied
     std::string user;
     std::string client;  // the most recently refused client, as a line of CLIENT LIST
+    // The time of the most recent denial in this entry.
     std::uint64_t at_ms = 0;
     std::uint64_t count = 1;
     std::uint64_t id = 0;
     std::uint64_t first_at_ms = 0;
   };
-  static constexpr std::size_t kMaxEntries = 128;  // the default of Redis
+  static constexpr std::size_t kMaxEntries = 128;  // Redis's default for acllog-max-len
 
   void add(Entry entry) {
     ++counts_[entry.reason];
@@ -128,19 +129,19 @@ class AclLog {
 
   std::deque<Entry> entries_;
   std::uint64_t next_id_ = 0;
-  std::map<std::string_view, std::uint64_t> counts_;  // by reason
+  std::map<std::string_view, std::uint64_t> counts_;  // number of denials for each reason
 };
 
 class AccessControl {
  public:
-  // These fields may be changed at any time.
+  // The four fields below may be changed while the server runs.
   std::string password;  // the default user's password on this node; empty: none
   bool protected_mode = true;
   Users users;
   AclLog acl_log;
 
-  // Whether this node is new, and expects to learn the cluster's users soon. Until then, requests
-  // that new clients are not permitted to send are delayed. The server sets this.
+  // Whether this node is new, and expects to receive the cluster's ACL users soon. While the server
+  // keeps this flag set, a new client's request that lacks permission waits instead of failing.
   bool awaits_users = false;
 
   // Returns whether new clients have to log in.
@@ -187,8 +188,8 @@ class AccessControl {
   }
 
   // ---- Elections
-  // Whether this node can't reach a leader, but expects an election to end soon. Until then,
-  // requests that it would forward are delayed. The server sets this.
+  // Whether this node can't reach a leader, but expects an election to end soon. While the server
+  // keeps this flag set, requests that must be forwarded to the leader wait.
   bool awaits_leader = false;
 
  private:

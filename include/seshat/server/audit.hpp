@@ -22,7 +22,7 @@ namespace seshat {
 
 namespace audit_detail {
 
-// Returns the arguments without passwords and their hashes.
+// Formats a command's arguments for the audit log, with passwords and their hashes hidden.
 inline std::string public_arguments(std::string_view name, Args args) {
   constexpr std::size_t kMaxBytes = 500;
   std::string text;
@@ -70,7 +70,7 @@ inline void audit(const ServerControl& server, const Session& session, std::uint
        {"arguments", args.empty() ? "(in a script)" : audit_detail::public_arguments(name, args)}});
 }
 
-// Returns false quickly for nearly all commands that audit() would ignore.
+// Returns whether audit() might log `command`. This cheap test rules out nearly all other commands.
 [[nodiscard]] inline bool may_be_audited(const Command& command) {
   return (command.flags & (kAdmin | kDangerous | kScripting)) != 0;
 }

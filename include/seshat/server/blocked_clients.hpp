@@ -39,17 +39,18 @@ namespace seshat {
 // The reason why a blocked request ends without an element.
 enum class WaitEnd : std::uint8_t {
   kTimeout,
-  kUnblocked,   // CLIENT UNBLOCK ERROR
-  kRedirected,  // another node leads now
+  kUnblocked,   // the client was unblocked with CLIENT UNBLOCK ... ERROR
+  kRedirected,  // the client must be redirected, because another node leads now
   kStopping,    // this node is stopping
 };
 
 class BlockedRequest {
  public:
-  // Runs the request again. The request then calls found_nothing() or remove() of BlockedClients,
-  // possibly before wake() returns.
+  // Runs the blocked command again. The request reports the outcome by calling
+  // BlockedClients::found_nothing() or BlockedClients::remove(), possibly before wake() returns.
   virtual void wake() = 0;
-  // Answers the request without an element. Calls BlockedClients::remove() before it returns.
+  // Stops waiting, and sends the client the reply for `why`, such as a timeout. Calls
+  // BlockedClients::remove() before it returns.
   virtual void give_up(WaitEnd why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
   // Returns whether only another node can serve the request now.
@@ -64,9 +65,9 @@ struct AwaitedKeys {
   std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
   std::optional<std::uint64_t> until_ms = {};  // deadline; nullopt: wait forever
-  bool takes_elements = true;                  // true if it removes elements; false for a read
-  // Requests compete for elements only if this label is equal. It differs if they wait for
-  // different types, or in different consumer groups.
+  bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
+  // A label that is equal for requests that compete for the same elements. Requests for different
+  // data types or different consumer groups have different labels.
   std::string shares_with = {};
   std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
 };
@@ -76,35 +77,38 @@ class BlockedClients {
   using Id = std::uint64_t;
 
   // ---- Requests
-  // Registers a request as its first attempt begins. The request must live until remove().
+  // Registers a blocking request when it first tries to get an element. `request` must stay alive
+  // until remove() is called.
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
-  // Blocks a request whose attempt found no element, or ends it if an end is pending. Set
-  // `may_have_missed` if the attempt was forwarded or was a read, and so may not have seen elements
-  // that arrived while it ran.
+  // Blocks a request whose attempt to get an element has failed. If end() or stop() was called
+  // during the attempt, ends the request instead. Set `may_have_missed` if the attempt was
+  // forwarded or was a read, and so may not have seen elements that arrived while it ran.
   void found_nothing(Id id, bool may_have_missed);
-  // Schedules another attempt for time `ms`, after a temporary failure that had no effect.
+  // Schedules the request to run again at time `ms`. Call it after a temporary failure that changed
+  // no data.
   void retry_at(Id id, std::uint64_t ms);
   // Records that the request's keys have moved to `group`.
   void set_group(Id id, GroupId group) {
     waiting_.at(id).awaited.group = group;
     redirects_.try_emplace(group);
   }
-  // Unregisters a request that was answered with `reply`. See found_nothing() for
-  // `may_have_missed`.
+  // Unregisters a request that was answered with `reply`. Set `may_have_missed` if the request may
+  // not have seen elements that arrived while it ran.
   void remove(Id id, std::string_view reply, bool may_have_missed);
-  // Ends the wait of a request. An attempt in flight is not interrupted, and may still succeed.
+  // Unblocks a request for the reason `why`. If the request is trying to get an element right now,
+  // that attempt is not interrupted and may still succeed.
   void end(Id id, WaitEnd why);
 
   // ---- Events
-  // Wakes the next request for `key` early, when a command that may add elements was just proposed.
-  // Both are then committed together. If the woken request moves the element to another key, the
-  // next request for that key follows, and so on.
+  // Wakes the next request that waits for `key`, right after a command that may add elements was
+  // proposed. The command and the woken request are then committed together. If the woken request
+  // is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
   void expect_elements(std::uint32_t database, std::string_view key) {
     if (waiting_.empty()) return;
     wake_one({database, std::string(key)});
     wake_destinations();
   }
-  // Ends the request of this client, if it has one. Returns whether it was waiting.
+  // Ends the blocked request of a client. Returns false if the client has no blocked request.
   bool unblock(std::uint64_t client_id, WaitEnd why);
   // Ends all waiting requests, and any that would start to wait later.
   void stop();
@@ -118,7 +122,7 @@ class BlockedClients {
   [[nodiscard]] std::optional<std::uint64_t> due_ms() const {
     return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
   }
-  // Returns the number of blocked requests, including those with an attempt in flight.
+  // Returns the number of blocked requests, including those that are being retried right now.
   [[nodiscard]] std::size_t count() const { return waiting_.size(); }
 
  private:
@@ -127,15 +131,17 @@ class BlockedClients {
     BlockedRequest* request;
     AwaitedKeys awaited;
     bool is_trying = true;
-    // The key whose new element the current or next attempt should get; nullopt: any key. No other
-    // request was woken for that element.
+    // The key whose new element this request was woken to take; nullopt if there is no specific
+    // key. No other request was woken for the same element.
     std::optional<Key> woken_for = {};
-    bool is_dirty = false;            // an awaited key changed during the attempt
-    std::optional<WaitEnd> end = {};  // reason to end if the attempt finds nothing
-    std::uint64_t due_ms = 0;         // time of the request's entry in deadlines_; 0: none
+    // Whether one of the awaited keys changed while the request's attempt was in flight.
+    bool is_dirty = false;
+    // If set, the request ends for this reason unless its attempt in flight gets an element.
+    std::optional<WaitEnd> end = {};
+    std::uint64_t due_ms = 0;  // time of the next timeout or retry, as in deadlines_; 0: none
   };
-  // The requests that wait for one key and have no attempt in flight, grouped by their `takes_elements` and
-  // `shares_with`.
+  // The ids of the requests that wait for one key and are not being retried right now. The map key
+  // is the pair (`takes_elements`, `shares_with`) from AwaitedKeys.
   using IdleRequests = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   void set_due(Id id, Waiting& waiting, std::uint64_t ms) {
@@ -145,7 +151,7 @@ class BlockedClients {
   }
   void set_trying(Id id, Waiting& waiting, bool is_trying);
   void start_attempt(Id id, const std::optional<Key>& woken_for);
-  // Starts another attempt of the request, for the key of its previous attempt.
+  // Runs a blocked request again, on behalf of the same key for which it was last woken.
   void repeat_attempt(Id id) {
     const auto found = waiting_.find(id);
     if (found != waiting_.end()) start_attempt(id, std::optional(found->second.woken_for));
@@ -167,10 +173,11 @@ class BlockedClients {
   std::map<Key, IdleRequests> idle_;
   std::set<Id> trying_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
-  // Whether each group redirected clients at the last serve(). Index 0 is for clients that can't
-  // follow redirects (client.on_follower = "auto"), index 1 for the others.
+  // For each Raft group, whether this node redirected its clients at the last serve(). Index 0 is
+  // for clients that can't follow redirects (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> redirects_;
-  // Work that is deferred to serve(), because requests may end while this object calls them.
+  // Retries and wake-ups that are deferred to serve(). Running them at once would be re-entrant,
+  // because a request may end while BlockedClients is calling it.
   std::vector<Id> ids_to_retry_;
   std::vector<Key> keys_to_wake_;
   std::vector<Key> destinations_;  // destination keys of BLMOVEs; see wake_destinations()
@@ -211,7 +218,8 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Moves a request between idle_ and trying_. The request may name a key twice.
+// Records whether a request has an attempt in flight, and moves it between idle_ and trying_
+// accordingly. Tolerates a request that lists the same key twice.
 inline void BlockedClients::set_trying(Id id, Waiting& waiting, bool is_trying) {
   if (waiting.is_trying == is_trying) return;
   waiting.is_trying = is_trying;
@@ -294,7 +302,8 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
 }
 
 inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
-  std::map<std::string, std::uint64_t> takers;  // by what they share
+  // The number of requests that were already woken for `key`, by their `shares_with` label.
+  std::map<std::string, std::uint64_t> takers;
   for (const Id id : trying_) {
     Waiting& waiting = waiting_.at(id);
     const AwaitedKeys& awaited = waiting.awaited;
@@ -316,7 +325,8 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
   for (const Id id : chosen) start_attempt(id, key);
 }
 
-// Wakes the oldest idle request that takes elements from `key`, one for each `shares_with` label.
+// Wakes the request that has waited longest to take an element from `key`. If there are several
+// independent sets of requests, such as consumer groups, wakes one request of each set.
 inline void BlockedClients::wake_one(const Key& key) {
   const auto found = idle_.find(key);
   if (found == idle_.end()) return;

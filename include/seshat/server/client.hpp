@@ -23,7 +23,7 @@
 
 namespace seshat {
 
-// The bytes that one client adds to a total.
+// One client's memory usage, which this class keeps included in a total for all clients.
 class CountedBytes {
  public:
   // One thread at a time writes `total`; any thread may read it.
@@ -60,7 +60,8 @@ struct Client final : ClientSocket {
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
   [[nodiscard]] bool is_sending() const { return writing || !connection.output().empty(); }
 
-  // Returns whether the client has logged in or need not. With TLS, it must also have sent data.
+  // Returns whether the client is authenticated (or needs no password) and was not refused. A TLS
+  // client must also have sent its first bytes after the handshake.
   [[nodiscard]] bool is_admitted() const {
     return !in_first_read && !is_refused && connection.session().authenticated;
   }
@@ -95,11 +96,11 @@ struct Client final : ClientSocket {
     return (limit.hard_bytes != 0 && waiting_bytes > limit.hard_bytes) ||
            (is_over_soft && now_ms - over_soft_since_ms > limit.soft_secs * 1000);
   }
-  // Returns whether further requests must wait until the write in flight has ended. Small requests
-  // may cause large replies, and a client that reads them slowly must not be disconnected for that.
-  // The node keeps reading, because the client may send all its requests before it reads a reply.
-  // Always false with TLS on an I/O thread: there, a read may reallocate the input buffer, so
-  // requests can't wait in it.
+  // Returns whether so many replies are unsent that further requests must wait for the write in
+  // flight. Waiting keeps a client that reads large replies slowly from being disconnected. The
+  // node keeps reading, because the client may send all its requests before it reads a reply.
+  // Always returns false for a TLS client on an I/O thread, whose requests can't wait in the input
+  // buffer because a read may reallocate that buffer.
   [[nodiscard]] bool has_too_much_output() const {
     constexpr std::size_t kMaxOutputBytes = 4 << 20;
     const bool may_reallocate = tls && thread != nullptr;
@@ -136,7 +137,7 @@ struct Client final : ClientSocket {
     } else {
       connection.take_output(sending);
     }
-    // TLS holds a second, encrypted copy until it is sent.
+    // With TLS, count the output twice: an encrypted copy exists until the output is sent.
     sending_bytes = sending.capacity() * (tls ? 2 : 1);
     // A client that pools connections must get the EOF together with the last reply. Otherwise it
     // may send another request on this connection.
@@ -167,32 +168,36 @@ struct Client final : ClientSocket {
 
   Connection connection;
   CountedBytes memory;  // memory usage, without messages that are shared with other clients
-  // Cached sizes of `input` and `sending`, which must not be accessed during a read or write.
+  // The cached sizes of the buffers `input` and `sending`. The buffers themselves must not be
+  // accessed while a read or write is in flight.
   std::size_t input_bytes = 0;
   std::size_t sending_bytes = 0;
 
   bool reading = false;
   bool writing = false;
-  // With TLS, that read includes the handshake, which uses `sending`.
+  // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
+  // uses the buffer `sending`.
   bool in_first_read = false;
   bool is_queued = false;         // the client is served at the end of this loop iteration
-  bool is_delayed = false;        // its requests wait; see has_too_much_output()
+  bool is_delayed = false;        // requests wait because too many replies are unsent
   bool is_refused = false;        // the client gets an error in place of its first reply
-  bool awaits_admission = false;  // the client is in Clients::unauthenticated_
+  bool awaits_admission = false;  // not logged in yet; listed in Clients::unauthenticated_
   bool has_eof = false;           // the client sends nothing more, but may still read
-  bool is_lingering = false;      // all replies are sent; see Clients::linger()
+  bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
   bool closed = false;
   std::uint64_t lingers_until_ms = 0;    // deadline for closing the connection; 0: none
   std::uint64_t last_io_ms = 0;          // when the client last sent bytes or read replies
   std::uint64_t seen_sent_bytes = 0;     // total_sent_bytes at the last check for idle clients
-  std::uint64_t over_soft_since_ms = 0;  // when the output exceeded the soft limit; 0: it is below
+  // The time since which the unsent output has exceeded the soft limit; 0 while within the limit.
+  std::uint64_t over_soft_since_ms = 0;
 };
 using ClientPtr = std::shared_ptr<Client>;
 
 [[nodiscard]] inline kv::Limits client_limits(const Config& config, const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
-  // The two limits may conflict: SIGHUP may have changed one, and CONFIG SET the other.
+  // The value size limit may exceed the request size limit, if SIGHUP has changed one and CONFIG
+  // SET the other.
   limits.max_value_size_bytes =
       std::min(config.limits.max_value_size_bytes, config.limits.max_request_size_bytes);
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;

@@ -72,8 +72,8 @@ struct ClientListener {
     return error == asio::error::no_descriptors ||
            error == asio::error_code(ENFILE, asio::system_category());
   }
-  // Sends `text` to the next client and disconnects it, even if the process has no file descriptor
-  // left. Otherwise the client would wait for ever. Returns false if it could not.
+  // Accepts the next client, sends it `text` and disconnects it. Works even if the process has no
+  // file descriptor left, so that the client does not hang. Returns false if accepting failed.
   [[nodiscard]] bool refuse_next(std::string_view text) {
     asio::error_code error;
     spare_.close(error);
@@ -87,7 +87,8 @@ struct ClientListener {
 
   asio::ip::tcp::acceptor acceptor;
   bool is_accepting = false;
-  std::string setting;  // such as "node.client_addr 127.0.0.1:6379", for error texts
+  // The setting's name and value, such as "node.client_addr 127.0.0.1:6379", for error messages.
+  std::string setting;
 
  private:
   [[nodiscard]] Result<void> result(const asio::error_code& error) const {
@@ -109,7 +110,7 @@ struct ClientSocket : WatchedSocket {
   explicit ClientSocket(asio::ip::tcp::socket accepted, IoThread* owner = nullptr)
       : WatchedSocket(std::move(accepted)), thread(owner) {}
 
-  // The bytes that were read and not consumed yet.
+  // Returns the input bytes that were read from the socket but not consumed yet.
   [[nodiscard]] std::string_view unconsumed() const {
     return {input.data() + input_begin, input_end - input_begin};
   }
@@ -119,21 +120,22 @@ struct ClientSocket : WatchedSocket {
   std::size_t input_begin = 0;
   std::size_t input_end = 0;
   std::string sending;
-  // A message shared with other clients, which is sent instead of `sending` if set. Never set with
-  // TLS, which encrypts in place.
+  // A message that many clients share. If set, it is sent instead of `sending`. It is never set for
+  // a TLS client, because TLS encrypts the output in place.
   std::shared_ptr<const std::string> shared;
   std::size_t sent = 0;  // bytes of `sending` or `shared` that were sent so far
   // Bytes sent since the client connected. Any thread may read this.
   std::atomic<std::uint64_t> total_sent_bytes{0};
   std::unique_ptr<tls::Session> tls;  // null: no TLS
-  bool finish_after_write = false;    // set it before write() to have finish() called afterwards
+  // Whether to shut down the sending side once the next write() has sent everything.
+  bool finish_after_write = false;
 
   // Only ClientSockets uses the fields below.
   bool is_readable = false;       // the socket may have unread bytes
   bool stays_readable = false;    // the socket may have more bytes even after a short read
   bool is_read_pending = false;   // a read is in flight
   bool is_write_pending = false;  // a write is in flight
-  bool has_finished = false;      // finish() was called
+  bool has_finished = false;      // ClientSockets::finish() has shut down the sending side
   bool in_handshake = false;      // the write in flight is part of the TLS handshake
 };
 
@@ -148,23 +150,23 @@ struct SocketEvent {
   What what = What::kRead;
   std::shared_ptr<ClientSocket> client;
   asio::error_code error = {};
-  std::size_t size_bytes = 0;  // kRead: how many bytes were read
+  std::size_t size_bytes = 0;  // number of bytes read; only for read events
 };
 
 class ClientSockets {
  public:
-  // `io` is the context of the event loop, which is woken when take() has work.
+  // Attaches to the event loop's context `io`. The loop is woken whenever take() has I/O to do.
   explicit ClientSockets(asio::io_context& io) : watch_(io) {}
 
-  // Returns the context in which sockets must be accepted. They must be non-blocking.
+  // Returns the io_context in which to create accepted sockets. The sockets must be non-blocking.
   [[nodiscard]] asio::io_context& context() { return watch_.context(); }
 
-  // Starts a read; call make_room() first. A kRead event follows when bytes have arrived at
-  // input_end, or when the read has failed. After a TLS protocol error, the error is
-  // invalid_argument, and tls->problem() explains it.
+  // Starts a read into the client's input buffer; call make_room() first. take() returns a read
+  // event when bytes have arrived at input_end, or when the read has failed. After a TLS protocol
+  // error, the event's error is invalid_argument, and tls->problem() has the details.
   void read(ClientSocket& client);
-  // Sends `sending` or `shared`. Returns true if the write has ended, with everything sent or with
-  // `error`. Otherwise a kWritten event follows when everything was sent.
+  // Sends the client's output (`sending` or `shared`). Returns true if the write has already
+  // completed, or has failed with `error`. Otherwise take() returns an event when the write ends.
   [[nodiscard]] bool write(ClientSocket& client, asio::error_code& error);
   // Shuts down the sending side of the connection. The client can still send.
   void finish(ClientSocket& client);
@@ -174,7 +176,7 @@ class ClientSockets {
   // Performs the reads and writes that are possible now, and appends the completed ones to
   // `events`.
   void take(std::vector<SocketEvent>& events);
-  // Returns whether take() has work that might not wake the event loop.
+  // Returns whether reads or events are queued for take(). They might not wake the event loop.
   [[nodiscard]] bool has_pending_work() const { return !ready_.empty() || !completed_.empty(); }
   [[nodiscard]] const SocketWatch& watch() const { return watch_; }
   // Queues an event for the next take() to return.
@@ -198,7 +200,8 @@ class ClientSockets {
 
   SocketWatch watch_;
   std::vector<std::shared_ptr<ClientSocket>> ready_;  // sockets that can be read without waiting
-  std::vector<std::shared_ptr<ClientSocket>> taken_;  // swapped with ready_, to reuse its memory
+  // The sockets that take() is reading from. Swapped with `ready_`, to reuse the vectors' memory.
+  std::vector<std::shared_ptr<ClientSocket>> taken_;
   std::vector<SocketEvent> completed_;
 };
 
@@ -248,7 +251,7 @@ inline std::shared_ptr<ClientSocket> pointer_to(ClientSocket& client) {
   return std::static_pointer_cast<ClientSocket>(client.shared_from_this());
 }
 
-// Sends TLS's close_notify or alert, if the socket takes it at once.
+// Ends the TLS session. Sends its close_notify or alert only if that is possible without blocking.
 inline void end_tls(ClientSocket& client) {
   if (client.sent < client.sending.size()) return;  // a TLS record is only partly sent
   client.tls->close();
@@ -395,7 +398,7 @@ inline void ClientSockets::end_write(ClientSocket& client, const asio::error_cod
     return add_event(
         {SocketEvent::What::kWritten, client_sockets_detail::pointer_to(client), error});
   }
-  // The read that needed the handshake continues.
+  // This write was part of the TLS handshake, so resume the read that started the handshake.
   client.sending.clear();
   error ? end_read(client, error) : read(client);
 }
@@ -436,7 +439,7 @@ struct Addresses {
     }
     return join_address(address.to_string(), endpoint.port());
   };
-  asio::error_code error;  // each call overwrites it, even on success
+  asio::error_code error;  // checked after each call, because a successful call clears it
   const asio::ip::tcp::endpoint peer = socket.remote_endpoint(error);
   if (error) return std::nullopt;
   const asio::ip::tcp::endpoint local = socket.local_endpoint(error);

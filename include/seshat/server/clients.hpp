@@ -81,22 +81,21 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void use(const Config& config);
-  // Adopts a new shard map. If it is the first and has several shards, disconnects all clients,
-  // because they may have been given wrong databases and slots.
+  // Applies a new shard map. If the node's first map has several shards, disconnects all clients,
+  // because they may have been given wrong information about databases and slots.
   void use_map(const Config& config, bool is_first) {
     limits_ = client_limits(config, store().routing());
     if (!is_first || store().routing().has_one_owner()) return end_moved_subscriptions();
     for (const ClientPtr& client : open_clients()) close(client);
   }
-  // Ends the shard subscriptions that must move to another node. Call it after a leader change.
+  // Ends the SSUBSCRIBE subscriptions that another node must serve. Call it after a leader change.
   void end_moved_subscriptions() {
     for (const ClientPtr& client : open_clients()) client->connection.end_moved_subscriptions();
   }
-  // Gives all clients the permissions that their users have now.
+  // Updates each client's permissions from the current ACL rules of its user.
   void renew_permissions();
 
   // ---- Iterations of the event loop
-  // Accepts the next client, if one is waiting.
   void accept(ClientListener& listener, bool by_tls, asio::error_code& error);
   // Executes requests of the program that embeds the server.
   void execute(std::string requests, InProcessClients::Answer answer) {
@@ -104,11 +103,11 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
   [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
   void serve_sockets() { threads_.serve_sockets(); }
-  // Executes the remaining requests and sends replies.
+  // Executes the buffered requests of the queued clients, and sends their replies.
   void serve();
-  // Retries blocked requests and sends invalidations. Call it after all that may cause replies.
+  // Retries blocked requests and sends cache invalidations. Call it last in each loop iteration.
   void end_iteration();
-  // Closes the connections of clients that were sent everything, but have not disconnected.
+  // Closes half-closed connections whose clients have not disconnected by their deadline.
   void tick() {
     while (!lingering_.empty() && lingering_.front()->lingers_until_ms <= now_ms()) {
       close(ClientPtr(lingering_.front()));
@@ -153,7 +152,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     blocked_.stop();
     resume_paused();
   }
-  // Ends each connection with its next reply, or once the client has been silent for kSilenceMs.
+  // Ends each connection with its next reply, or once the client has been idle for kSilenceMs.
   // Closing at once could leave a client unsure of a request's outcome. During shutdown, call it on
   // each tick once the node has no work left.
   void end_connections() {
@@ -205,12 +204,13 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Refused clients use resources during their TLS handshake, so their number is limited.
   static constexpr std::size_t kMaxHandshakesOfRefused = 64;
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
-  static constexpr std::uint64_t kSilenceMs = 200;  // see end_connections()
+  static constexpr std::uint64_t kSilenceMs = 200;  // idle time before disconnecting
   static constexpr std::string_view kMaxClientsText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
-  static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;  // measured from the first election
+  // How long requests wait for the cluster's ACL users to arrive, once a leader is elected.
+  static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;
 
-  // Accepting
+  // Accepting connections
   void add(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
   void forget_unauthenticated(Client& client) {
@@ -230,10 +230,10 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
   void check_handshakes();
 
-  // Serving
+  // Reading requests and sending replies
   void handle(SocketEvent& event);
   void read_next(const ClientPtr& client) {
-    // Large buffers of idle clients would leave no memory for the requests of others.
+    // If memory is scarce, shrink an empty input buffer to leave room for other clients' requests.
     if (client->begin_read(max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4))
       threads_.read(client);
   }
@@ -258,7 +258,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void write_output(const ClientPtr& client);
   void send_monitored();
   void enqueue(const ClientPtr& client) {
-    client->count_memory();  // one iteration may bring many large replies
+    client->count_memory();  // count now: many large replies may pile up before serve()
     if (std::exchange(client->is_queued, true)) return;
     queue_.push_back(client);
   }
@@ -286,7 +286,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
   void close(const ClientPtr& client);
 
-  // Limits
+  // Enforcing memory limits and timeouts
   void check_memory(const ClientPtr& client);
   void evict();
   void disconnect_for_memory(const ClientPtr& client, std::string_view limit) {
@@ -313,30 +313,30 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   bool ends_when_unknown_ = false;
   const std::size_t max_lingering_;
 
-  std::uint64_t users_awaited_until_ms_ = 0;  // see AccessControl::awaits_users; 0: not set yet
+  std::uint64_t users_awaited_until_ms_ = 0;  // when requests stop waiting for ACL users; 0: unset
 
-  // Limits that use() updates
+  // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
   std::uint64_t max_memory_bytes_ = 0;  // 0: no limit
   std::size_t max_reply_bytes_ = 0;
-  std::uint64_t idle_timeout_ms_ = 0;  // 0: none
+  std::uint64_t idle_timeout_ms_ = 0;  // 0: no timeout
   OutputLimits output_limits_;
 
   std::atomic<std::uint64_t> memory_bytes_{0};
   IoThreads threads_;
-  HashMap<std::uint64_t, ClientPtr> clients_;  // by the id of the session
+  HashMap<std::uint64_t, ClientPtr> clients_;  // all clients, by session id
   std::uint64_t next_id_ = 1;
-  UnauthenticatedConnections unauthenticated_;  // clients that are not admitted yet
+  UnauthenticatedConnections unauthenticated_;  // clients that have not logged in yet
   std::vector<ClientPtr> queue_;                // clients to serve at the end of this iteration
-  std::vector<ClientPtr> serving_;              // swapped with queue_, to reuse its memory
-  std::deque<ClientPtr> lingering_;             // closing clients, oldest first; not in clients_
+  std::vector<ClientPtr> serving_;              // clients that serve() is serving now
+  std::deque<ClientPtr> lingering_;             // half-closed, oldest first; not in clients_
   std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // (deadline in ms, client id)
 
   InProcessClients in_process_{*this};
   RemoteReads remote_reads_{*this};
   BlockedClients blocked_;
   Invalidations invalidations_{environment_.control.tracked_keys, *this};
-  std::optional<std::uint64_t> blocked_due_ms_;  // when blocked_timer_ fires
+  std::optional<std::uint64_t> blocked_due_ms_;
 
   LoopTimer handshake_timer_;
   LoopTimer pause_timer_;
@@ -384,7 +384,7 @@ inline void Clients::use(const Config& config) {
   max_memory_bytes_ = max_client_memory_bytes(config);
   output_limits_ = output_limits(config);
   idle_timeout_ms_ = config.client.timeout * 1000;
-  // A reply may use only half of a limit, because a growing string takes up to twice its size.
+  // Cap a reply at half of each memory limit, because a growing string takes up to twice its size.
   max_reply_bytes_ = kMaxReplyBytes;
   for (const std::uint64_t limit : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
     if (limit != 0) max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit / 2);
@@ -426,8 +426,8 @@ inline void Clients::renew_permissions() {
 
 // ---- Accepting ----------------------------------------------------------------------------------
 
-// File descriptors can run out below the client limit: the limit of the process may have been
-// lowered, or a program that embeds the node may have opened many files.
+// Accepts the next client, or refuses it if no file descriptor is left. That can happen below the
+// client limit, if the process's file limit was lowered or an embedding program opened many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
   IoThread* thread = threads_.thread_for_new_client(clients_.size());
   Tcp::socket socket = listener.accept(threads_.context(thread), error);
@@ -461,7 +461,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  // Here, memory is above its limit only if requests of disconnected clients still hold it.
+  // Despite eviction, memory can exceed its limit while requests of disconnected clients hold it.
   const bool too_many = clients_.size() >= max_clients_ || !has_memory();
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
@@ -579,7 +579,6 @@ inline void Clients::serve() {
   threads_.submit_tasks();
 }
 
-// A client that can continue at once does so in the next iteration, after all other sockets.
 inline void Clients::end_iteration() {
   const bool has_tried = serve_blocked();
   invalidations_.serve(environment_.store);
@@ -629,7 +628,7 @@ inline std::size_t Clients::send_message(const PublishedMessage& message,
                                          const std::string* pattern,
                                          const Subscriptions::ClientIds& ids) {
   std::size_t receivers = 0;
-  std::array<SharedText, 2> texts;  // for RESP2 and RESP3
+  std::array<SharedText, 2> texts;  // the message, encoded in RESP2 and in RESP3
   for (const std::uint64_t id : ids) {
     const auto found = clients_.find(id);
     if (found == clients_.end() || found->second->connection.closing()) continue;
@@ -647,7 +646,7 @@ inline std::size_t Clients::send_message(const PublishedMessage& message,
   return receivers;
 }
 
-// The text is freed on the event loop, like everything that memory_bytes_ counts.
+// Wraps `text` so that memory_bytes_ counts it until it is freed. Only the event loop may free it.
 inline SharedText Clients::shared(std::string text) {
   auto owned = std::make_unique<const std::string>(std::move(text));
   const std::size_t size_bytes = owned->capacity();
@@ -724,7 +723,7 @@ inline void Clients::check_memory(const ClientPtr& client) {
 inline void Clients::evict() {
   std::vector<ClientPtr> clients = open_clients();
   for (const ClientPtr& client : clients) client->free_spare_memory();
-  // Shared text is freed when the last client that waits for it is disconnected.
+  // Count shared messages too: one is freed when its last recipient is disconnected.
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
     return client->memory.size_bytes() + client->connection.shared_bytes();
   });
@@ -741,7 +740,7 @@ inline void Clients::schedule_idle_check() {
   idle_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !any_over_soft_limit_) || is_stopping_) return;
   idle_timer_.start(std::chrono::seconds(1), [this] {
-    any_over_soft_limit_ = false;  // check_memory() sets it again
+    any_over_soft_limit_ = false;  // check_memory() sets the flag again if needed
     for (const ClientPtr& client : open_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
       if (!client->closed && client->over_soft_since_ms != 0) check_memory(client);
@@ -774,8 +773,8 @@ inline void Clients::pause_changed() {
   });
 }
 
-// Resumes the longest-waiting client first, because it may use up the resource that all wait for. A
-// request that still has to wait is paused again.
+// Resumes all paused clients; a request that still has to wait is paused again. The client that has
+// waited longest goes first, because the awaited resource may not suffice for all.
 inline void Clients::resume_paused() {
   in_process_.pause_changed();
   std::vector<ClientPtr> paused;

@@ -53,7 +53,8 @@ CommandTable all_commands() {
   return server_detail::index().all();
 }
 
-// Returns the command or subcommand that a request names, even if it may not run; null if unknown.
+// Returns the command or subcommand that a request names, or null if the name is unknown. Does not
+// check arguments or permissions.
 [[nodiscard]] inline const Command* named_command(Args args) {
   return server_detail::index().find(args);
 }

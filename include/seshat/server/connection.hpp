@@ -55,8 +55,9 @@ class Connection {
 
   // ---- Input
   void set_limits(const resp::Limits& limits) { parser_.set_limits(limits); }
-  // Executes the complete requests at the front of `input`, as far as the bounds allow. Returns how
-  // many bytes it used. The caller drops these and passes the rest again.
+  // Executes the complete requests at the front of `input`, until a limit on requests in flight,
+  // output or time is reached. Returns the number of bytes consumed. The caller must drop those
+  // bytes and pass the remaining input to the next call.
   [[nodiscard]] std::size_t consume(std::string_view input) {
     if (executor_.is_syncing()) {
       if (may_consume()) executor_.continue_sync();
@@ -78,8 +79,8 @@ class Connection {
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
     }
-    // A blocked request may have reserved all the room in the reply queue. The loop above then ends
-    // before it can set needs_input_.
+    // A blocking command such as BLPOP may have filled the reply queue. The parsing loop then exits
+    // without noticing that the input is used up, so check for that here.
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
@@ -96,15 +97,15 @@ class Connection {
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.
   [[nodiscard]] const std::string& output() const { return replies_.output(); }
-  // Moves output() to `into`, whose memory is reused.
+  // Moves the next replies to send (see output()) into `into`, replacing its contents.
   void take_output(std::string& into) { replies_.take_output(into); }
-  // Removes and returns output() without copying it, if it is a long Pub/Sub message. Returns null
-  // otherwise.
+  // If the next output is a long Pub/Sub message, removes the message and returns it without
+  // copying. Returns null otherwise.
   [[nodiscard]] SharedText take_shared_output() { return replies_.take_shared_output(); }
 
   // ---- Memory
   [[nodiscard]] std::size_t output_bytes() const { return replies_.output_bytes(); }
-  // Returns the part of output_bytes() that is shared with other clients.
+  // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
   [[nodiscard]] std::size_t shared_bytes() const { return replies_.shared_bytes(); }
   // Returns the memory used by output, requests in flight, queued commands and subscriptions. Text
   // that is shared with other clients is not counted.
@@ -144,8 +145,8 @@ class Connection {
   // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
   // error. The caller closes the socket once the connection is idle() and all output is sent.
   [[nodiscard]] bool closing() const { return closing_ || session_.close_after_reply; }
-  // Returns whether requests wait for the end of a pause, for room in the Raft log, or for a
-  // leader.
+  // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
+  // or a leader is elected.
   [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
   // Returns whether the client is waiting for a reply from this node.
   [[nodiscard]] bool is_awaited() const {
@@ -156,9 +157,9 @@ class Connection {
   // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
   // room again, or a leader was elected.
   void pause_changed() { admission_.end_pause(); }
-  // Updates the session after ACL users or the password requirement have changed. Closes the
-  // connection after its pending replies if its user was deleted, or has lost the permission for
-  // something that it receives, such as a subscription.
+  // Updates the session after ACL users or the password requirement have changed. If the client's
+  // user was deleted, or may no longer receive a stream that it has open (such as a subscription),
+  // the connection closes after its pending replies.
   void renew_permissions() {
     if (!access_.needs_password()) session_.authenticated = true;
     if (!connection_commands::renew_permissions(session_, access_)) {
@@ -167,7 +168,8 @@ class Connection {
     }
     if (session_.permissions != nullptr && !may_keep_streaming()) session_.close_after_reply = true;
   }
-  // Rechecks the login once the node has loaded the ACL users. Call it after Users::end_waiting().
+  // Rechecks the client's login. Call it once the node has loaded the cluster's ACL users, after
+  // Users::end_waiting().
   void on_users_loaded() { connection_commands::on_users_loaded(session_, access_); }
   // Records that the client has shut down its sending side or has disconnected.
   void input_ended() { requests_.input_ended(); }
@@ -193,13 +195,14 @@ class Connection {
     message.integer(redirect_of(session_.tracking));
     send_message(std::make_shared<const std::string>(std::move(text)));
   }
+  // Replies with `error` and accepts no further requests on this connection.
   void reject(std::string_view error) {
     server_.record_limit_error(session_, "unknown", error);
     requests_.reply_error(error);
     closing_ = true;
   }
-  // Stops consuming requests; see closing(). A client that has sent SHUTDOWN stays connected,
-  // because the end of its connection tells it that the node has stopped.
+  // Stops accepting requests, because the node is shutting down. A client that has sent SHUTDOWN
+  // stays connected until the node exits, because that client takes the disconnect as confirmation.
   void end_for_shutdown() { closing_ = closing_ || !session_.awaits_exit; }
   // Cleans up after the socket was closed. Further replies are discarded.
   void disconnected() {
@@ -211,7 +214,7 @@ class Connection {
   }
 
  private:
-  // How long a client may keep the event loop busy with a pipeline before others get their turn.
+  // How long one client's pipeline may occupy the event loop before other clients are served.
   static constexpr std::uint64_t kTimeSliceUs = 5000;
 
   [[nodiscard]] bool must_wait() const {
@@ -239,8 +242,8 @@ class Connection {
   }
   // Executes or refuses one request. Returns false if the request has to wait.
   [[nodiscard]] bool handle_request(Args args, std::uint64_t& now_us) {
-    // A browser that was tricked into talking to this port sends HTTP, and its next lines may be
-    // commands. As Redis does, the connection is closed.
+    // Close the connection if the request looks like HTTP, as Redis does. An attacker can make a
+    // browser send an HTTP request to this port, with Redis commands in its body.
     if (equals_ignoring_case(args[0], "post") || equals_ignoring_case(args[0], "host:")) {
       closing_ = true;
       return true;
@@ -250,8 +253,8 @@ class Connection {
     session_.skips_reply = std::exchange(session_.skips_next_reply, false);
     session_.last_active_ms = server_.now_ms();
     ++server_.stats.commands_processed;
-    // If CLIENT REPLY suppresses the reply and it goes directly to the output, it is cut off below.
-    // A reply in the queue is marked as muted instead.
+    // Remember where the output ends, so that the reply can be removed again if CLIENT REPLY
+    // suppresses it. A reply that enters the reply queue is marked as muted instead.
     const bool is_direct = replies_.empty();
     const std::size_t output_size = replies_.direct_output().size();
     is_executing_ = true;
@@ -321,8 +324,8 @@ class Connection {
     for (SharedText& message : own_messages_) replies_.add_message(std::move(message));
     own_messages_.clear();
   }
-  // Returns the parser's error text. Adds the responsible setting to "request too large", because
-  // the parser does not know about settings.
+  // Returns the error text for a request that the parser has rejected. For "request too large",
+  // appends the name of the setting that limits the size, which the parser does not know.
   [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;
@@ -340,7 +343,8 @@ class Connection {
   Requests requests_;
   Admission admission_{requests_};
   Executor executor_;
-  std::vector<SharedText> own_messages_;  // messages held until the current command returns
+  // Pub/Sub and invalidation messages that the running command has caused for its own client.
+  std::vector<SharedText> own_messages_;
   bool needs_input_ = true;
   bool is_executing_ = false;
   bool closing_ = false;

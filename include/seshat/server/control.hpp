@@ -54,19 +54,24 @@ struct Session {
   std::uint32_t database = 0;            // set by SELECT
   std::uint32_t databases = kDatabases;  // number of selectable databases (client.databases)
   bool read_only = false;                // set by READONLY
-  bool follows_moved = false;            // cluster client: has sent CLUSTER SLOTS, SHARDS or NODES
-  bool is_forwarded = false;             // set by SESHAT.FORWARD: forward instead of MOVED
-  std::uint64_t written_groups = 0;      // bit mask of the groups written to, for WAIT
-  bool closes_on_unknown_outcome = false;  // client.on_unknown_outcome = "disconnect"
+  // Whether this is a cluster-aware client: it has sent CLUSTER SLOTS, SHARDS or NODES.
+  bool follows_moved = false;
+  // Whether requests are forwarded to their leader instead of getting MOVED. Set by SESHAT.FORWARD.
+  bool is_forwarded = false;
+  // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
+  std::uint64_t written_groups = 0;
+  // Whether the node disconnects instead of sending an error when it can't tell if a write has
+  // committed (client.on_unknown_outcome = "disconnect").
+  bool closes_on_unknown_outcome = false;
   TransactionQueue transaction;            // state of MULTI and WATCH
   bool close_after_reply = false;          // set by QUIT, for example
   bool awaits_exit = false;                // the client has sent SHUTDOWN
-  std::uint64_t connected_at_ms = 0;       // on the clock of ServerControl::now_ms()
+  std::uint64_t connected_at_ms = 0;       // ServerControl::now_ms() when the client connected
   std::uint64_t last_active_ms = 0;
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
-  std::string_view last_command = "NULL";  // a name from the table of commands
+  std::string_view last_command = "NULL";  // name of the latest command, for CLIENT LIST
   std::string user{acl::kDefaultUser};
-  std::uint64_t user_id = 0;                       // Account::id
+  std::uint64_t user_id = 0;  // Account::id of `user`; detects a re-created user
   std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
   bool authenticated = true;                       // the password was right, or none is needed
   bool gave_password = false;                      // the client has sent a correct password
@@ -77,7 +82,7 @@ struct Session {
   bool replies_off = false;                        // set by CLIENT REPLY OFF
   bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
   bool skips_next_reply = false;                   // this request is CLIENT REPLY SKIP
-  std::uint64_t next_trace = 0;  // SESHAT.TRACE NEXT: the id of the next request's trace
+  std::uint64_t next_trace = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
   Traced traced;                 // trace of the request that is being executed
   bool by_tls = false;           // the client uses TLS, so redirections name TLS ports
   bool wants_only_dump = false;  // set by REPLCONF rdb-only 1
@@ -109,13 +114,13 @@ class ServerControl {
   Subscriptions subscriptions;
   TrackedKeys tracked_keys;             // keys that clients cache (CLIENT TRACKING)
   MasterChanges master_changes;         // leader changes, for clients of Redis Sentinel
-  const Logger* clients_log = nullptr;  // used by record_limit_error() and audit()
+  const Logger* clients_log = nullptr;  // log for limit violations and audit records
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
-  // Returns whether the node presents itself to this client as a standalone server. This matters
-  // because tools that detect a cluster use only database 0.
+  // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
+  // the cluster is useful because tools that detect a cluster use only database 0.
   [[nodiscard]] bool seems_standalone(const Session& session) const {
     return hides_cluster && !session.follows_moved;
   }
@@ -157,7 +162,8 @@ class ServerControl {
         settings.on_follower == Config::OnFollower::kAuto && settings.mode == Config::Mode::kAuto;
     for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
   }
-  // Counts and logs an error if a limit has caused it, because many libraries hide such errors.
+  // If `error` names the setting of a limit, counts and logs the refused request. The log helps
+  // because many client libraries hide such errors.
   void record_limit_error(const Session& session, std::string_view command,
                           std::string_view error) {
     constexpr std::size_t kLongestErrorBytes = 256;
@@ -174,8 +180,8 @@ class ServerControl {
                                                           {"setting", setting}});
     }
   }
-  // Counts and logs a client that is disconnected for using too much memory. `limit` is the CONFIG
-  // SET name of the exceeded limit.
+  // Counts and logs the disconnection of a client that used too much memory. `limit` names the
+  // exceeded setting, as CONFIG SET spells it.
   void note_eviction(const Session& session, std::uint64_t size_bytes, std::string_view limit) {
     if (const auto count = stats.limit_refusals.find(limit); count != stats.limit_refusals.end())
       ++count->second;
@@ -216,18 +222,18 @@ class ServerControl {
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
-  // Records that a client's script has published messages in this log entry, so that messages
-  // published later are delivered after them.
+  // Records that a script has published Pub/Sub messages in the given log entry. Messages that are
+  // published later are then delivered after the script's messages.
   virtual void published_in(GroupId /*group*/, Index /*entry*/) {}
-  // Returns false while earlier messages are still in the backlog (server/message_backlog.hpp). The
-  // server retries the delayed requests when the backlog is empty.
+  // Returns whether PUBLISH may run now. It may not while earlier messages await delivery
+  // (server/message_backlog.hpp). The server retries delayed requests when that backlog is empty.
   [[nodiscard]] virtual bool may_publish() const { return true; }
-  // Returns whether the other nodes send their Pub/Sub messages to this node. If not, asks them to,
-  // and retries the waiting requests once they do.
+  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they already
+  // do. Otherwise the server retries the waiting requests once the other nodes have confirmed.
   [[nodiscard]] virtual bool subscribe_to_other_nodes() = 0;
   using Answers = std::vector<std::string>;
-  // Sends an RPC to pubsub_commands::answer() on the other nodes. Calls `done` with the answers
-  // that arrive within a second, possibly before returning.
+  // Sends the encoded PUBSUB request `rpc` to the other nodes; see pubsub_commands::answer(). Calls
+  // `done` with the responses that arrive within a second. `done` may run before this call returns.
   virtual void query_other_nodes(const std::string& /*rpc*/,
                                  const std::function<void(const Answers&)>& done) {
     done({});
@@ -238,7 +244,7 @@ class ServerControl {
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
-// Flags that many local commands have.
+// Combinations of command flags that the command tables use often.
 inline constexpr std::uint32_t kAnyStateFlags = kNoScript | kLoading | kStale;
 inline constexpr std::uint32_t kConnectionFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kOperatorFlags = kAdmin | kLoading | kStale;

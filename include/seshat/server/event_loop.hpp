@@ -33,8 +33,8 @@
 
 namespace seshat {
 
-// The maximum number of handlers in one iteration, so that it ends even if new ones are always
-// ready.
+// The maximum number of asio handlers that run in one iteration of the event loop. Without a limit,
+// a steady stream of ready handlers would keep the iteration from ending.
 inline constexpr int kMaxHandlersPerIteration = 256;
 
 // Runs the handlers that are ready, without blocking. Call it after io.run_one().
@@ -47,7 +47,7 @@ class EventLoop {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // The functions that the loop calls.
+  // The callbacks through which the event loop drives the server that owns it.
   class Owner {
    public:
     [[nodiscard]] virtual std::uint64_t clock_ms() const = 0;
@@ -55,15 +55,15 @@ class EventLoop {
     virtual void take_work() = 0;
     // Handles pending socket events. Only the loop's thread calls it.
     virtual void serve_sockets() = 0;
-    // Sends the output of an iteration, at its end.
+    // Sends the log writes, messages and replies that an iteration has produced. Runs at its end.
     virtual void flush() = 0;
     virtual void iteration_ended(std::uint64_t duration_us) = 0;
     virtual void tick() = 0;
     [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
     // Returns whether run() should return. It is checked after each iteration of the loop's thread.
     [[nodiscard]] virtual bool is_done() const = 0;
-    // Returns whether the node is stopping. Iterations on other threads may then make is_done()
-    // true.
+    // Returns whether the node is stopping. While it is, every iteration on another thread wakes
+    // the loop's thread to check is_done().
     [[nodiscard]] virtual bool is_stopping() const = 0;
 
    protected:
@@ -77,8 +77,8 @@ class EventLoop {
   EventLoop(const EventLoop&) = delete;
   EventLoop& operator=(const EventLoop&) = delete;
 
-  // Runs the loop until the owner is done. Afterwards no thread runs iterations, so the caller may
-  // use all state.
+  // Runs the loop until Owner::is_done() is true. After run() returns, no thread runs iterations
+  // any more, so the caller may access the owner's state without a lock.
   void run() {
     enter();
     is_running_ = true;
@@ -86,7 +86,8 @@ class EventLoop {
     while (!owner_.is_done()) {
       leave();
       io_.run_one();
-      if (watch_ == nullptr || !watch_->has_results()) run_ready(io_);  // polling costs a syscall
+      // Run further ready handlers, unless socket events are waiting: polling costs a system call.
+      if (watch_ == nullptr || !watch_->has_results()) run_ready(io_);
       enter();
       owner_.serve_sockets();
       flush();
@@ -100,9 +101,9 @@ class EventLoop {
   void wake() {
     post([this] { owner_.take_work(); });
   }
-  // Calls take_work() in an iteration on the calling thread, or leaves that to the thread that is
-  // already in an iteration. Runs at most one iteration, so that the caller can return to its disk
-  // or network work. The caller must hold no lock.
+  // Runs one iteration with Owner::take_work() on the calling thread. If another thread is in an
+  // iteration, leaves the work to that thread. Work that remains after one iteration goes to the
+  // loop's thread, so that the caller can return to its own I/O. The caller must hold no lock.
   void run_or_wake() {
     const bool has_more = lock_.try_run([this] {
       if (!is_running_) return wake();
@@ -110,7 +111,7 @@ class EventLoop {
       owner_.take_work();
       flush();
       end();
-      // run() checks is_done() after its own iterations only.
+      // Wake the loop's thread, because only that thread checks whether the loop should exit.
       if (owner_.is_stopping()) run_again();
     });
     if (has_more) wake();
@@ -126,8 +127,8 @@ class EventLoop {
   }
 
   // ---- Within an iteration, or before run()
-  // Wraps a handler for asio so that it runs within an iteration. Every handler on context() needs
-  // this.
+  // Wraps an asio handler so that it runs within an iteration, holding the loop's lock. Every
+  // handler that runs on context() must be wrapped.
   template <class Handler>
   [[nodiscard]] auto bind(Handler handler) {
     return [this, handler = std::move(handler)](auto&&... arguments) mutable {
@@ -147,13 +148,15 @@ class EventLoop {
   }
 
  private:
-  // Takes the lock and begins an iteration on the loop's thread, unless it is in one already.
+  // Takes the lock and begins an iteration on the loop's thread. Does nothing if that thread is
+  // already in an iteration.
   void enter() {
     if (is_loop_thread_iterating_) return;
     lock_.lock();
     is_loop_thread_iterating_ = true;
     begin();
   }
+  // Ends the iteration on the loop's thread, unlocks, and runs work that other threads have left.
   void leave() {
     end();
     is_loop_thread_iterating_ = false;
@@ -172,8 +175,8 @@ class EventLoop {
     }
     owner_.flush();
     if (!is_idle() || owner_.tick_interval_ms() >= tick_interval_ms_) return;
-    // The owner is no longer idle, so the tick timer must fire earlier. Only the loop's thread may
-    // reset the timer, because it may be waiting for it.
+    // The owner is no longer idle, so the tick timer must fire earlier. Other threads must not
+    // reset the timer themselves, because the loop's thread may be waiting on the timer.
     if (is_loop_thread_iterating_) return schedule_tick();
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
@@ -192,7 +195,7 @@ class EventLoop {
     tick_timer_.async_wait([this](const asio::error_code& error) {
       if (error) return;
       enter();
-      // An iteration of another thread may have ticked since the timer was set.
+      // Recompute the deadline, because another thread may have run tick() since the timer was set.
       const auto due = ticked_at_ + std::chrono::milliseconds(tick_interval_ms_);
       due <= Clock::now() ? tick() : schedule_tick();
     });
@@ -201,7 +204,7 @@ class EventLoop {
   Owner& owner_;
   const std::uint64_t busy_tick_interval_ms_;
   asio::io_context io_{1};
-  CombiningLock<> lock_;  // held during an iteration
+  CombiningLock<> lock_;  // held by the thread that runs an iteration
   const SocketWatch* watch_ = nullptr;
   bool is_loop_thread_iterating_ = false;
   bool is_running_ = false;

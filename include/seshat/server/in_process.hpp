@@ -106,8 +106,9 @@ class InProcessClients final : private ConnectionHost {
   [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
 
   ConnectionHost& server_;
-  std::map<std::uint64_t, Client> clients_;  // by id, which is the order of the calls
-  // Ids start above those of all socket clients, so that CLIENT UNBLOCK can't confuse the two.
+  std::map<std::uint64_t, Client> clients_;  // one client per execute() call, keyed by rising id
+  // The id of the next in-process client. The ids start far above the ids of socket clients, so
+  // that CLIENT UNBLOCK can't hit the wrong client.
   std::uint64_t next_id_ = std::uint64_t{1} << 62;
   std::vector<std::uint64_t> ready_;  // clients that serve() must visit; may have duplicates
 };

@@ -48,8 +48,8 @@ class Invalidations {
 
   Invalidations(TrackedKeys& tracked, Host& host) : tracked_(tracked), host_(host) {}
 
-  // Sends invalidations for the entries that were applied since the last call. Call it after the
-  // requests that waited for these entries have been completed.
+  // Sends invalidation messages for the keys that log entries have changed since the last serve().
+  // Call it after completing the requests that waited for those entries.
   void serve(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing().shards();
     if (!held_.empty()) send_held();
@@ -62,7 +62,8 @@ class Invalidations {
       for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
       return;
     }
-    // Keys may have moved to a shard that has not reported its changes so far.
+    // If the shard map has changed, ask every shard to report changed keys, then invalidate all
+    // keys. Cached keys may have moved to a shard that was not reporting its changes.
     const auto reports = [&](GroupId shard) { return store.reports().report_changed_keys(shard); };
     if (map_epoch_ != store.routing().routing_epoch() && std::ranges::all_of(shards, reports)) {
       map_epoch_ = store.routing().routing_epoch();
@@ -77,8 +78,8 @@ class Invalidations {
   }
 
  private:
-  // One invalidation message in both encodings: RESP3 push and RESP2 channel message. Each is null
-  // until a client needs it.
+  // One invalidation message in two encodings: a RESP3 push and a RESP2 channel message. An
+  // encoding stays null until a client needs it.
   using EncodedMessages = std::array<SharedText, 2>;
 
   void invalidate_changed(GroupId shard, const ChangedKeys& changed) {
@@ -146,8 +147,9 @@ class Invalidations {
       const auto form = is_push ? InvalidationForm::kPush : InvalidationForm::kChannel;
       text = host_.shared(encode_invalidation(stale, form));
     }
-    // Hold a redirected message until the client's pending requests are answered. Do not wait for a
-    // blocked request, which may never end.
+    // With REDIRECT, delay the invalidation until the client's pending requests are answered,
+    // because their replies may contain the old value. Don't wait for a blocked request such as
+    // BLPOP, which may never end.
     const bool must_hold = redirect != 0 && !client.idle() && !client.waits_for_keys();
     if (must_hold)
       return held_.push_back({client.session().id, client.requests_begun(), redirect, text});
@@ -179,10 +181,11 @@ class Invalidations {
     }
   }
 
+  // An invalidation for a REDIRECT target, delayed until the caching client has its replies.
   struct HeldMessage {
     std::uint64_t client;          // id of the client that caches the keys
     std::uint64_t after_requests;  // number of the client's requests that must be answered first
-    std::uint64_t receiver;
+    std::uint64_t receiver;  // id of the REDIRECT target
     SharedText text;
   };
 
@@ -190,7 +193,8 @@ class Invalidations {
   Host& host_;
   std::uint64_t map_epoch_ = 0;
   std::vector<HeldMessage> held_;
-  // Keys that clients have changed themselves (NOLOOP). These clients still cache them.
+  // Pairs of client id and key that must be tracked again. The client changed the key itself under
+  // NOLOOP, so it got no invalidation and still caches the key.
   std::vector<std::pair<std::uint64_t, std::string>> still_cached_;
 };
 

@@ -49,13 +49,14 @@ class IoThread {
   IoThread(const IoThread&) = delete;
   IoThread& operator=(const IoThread&) = delete;
 
-  // Returns the context in which this thread's sockets must be accepted.
+  // Returns the io_context on which to accept sockets that this thread will serve.
   [[nodiscard]] asio::io_context& context() { return sockets_.context(); }
-  // Counts a client of this thread, until close().
+  // Increments this thread's client count. close() decrements the count.
   void add_client() { ++clients_; }
   [[nodiscard]] std::size_t clients() const { return clients_; }
 
-  // These queue the ClientSockets operation of the same name. It starts at the next submit_tasks().
+  // read(), write() and finish() queue the ClientSockets operation of the same name for the I/O
+  // thread. The operation starts at the next submit_tasks().
   void read(ClientPtr client) { add(Task::What::kRead, std::move(client)); }
   void write(ClientPtr client) { add(Task::What::kWrite, std::move(client)); }
   void finish(ClientPtr client) { add(Task::What::kFinish, std::move(client)); }
@@ -66,8 +67,8 @@ class IoThread {
   }
   void submit_tasks() { tasks_.push_all(unsubmitted_tasks_); }
 
-  // Performs all tasks that need not wait for clients, and ends the thread. Afterwards all events
-  // are in the mailbox, and the caller may use the sockets.
+  // Stops the thread, after it has performed the queued tasks that can complete without waiting.
+  // When stop() returns, all socket events are in the mailbox, and the caller may use the sockets.
   void stop();
 
  private:
@@ -90,15 +91,15 @@ class IoThread {
 
   asio::io_context io_{1};
 
-  // Used only by the event loop
+  // Only the event loop uses the following members.
   std::vector<Task> unsubmitted_tasks_;
   std::size_t clients_ = 0;
 
-  // Shared between both threads
+  // The event loop and the I/O thread communicate through these mailboxes.
   Mailbox<Task> tasks_;
   Mailbox<SocketEvent>& events_;
 
-  // Used only by the I/O thread
+  // Only the I/O thread uses the following members.
   ClientSockets sockets_{io_};
   std::vector<Task> current_tasks_;
   std::vector<SocketEvent> completed_events_;
@@ -112,7 +113,8 @@ class IoThreads {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
 
-  // `handle` is called for each SocketEvent, within an iteration of the event loop.
+  // Creates the pool without threads; see start(). The event loop calls `handle` for each
+  // SocketEvent.
   IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle);
 
   // Starts `count` I/O threads, in addition to the event loop's thread.
@@ -126,13 +128,14 @@ class IoThreads {
   // Picks the I/O thread for a new client, given the current number of `clients`. Returns null if
   // the event loop should handle the socket itself.
   [[nodiscard]] IoThread* thread_for_new_client(std::size_t clients) const;
-  // Returns the context in which to accept a socket for `thread` (null: the event loop).
+  // Returns the io_context on which to accept a socket for `thread`. If `thread` is null, returns
+  // the event loop's context.
   [[nodiscard]] asio::io_context& context(IoThread* thread) {
     return thread != nullptr ? thread->context() : sockets_.context();
   }
 
-  // These run the ClientSockets operation of the same name. If the client has an I/O thread, the
-  // operation starts at the next submit_tasks().
+  // read(), write() and finish() run the ClientSockets operation of the same name. If the client
+  // has an I/O thread, the operation starts at the next submit_tasks().
   void read(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->read(client) : sockets_.read(*client);
   }
@@ -144,11 +147,11 @@ class IoThreads {
   void finish(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->finish(client) : sockets_.finish(*client);
   }
-  // Closes the client's socket. Returns true if it was closed at once; otherwise a kClosed event
-  // follows.
+  // Closes the client's socket. Returns true if it was closed at once. Otherwise the client's I/O
+  // thread closes the socket later and reports that with a SocketEvent.
   [[nodiscard]] bool close(const ClientPtr& client);
 
-  // Handles what has happened on the sockets of the event loop.
+  // Handles the events of the sockets that the event loop serves itself, without an I/O thread.
   void serve_sockets() {
     sockets_.take(socket_events_);
     for (SocketEvent& event : socket_events_) handle_(event);
@@ -156,16 +159,17 @@ class IoThreads {
   }
   // Passes the queued tasks to the I/O threads. Call it at the end of each event loop iteration.
   void submit_tasks();
-  // Ends the threads and handles their events. Afterwards the event loop uses all sockets.
+  // Stops the I/O threads and handles their remaining events. Afterwards the event loop may use all
+  // sockets directly.
   void stop();
-  // Ends the threads, and drops their events.
+  // Stops the I/O threads without handling their remaining events.
   void abandon() {
     for (const auto& thread : threads_) thread->stop();
   }
 
  private:
-  // Handles events from the I/O threads, up to the limit for one iteration. submit_tasks() schedules
-  // the remaining events for the next iteration.
+  // Handles events from the I/O threads, up to the limit for one iteration. submit_tasks()
+  // schedules the remaining events for the next iteration.
   void handle_thread_events() {
     for (; events_allowed_ > 0; --events_allowed_) {
       if (next_event_ == thread_events_.size()) {
@@ -186,7 +190,8 @@ class IoThreads {
   Mailbox<SocketEvent> mailbox_;
   std::vector<SocketEvent> thread_events_;         // events taken from mailbox_
   std::size_t next_event_ = 0;                     // first unhandled index in thread_events_
-  int events_allowed_ = kMaxHandlersPerIteration;  // remaining budget of this iteration
+  // The number of I/O thread events that the current event loop iteration may still handle.
+  int events_allowed_ = kMaxHandlersPerIteration;
 };
 
 // =================================================================================================
@@ -245,9 +250,10 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
   loop_.set_watch(sockets_.watch());
 }
 
-// Picks the thread with the fewest clients. With a single I/O thread, the event loop keeps half of
-// the sockets, or the two would mostly wait for each other. With more threads it keeps none,
-// because executing requests keeps it busy.
+// Returns the I/O thread with the fewest clients, or null if the event loop should serve the
+// socket. With a single I/O thread, the event loop serves half of the sockets; otherwise the two
+// threads would mostly wait for each other. With more I/O threads, the event loop serves no
+// sockets, because executing requests keeps it busy.
 inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
   const auto least_loaded =
       std::min_element(threads_.begin(), threads_.end(),

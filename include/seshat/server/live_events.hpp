@@ -9,9 +9,9 @@
 // docs/events.md describes the events. They never contain keys or values.
 //
 // Under load, a node has more events than anyone can look at. Kinds that grow with the load are
-// limited: only the first kMaxEventsPerKind events in each quarter of a second are written. All nodes
-// divide the time of day in the same way, so they show the same entries on their way. Elections,
-// members and snapshots are always complete.
+// limited: only the first kMaxEventsPerKind events in each quarter of a second are written. All
+// nodes align these windows to the wall clock, so they report the same log entries. Events about
+// elections, members and snapshots are never dropped.
 //
 // Cost:    while nobody listens, a comparison of addresses once a second.
 // Threads: the event loop.
@@ -85,8 +85,9 @@ class LiveEvents final : private EventSink {
     ServerStats& stats;
     const Clients& clients;
     NodeId id;
-    std::string page_addr;                                     // see admin.page_addr
-    std::function<std::optional<sql::Metrics>()> sql_metrics;  // nullopt without sql.enabled
+    std::string page_addr;                                     // the setting admin.page_addr
+    // Returns the metrics of the SQL server, or nullopt if sql.enabled is off.
+    std::function<std::optional<sql::Metrics>()> sql_metrics;
   };
   explicit LiveEvents(Environment environment) : environment_(std::move(environment)) {}
   LiveEvents(const LiveEvents&) = delete;
@@ -129,11 +130,12 @@ class LiveEvents final : private EventSink {
   }
 
  private:
-  // The minimum time between two overviews. It is below a second, because ticks are imprecise and
-  // up to a second apart.
+  // The minimum time between two calls of write_overview() by tick(). The goal is one per second;
+  // the value is lower because ticks are imprecise and up to a second apart.
   static constexpr std::uint64_t kIntervalMs = 900;
   static constexpr std::uint64_t kSliceUs = 250'000;
-  static constexpr unsigned kMaxEventsPerKind = 20;  // maximum events of each kind within kSliceUs
+  // The rate limit for frequent events: at most this many of each kind per kSliceUs.
+  static constexpr unsigned kMaxEventsPerKind = 20;
 
   // Counts of successful requests, and request latencies, since the node started.
   struct Totals {
@@ -175,8 +177,9 @@ class LiveEvents final : private EventSink {
         return false;
     }
   }
-  // Returns the error's code if it is a known one, and "ERR" otherwise. Any other text may contain
-  // user data; in an error from a script, even the code may.
+  // Returns the error's code, such as "MOVED", if it is in a fixed list, and "ERR" otherwise.
+  // Events must not leak user data, which an error text, or an error code from a script, may
+  // contain.
   [[nodiscard]] static std::string_view code_of(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
@@ -186,10 +189,13 @@ class LiveEvents final : private EventSink {
   // Excludes a read by one of Seshat's own tools from the next statistics event.
   void exclude_tool_request(const ServerStats::Answered& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
-    if (request.error.empty()) ++totals_.reads;  // raise the baseline that is subtracted later
+    // totals_ is the baseline that the next statistics event subtracts, so adding to it hides the
+    // read.
+    if (request.error.empty()) ++totals_.reads;
     totals_.took.add(request.took_us);
   }
-  // Writes the kRequest and kReply events of an answered request. The first is backdated.
+  // Writes two events for an answered request: its arrival, with the time at which the request
+  // began, and its reply.
   void write_request(const ServerStats::Answered& request) {
     if (request.client_name.starts_with(kToolPrefix)) return exclude_tool_request(request);
     if (!wants(EventKind::kRequest)) return;
@@ -271,7 +277,8 @@ class LiveEvents final : private EventSink {
   }
   void write_statistics(std::uint64_t elapsed_ms) {
     const Totals before = std::exchange(totals_, totals());
-    // After CONFIG RESETSTAT, the totals start at 0 again.
+    // Converts two readings of a counter to a rate. The counter may have restarted at 0 in between,
+    // after CONFIG RESETSTAT.
     const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
       return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };
@@ -315,14 +322,14 @@ class LiveEvents final : private EventSink {
 
   const Environment environment_;
   std::optional<EventWriter> writer_;  // set while an HTTP client reads the events
-  std::uint64_t ticked_ms_ = 0;        // when tick() last did something
-  std::vector<std::string> members_;   // HTTP addresses last passed to the endpoint
+  std::uint64_t ticked_ms_ = 0;        // time of the last periodic update in tick()
+  std::vector<std::string> members_;   // members' HTTP addresses, as last given to the endpoint
   Totals totals_;                      // totals at the time of the last statistics event
   std::uint64_t next_request_ = 1;
 
-  std::uint64_t slice_ = 0;  // the current quarter of a second, since 1970
+  std::uint64_t slice_ = 0;  // current rate limit window: Unix time / kSliceUs
   std::array<unsigned, kEventNames.size()>
-      events_in_slice_{};  // events of each kind in the current slice
+      events_in_slice_{};  // event counts by kind in the current rate limit window
   std::uint64_t dropped_events_ = 0;
 };
 

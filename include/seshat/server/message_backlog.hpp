@@ -30,6 +30,7 @@ namespace seshat {
 
 class MessageBacklog {
  public:
+  // The budget for pattern matching in one event loop iteration. A step compares about one byte.
   static constexpr std::uint64_t kStepsPerIteration = 4'000'000;
   static constexpr std::size_t kMaxBytes = 32 << 20;
 
@@ -93,8 +94,9 @@ class MessageBacklog {
   [[nodiscard]] std::size_t direct_subscribers(const PublishedMessage& message) const {
     return subscriptions_.subscribers(message.kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. Each message may use the
-  // budget of a full iteration, so that PUBLISH nearly always counts all of its receivers.
+  // Sends the message to matching subscribers and returns their number. Each message gets the
+  // pattern-matching budget of a full event loop iteration, so that the reply to PUBLISH nearly
+  // always counts all receivers.
   [[nodiscard]] std::size_t send(const PublishedMessage& message, Subscriptions::Search& search) {
     std::size_t receivers = 0;
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
@@ -117,7 +119,7 @@ class MessageBacklog {
   const Send send_;
   std::deque<QueuedMessage> waiting_;
   std::size_t size_bytes_ = 0;
-  std::uint64_t steps_ = 0;  // matching steps spent in this iteration
+  std::uint64_t steps_ = 0;  // pattern-matching work done in this event loop iteration
   std::uint64_t lost_ = 0;
 };
 

@@ -81,7 +81,7 @@ class RedisServer final : public Server,
                           private ServerControl,
                           private LocalSubscribers {
  public:
-  // Creates a server; see open_server().
+  // Opens the node and its ports, and returns a server that is ready for run().
   [[nodiscard]] static Result<std::unique_ptr<RedisServer>> start(const Config& config,
                                                                   const Credentials& credentials,
                                                                   const Logger& logger,
@@ -101,8 +101,8 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kLastRepliesMs = 500;     // part of the timeout kept for replies
-  static constexpr std::uint64_t kMinLoggedWaitMs = 1000;  // shorter startup waits are not logged
+  static constexpr std::uint64_t kLastRepliesMs = 500;     // shutdown time kept for final replies
+  static constexpr std::uint64_t kMinLoggedWaitMs = 1000;  // minimum gap between "not ready" logs
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
@@ -125,15 +125,15 @@ class RedisServer final : public Server,
   }
   void begin_shutdown();
   void tick_shutdown();
-  // Makes sure that an iteration runs by `until`, when the node's batch of proposals is due.
-  // Usually an earlier iteration sends the batch. The timer then stays set for the next batch.
+  // Wakes the event loop no later than `until`, the deadline for sending the batched Raft
+  // proposals. If the batch is sent earlier, as is usual, the timer stays set for the next batch.
   void await_batch(std::chrono::steady_clock::time_point until) {
     if (batch_timer_is_set_ && batch_timer_.expiry() <= until) return;
     batch_timer_is_set_ = true;
     batch_timer_.start_at(until, [this] { batch_timer_is_set_ = false; });
   }
-  // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
-  // that waited for it continue.
+  // Passes a changed shard map to the clients, and records whether an election is in progress.
+  // Resumes the requests that waited for a leader once the election has ended or timed out.
   void note_election() {
     if (routing().is_known() && map_epoch_ != routing().routing_epoch())
       clients_->use_map(live_, !std::exchange(map_epoch_, routing().routing_epoch()));
@@ -141,7 +141,7 @@ class RedisServer final : public Server,
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
   void announce_leaders();
-  // Disconnects blocked and subscribed clients, which would never notice that the node is cut off.
+  // Disconnects blocked and subscribed clients, which can't notice that this node is partitioned.
   void disconnect_passive_clients() {
     Session nobody;
     const std::uint64_t count = kill_sessions(
@@ -156,7 +156,7 @@ class RedisServer final : public Server,
   void take_work() override {
     node_->drain();
     note_election();
-    if (node_->publishing().has_messages()) loop_.run_again();  // serve_sockets() delivers them
+    if (node_->publishing().has_messages()) loop_.run_again();  // deliver in serve_sockets()
   }
   void serve_sockets() override {
     clients_->serve_sockets();
@@ -302,20 +302,20 @@ class RedisServer final : public Server,
   ClientListener tls_listener_{loop_.context()};
   std::optional<TraceExporter> trace_exporter_;  // nullopt: traces are not exported
   std::unique_ptr<LocalNode> node_;
-  std::optional<Clients> clients_;  // set when the node has started
+  std::optional<Clients> clients_;  // all client connections; created by open()
   MessageBacklog backlog_{subscriptions,
                           [this](const auto& message, const auto* pattern, const auto& ids) {
                             return clients_->send_message(message, pattern, ids);
                           }};
   std::optional<SqlKeys> sql_keys_;
-  std::unique_ptr<SqlServer> sql_;         // null without sql.enabled
+  std::unique_ptr<SqlServer> sql_;         // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_;     // null if the node serves no HTTP
-  std::string http_addr_;                  // address of http_ for browsers; empty without http_
-  std::optional<LiveEvents> live_events_;  // set when the node has started, unless http_ is null
+  std::string http_addr_;                  // address at which browsers reach http_, or empty
+  std::optional<LiveEvents> live_events_;  // event feed of http_; nullopt without HTTP
 
-  std::optional<CpuShortage> cpu_shortage_;  // created on the loop's thread, which it measures
+  std::optional<CpuShortage> cpu_shortage_;  // detects CPU starvation of the loop's thread
   std::uint64_t started_ms_ = 0;
-  const std::string run_id_ = random_id();  // lets clients detect a restart
+  const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool accepts_clients_ = false;
   bool was_ready_ = false;
   std::optional<std::uint64_t> map_epoch_;  // epoch of the shard map that clients_ uses
@@ -324,7 +324,7 @@ class RedisServer final : public Server,
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;
   RateLimit disconnect_rate_limit_{1};
-  std::optional<CertificateWatch> certificates_;  // set while the loop runs
+  std::optional<CertificateWatch> certificates_;  // reloads changed TLS files during run()
 };
 
 // =================================================================================================
@@ -392,8 +392,7 @@ inline Result<void> RedisServer::bind() {
   return tls_listener_.bind(address->host, config_.client.tls_port, "client.tls_port");
 }
 
-// Opens the HTTP endpoint. This happens before the data directory is opened, which may take long,
-// so that an orchestrator can see that the process is alive.
+// Opens the HTTP endpoint, early, so that liveness probes succeed while the data is being loaded.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
   options.tls = credentials_.http;
@@ -456,7 +455,8 @@ inline Result<void> RedisServer::run() {
     asio::error_code ignored;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
     await_signals();
-    systemd::notify_ready();  // don't wait for a quorum, which may need this node
+    // Report readiness without waiting for a quorum, because the quorum may need this node.
+    systemd::notify_ready();
   }
   cpu_shortage_.emplace();
   certificates_.emplace(config_, logger_, [this](Credentials renewed) {
@@ -468,14 +468,14 @@ inline Result<void> RedisServer::run() {
   loop_.run();
   certificates_.reset();
   if (node_->failure()) {
-    // Clients still get the results of their writes.
+    // The node has failed. Send the pending replies, so clients learn the results of their writes.
     flush();
     clients_->stop_io_threads();
     flush();
     return Error{*node_->failure()};
   }
   sql_.reset();
-  node_.reset();  // returns when everything is on disk
+  node_.reset();  // the destructor waits until all data is on disk
   logger_.info("stopped");
   return {};
 }
@@ -490,7 +490,7 @@ inline void RedisServer::flush() {
   if (node_->publishing().take_all_resumed() || may_write || has_caught_up)
     clients_->resume_paused();
   clients_->serve();
-  node_->end_iteration();  // sent replies may have made room for further requests
+  node_->end_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
   if (backlog_.is_busy()) {
     loop_.run_again();
@@ -504,8 +504,7 @@ inline void RedisServer::flush() {
   if (const auto until = node_->batch_deadline()) await_batch(*until);
 }
 
-// Announces new leaders to Sentinel clients. If a leader's address is unknown, a later tick
-// retries.
+// Announces new leaders to Sentinel clients. Skips a leader until its address is known.
 inline void RedisServer::announce_leaders() {
   for (const GroupId shard : routing().shards()) {
     const NodeId leader = node_->view().leader(shard);
@@ -554,8 +553,7 @@ inline void RedisServer::tick_sql() {
 
 // ---- Accepting clients --------------------------------------------------------------------------
 
-// Starts or resumes accepting clients. A single-node cluster first waits until it has elected
-// itself, which takes a few milliseconds.
+// Starts or resumes accepting clients. A single-node cluster first waits briefly to elect itself.
 inline void RedisServer::accept_clients() {
   const bool has_waited = now_ms() - started_ms_ > config_.raft.election_timeout_max_ms;
   if (!accepts_clients_ && !has_waited && node_->view().is_starting_alone()) return;
@@ -570,8 +568,8 @@ inline void RedisServer::accept_clients() {
   }
 }
 
-// Logs that the node is ready, or what it still waits for. Clients can connect before it is ready:
-// they get an error that says why, and tools can ask for the status.
+// Logs that the node is ready, or what it still waits for. Clients can connect before the node is
+// ready: their requests get an error with the reason, and tools can query the status.
 inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().waits_for();
   const bool is_first_report = logged_wait_.empty();
@@ -600,7 +598,7 @@ inline void RedisServer::await_client(ClientListener& listener) {
     if (!listener.acceptor.is_open()) return;
     if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
     if (!error || ClientListener::is_client_gone(error)) return await_client(listener);
-    // Usually the system lacks memory. The next tick tries again.
+    // accept() has failed, usually for lack of memory. The next tick starts accepting again.
     logger_.warn("could not accept a client", {{"reason", error.message()}});
     listener.is_accepting = false;
   };
@@ -619,7 +617,7 @@ inline void RedisServer::stop() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
-  awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // keep serving until SQL can stop
+  awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // hand over the SQL primary role first
   if (awaits_sql_handover_) return;
   logger_.info("stopping");
   if (reload_) systemd::notify_stopping();
@@ -639,8 +637,8 @@ inline void RedisServer::begin_shutdown() {
   node_->begin_shutdown();
 }
 
-// Closes client connections once the node may stop. Near the deadline, also refuses requests that
-// still wait for the disk or other nodes, so that their clients get a reply.
+// Advances the shutdown: closes client connections once the node may stop. Near the deadline, it
+// refuses requests that still wait for the disk or other nodes, so that their clients get a reply.
 inline void RedisServer::tick_shutdown() {
   const bool is_late = now_ms() + kLastRepliesMs >= shutdown_deadline_ms_;
   if (is_late) node_->refuse_waiting();
@@ -664,7 +662,7 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
 
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Applies the settings in live_ to all components.
+// Applies the configuration in effect (live_) to the clients, the node and the HTTP endpoint.
 inline void RedisServer::use_settings() {
   access.password = live_.client.requirepass;
   access.protected_mode = live_.client.protected_mode;
@@ -693,7 +691,7 @@ inline void RedisServer::set_client_limit(std::size_t wanted) {
 
 inline void RedisServer::reload() {
   systemd::notify_reloading();
-  Settings reloaded = reload_();  // outside of an iteration, because it reads files
+  Settings reloaded = reload_();  // reads files, so it runs before the loop's lock is taken
   loop_.bind([&] {
     const CommandLine& line = reloaded.line;
     for (const Problem& problem : line.problems) {
@@ -751,7 +749,7 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   if (section == "server") {
     const ClientListener& listener =
         plain_listener_.acceptor.is_open() ? plain_listener_ : tls_listener_;
-    asio::error_code closed;  // ignored; the listener is closed during shutdown
+    asio::error_code closed;  // ignored: local_endpoint() fails once shutdown has begun
     return info_commands::append_server(run_id_, listener.acceptor.local_endpoint(closed).port(),
                                         clients_->has_io_threads(), (now_ms() - started_ms_) / 1000,
                                         out);

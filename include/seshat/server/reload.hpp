@@ -27,8 +27,8 @@ inline void log_changes(const Logger& logger, const Config& live, const ReloadRe
   }
 }
 
-// Updates `used` with reloaded certificates and secrets, and logs the changes. Returns their
-// number. TLS can't be switched on or off while the node runs.
+// Updates `used` with reloaded certificates and secrets, and logs each change. Returns the number
+// of changes. TLS can't be switched on or off while the node runs.
 inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
                                      Credentials reloaded) {
   std::size_t changes = 0;
@@ -64,7 +64,7 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
   return changes;
 }
 
-// Notices when the files of certificates, keys and authorities change.
+// Polls the TLS certificate, key and CA files, and reloads them when they change.
 class CertificateWatch {
  public:
   // Starts watching if TLS is configured. The watcher's own thread calls `on_renewed` with the new
@@ -92,9 +92,9 @@ class CertificateWatch {
     }
     return fnv1a(text.str());
   }
-  // Loads the certificates if their files have changed. The files are replaced one by one, so two
-  // checks in a row must see the same contents first. Invalid files are retried, because a new
-  // certificate may not be valid yet.
+  // Reloads the certificates if their files have changed. A renewal replaces the files one by one,
+  // so they are loaded only after two consecutive checks have seen the same contents. Invalid files
+  // are retried, because a new certificate's validity period may not have begun yet.
   void check() {
     Settings settings;
     {
@@ -117,7 +117,8 @@ class CertificateWatch {
   Config config_;
   const Logger logger_;
   const std::function<void(Credentials)> on_renewed_;
-  // Hash of the files in use. It starts at 0, because the files may have changed during startup.
+  // The hash of the TLS files that were last loaded. It starts at 0 to force one reload, because
+  // the files may have changed during startup.
   std::uint64_t used_hash_ = 0;
   std::uint64_t seen_hash_ = 0;
   std::uint64_t refused_hash_ = 0;

@@ -37,8 +37,8 @@ struct QueuedReply {
   resp::Protocol protocol;
   bool is_complete = false;
   bool is_muted = false;             // CLIENT REPLY suppresses this reply
-  bool ends_output = false;          // neither this reply nor any later one is sent
-  std::size_t reserved_bytes = 0;    // bytes counted against kMaxReservedBytes
+  bool ends_output = false;          // if set, this reply and all later ones are discarded
+  std::size_t reserved_bytes = 0;    // this reply's share of ReplyQueue::kMaxReservedBytes
   std::size_t memory_bytes = 0;      // memory that the request and its reply use now
   std::vector<SharedText> messages;  // Pub/Sub messages to send after this reply
 };
@@ -47,13 +47,13 @@ struct QueuedReply {
 template <class Reply>
 class ReplyQueue {
  public:
-  // Limits on the number of queued replies and on the bytes reserved for them. While has_room(),
-  // one more request may be added.
+  // Limits on the number of queued replies and on the bytes reserved for them. has_room() checks
+  // the limits before a request is added, so the last request may exceed the byte limit.
   static constexpr std::size_t kMaxReplies = 4096;
   static constexpr std::size_t kMaxReservedBytes = 4 << 20;
   // Output is sent in blocks of about this size.
   static constexpr std::size_t kBlockSizeBytes = 1 << 20;
-  // Messages and replies up to this size are copied, so that one block contains many of them.
+  // Messages and replies up to this size are copied together, so that one socket write sends many.
   static constexpr std::size_t kMaxCopiedBytes = 16 << 10;
 
   [[nodiscard]] bool empty() const { return replies_.empty(); }
@@ -73,7 +73,9 @@ class ReplyQueue {
   // Returns how many replies were ever moved to the output.
   [[nodiscard]] std::uint64_t answered() const { return answered_; }
 
-  template <class Type>  // Type derives from Reply
+  // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `Type`
+  // must derive from Reply.
+  template <class Type>
   Type& add(std::unique_ptr<Type> added, std::size_t reserved_bytes) {
     Type& reply = *added;
     replies_.push_back(std::move(added));
@@ -96,14 +98,15 @@ class ReplyQueue {
   }
 
   // ---- Messages
-  // Sends a Pub/Sub message as soon as possible, but after any reply passed to order_before_messages().
+  // Adds a Pub/Sub message to the output. The message overtakes incomplete replies, unless
+  // order_before_messages() has made messages wait for one of them.
   void add_message(SharedText message) {
     if (is_discarding_) return;
     if (message_barrier_ == nullptr) return append_message(std::move(message));
     shared_bytes_ += message->size();
     message_barrier_->messages.push_back(std::move(message));
   }
-  // Makes all messages added from now on wait for `reply`, which must be the last in the queue.
+  // Makes Pub/Sub messages added from now on wait for `reply`, which must be last in the queue.
   void order_before_messages(Reply& reply) { message_barrier_ = &reply; }
 
   // ---- Output
@@ -120,7 +123,8 @@ class ReplyQueue {
   [[nodiscard]] const std::string& output() const {
     return blocks_.empty() ? output_ : blocks_.front().bytes();
   }
-  // Moves output() to `into`, whose memory is reused. Short output is joined with what follows.
+  // Moves the next block of output into `into`, replacing its contents. Consecutive short blocks
+  // are concatenated.
   void take_output(std::string& into) {
     into.clear();
     if (blocks_.empty()) return std::swap(into, output_);
@@ -140,8 +144,8 @@ class ReplyQueue {
     into += output_;
     output_.clear();
   }
-  // Removes and returns output() without copying it, if it is a long Pub/Sub message. Returns null
-  // otherwise.
+  // If the next output is a long Pub/Sub message, removes the message and returns it without
+  // copying. Returns null otherwise.
   [[nodiscard]] SharedText take_shared_output() {
     const bool is_long = !blocks_.empty() && blocks_.front().shared &&
                          blocks_.front().shared->size() > kMaxCopiedBytes;
@@ -168,7 +172,7 @@ class ReplyQueue {
   [[nodiscard]] std::size_t output_bytes() const {
     return blocks_bytes_ + shared_bytes_ + output_.capacity();
   }
-  // Returns the part of output_bytes() that is shared with other clients.
+  // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
   [[nodiscard]] std::size_t shared_bytes() const { return shared_bytes_; }
   // Returns the memory used by the queue and its output, except text shared with other clients.
   [[nodiscard]] std::size_t memory_bytes() const {
@@ -178,7 +182,7 @@ class ReplyQueue {
 
  private:
   struct Block {
-    std::string text;   // empty if `shared` is set
+    std::string text;   // output that this block owns; empty if `shared` is set
     SharedText shared;  // a Pub/Sub message, shared with other subscribers
 
     [[nodiscard]] const std::string& bytes() const { return shared ? *shared : text; }
@@ -226,7 +230,7 @@ class ReplyQueue {
   std::uint64_t answered_ = 0;
   std::size_t reserved_bytes_ = 0;
   std::size_t memory_bytes_ = 0;
-  std::deque<Block> blocks_;  // finished blocks, which are sent before output_
+  std::deque<Block> blocks_;  // finished blocks of output, which are sent before output_
   std::size_t blocks_bytes_ = 0;
   std::size_t shared_bytes_ = 0;
   std::string output_;

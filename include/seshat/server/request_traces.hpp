@@ -39,7 +39,7 @@ struct RequestTrace {
   bool has_failed = false;
   GroupId group = {};  // for a write, `group` and `index` identify its log entry
   Index index = {};
-  std::vector<TraceStep> steps = {};  // each step comes before its substeps
+  std::vector<TraceStep> steps = {};  // timed phases (spans); parents precede their children
 };
 
 class RequestTraces {
@@ -50,8 +50,8 @@ class RequestTraces {
   // How long a trace waits for the responses of slow peers after its request is complete.
   static constexpr std::uint64_t kPeerTimeoutUs = 10'000;
   static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
-  // The initial delay between checks of a pending trace. The delay doubles, because each check
-  // reads all recorded events.
+  // The initial delay between checks of whether a pending trace is complete. The delay doubles each
+  // time, because a check is costly: it reads all recorded events.
   static constexpr std::uint64_t kFirstCheckDelayUs = 500;
 
   // Called with each complete trace.
@@ -59,8 +59,8 @@ class RequestTraces {
 
   // Sets the recorder, which must outlive this object. Call it before any other function.
   void start(RaftRecorder& recorder) { recorder_ = &recorder; }
-  // Traces one in `one_in` requests, and those slower than `slower_than_ms`. A value of 0 turns
-  // that rule off.
+  // Configures tracing: samples every `one_in`-th request, and traces every request slower than
+  // `slower_than_ms`. Passing 0 for a parameter disables its rule.
   void set(std::uint64_t one_in, std::uint64_t slower_than_ms) {
     const bool records_all = slower_than_us_ != 0;
     one_in_ = one_in;
@@ -74,9 +74,9 @@ class RequestTraces {
   // Returns a new trace id.
   [[nodiscard]] std::uint64_t new_id() { return recorder_->new_id(); }
 
-  // Decides whether to trace a request, and starts recording if so; end() must then follow. Call it
-  // for each request while is_on(), and whenever a client has asked for a trace. `requested_id` is the
-  // id from SESHAT.TRACE NEXT, or 0.
+  // Decides whether to trace a request, and starts recording if so. The caller must pass a started
+  // trace to end(). Call begin() for every request while is_on(), and for every request that a
+  // client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or 0.
   [[nodiscard]] Traced begin(std::uint64_t requested_id) {
     const bool is_sample = one_in_ != 0 && ++requests_ % one_in_ == 0;
     if (requested_id == 0 && !is_sample) {
@@ -88,10 +88,11 @@ class RequestTraces {
     if (requested_id != 0) return {requested_id, kAnyDuration, true};
     return {new_id(), kAnyDuration};
   }
-  // Records that a step of the traced request begins.
+  // Records that the traced request has reached the processing phase `kind`.
   void note(const Traced& traced, RequestEvent::Kind kind) {
     recorder_->on_request({.kind = kind, .request = traced.id});
   }
+  // Ends the trace of an answered request: discards the trace, or keeps it pending for complete().
   void end(const Traced& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_us - request.began_us;
     if (traced.min_us != kAnyDuration) {
@@ -121,6 +122,7 @@ class RequestTraces {
   [[nodiscard]] bool is_pending(std::uint64_t id) const {
     return std::ranges::any_of(pending_, [&](const Pending& each) { return each.trace.id == id; });
   }
+  // Completes the pending traces whose peers have all responded or whose deadline has passed.
   void complete(std::uint64_t now_us) {
     std::erase_if(pending_, [&](Pending& pending) {
       if (now_us < std::min(pending.next_check_us, pending.until_us)) return false;
@@ -137,7 +139,8 @@ class RequestTraces {
       return true;
     });
   }
-  [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_; }  // newest first
+  // Returns the latest complete traces, newest first.
+  [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_; }
 
  private:
   struct Pending {
@@ -147,15 +150,15 @@ class RequestTraces {
     std::uint64_t next_check_us = 0;
   };
 
-  // The value of Traced::min_us for traces that are kept however fast the request was: samples, and
-  // traces that a client asked for.
+  // The minimum duration (Traced::min_us) that means "keep the trace however fast the request was".
+  // Sampled traces and traces that a client has requested use this value.
   static constexpr std::uint32_t kAnyDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;
   std::uint64_t one_in_ = 0;
   std::uint64_t slower_than_us_ = 0;
   std::uint64_t requests_ = 0;
-  RateLimit limit_{kMaxPerSecond};  // limits traces of samples and slow requests
+  RateLimit limit_{kMaxPerSecond};  // rate limit for traces that no client has requested
   std::deque<Pending> pending_;
   std::deque<RequestTrace> recent_;
 };

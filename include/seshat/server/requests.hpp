@@ -63,8 +63,8 @@
 
 namespace seshat {
 
-// What a connection needs from the server. The server keeps a connection until it is idle(), even
-// if its client has disconnected, because answers to its requests refer to it.
+// The interface that a connection needs from the server. Requests in flight point to their
+// connection, so the server must keep a connection until it is idle(), even after a disconnect.
 class ConnectionHost {
  public:
   virtual ~ConnectionHost() = default;
@@ -74,7 +74,7 @@ class ConnectionHost {
   // Tells the server that the connection has replies to send or can take more requests. The server
   // handles the connection at the end of this iteration of the event loop.
   virtual void schedule_connection(std::uint64_t connection_id) = 0;
-  // Returns false if clients use too much memory. Reads should then wait for the next iteration.
+  // Returns whether clients are within their memory limit. If not, reads wait for a loop iteration.
   [[nodiscard]] virtual bool has_memory() const { return true; }
   // Returns the maximum size of a reply.
   [[nodiscard]] virtual std::size_t max_reply_bytes() const { return 256U << 20; }
@@ -134,7 +134,7 @@ class CommandTimer {
     server.traces.end(traced, request, server.wall_us());
   }
 
-  Traced traced;  // if set, the owner must call trace() after stop()
+  Traced traced;  // the request's trace; if set, call trace() after stop()
 
  private:
   const Command* command_;
@@ -145,16 +145,16 @@ class CommandTimer {
 class Request;
 class Requests;
 
-// The value of TrackedKeys::reports() when a script was sent, to detect key changes since then. It
-// is nullopt unless the client tracks its reads (CLIENT TRACKING).
+// A logical timestamp (TrackedKeys::reports()) taken when a script is submitted. It shows whether
+// keys have changed since then. It is nullopt unless CLIENT TRACKING records the client's reads.
 using ScriptTracking = std::optional<std::uint64_t>;
 
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
 class RequestPart {
  public:
   [[nodiscard]] virtual Request& parent_request() const = 0;
-  // Returns whether the sub-request may wait in the connection's queue. If not, it is refused
-  // instead, and its parent request waits.
+  // Returns whether the sub-request may wait in the connection's retry queue. If not, the
+  // sub-request is refused, and its parent request waits instead.
   [[nodiscard]] virtual bool may_be_queued() const { return false; }
   virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
 
@@ -162,10 +162,10 @@ class RequestPart {
   ~RequestPart() = default;
 };
 
-// Why a request is in the queue of its connection.
+// The reason why a request waits in its connection's retry queue.
 enum class WaitReason : std::uint8_t {
   kLeader,          // no leader has accepted the request
-  kGuard,           // a key is locked, or has moved (kv/shards/guard.hpp)
+  kGuard,           // a key is locked, or has moved to another shard (kv/shards/guard.hpp)
   kEarlierRequest,  // the request would overtake an earlier one
 };
 
@@ -174,7 +174,7 @@ class Request : public Waiter, public QueuedReply {
  public:
   enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
 
-  // `its_command` is null if the reply is complete from the start.
+  // Creates a request. `its_command` is null if the request only holds an already known reply.
   Request(Requests& of_connection, const Command* its_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
@@ -193,38 +193,37 @@ class Request : public Waiter, public QueuedReply {
 
   // Returns whether the request was restarted while its connection had nothing else in flight.
   [[nodiscard]] bool runs_alone() const { return runs_alone_; }
-  // Returns the time since the request was first queued.
+  // Returns the time since the request first entered the retry queue, or 0 if it never has.
   [[nodiscard]] std::uint64_t waited_ms() const;
-  // Returns the request's position among those of its connection. A sub-request has the position of
-  // its parent.
+  // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
   [[nodiscard]] std::uint64_t sequence_number() const {
     return part != nullptr ? part->parent_request().sequence_number() : number_;
   }
-  // Releases what the request holds. Requests::finish() calls it before it completes the reply.
+  // Releases the request's resources. Requests::finish() calls it before completing the reply.
   virtual void on_finish() {}
 
   // ---- For requests that may wait for keys, see WaitingRequest
-  [[nodiscard]] virtual bool may_wait() const { return false; }
+  [[nodiscard]] virtual bool may_wait() const { return false; }  // true for blocking commands
   // Returns whether the request has blocked at least once, because it found no data.
   [[nodiscard]] virtual bool has_waited() const { return false; }
-  // Blocks the request after an attempt has found no data. This may delete the request.
+  // Blocks a command such as BLPOP after it has found no data. The call may delete the request.
   virtual void begin_waiting() {}
-  // Handles an attempt that was refused without effect. Returns whether the request stays blocked.
+  // Handles a blocking command's refused attempt to run. Returns whether the command stays blocked.
   virtual bool keep_waiting(Refusal /*refusal*/) { return false; }
   virtual void stop_waiting() {}
 
   Requests& requests;
   const Command* command;
   Route route;
-  RequestPart* part = nullptr;        // receiver of a sub-request's reply; otherwise null
+  RequestPart* part = nullptr;        // receives the reply if this is a sub-request; else null
   std::optional<Refusal> refused;     // the reason, if the request was refused
   WriteMark mark;                     // identifies the request's log entry, if any
-  std::optional<CommandTimer> timer;  // runs until the reply is complete
+  std::optional<CommandTimer> timer;  // measures the command until its reply is complete
   std::vector<std::string> args;      // arguments, kept for reads and blocking commands
   ScriptTracking script_tracking;
 
-  // Finishes the request with an error that says that nothing was done, or that the outcome is
-  // unknown.
+  // Finishes the request with the error for `refusal`. The error tells the client either that the
+  // request had no effect or that its outcome is unknown.
   void refuse(Refusal refusal);
 
  protected:
@@ -234,9 +233,9 @@ class Request : public Waiter, public QueuedReply {
   // returns false.
   [[nodiscard]] bool reroute(const Router& router);
   virtual void rerouted() {}
-  // Queues the request, or refuses it if it can't wait any longer.
+  // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
   void wait_for(WaitReason reason);
-  // Changes the state. Every transition must lead either from or to kRunning.
+  // Changes the request's state. Exactly one of the old and the new state must be kRunning.
   void set_state(State next) {
     raft::require((state_ == State::kRunning) != (next == State::kRunning),
                   "a request is in two states");
@@ -255,17 +254,17 @@ class Request : public Waiter, public QueuedReply {
 
   State state_ = State::kRunning;
   bool runs_alone_ = false;
-  bool delays_later_requests_ = false;  // see Requests::delay_later_requests()
-  std::optional<Wait> wait_;            // the current or most recent wait in the queue
+  bool delays_later_requests_ = false;  // later requests can't start until this one is answered
+  std::optional<Wait> wait_;            // the current or most recent wait in the retry queue
   std::uint64_t number_ = 0;            // position among the requests of the connection
   std::size_t reserved_values_ = 0;     // number of stored values that the reply may contain
 };
 
 // Estimates how many bytes to reserve for each stored value in a reply, before its size is known.
 // Always reserving the maximum value size could limit a pipeline to one read at a time. So the
-// estimate follows the client's recent replies: it grows at once, and halves with each smaller
-// reply, down to 1/32 of the maximum. The values in flight thus take at most 32 times
-// ReplyQueue::kMaxReservedBytes, which is half of the usual limit for a client's replies.
+// estimate follows the client's recent replies: a larger reply raises it at once, and a smaller
+// reply at most halves it. The estimate never falls below 1/32 of the maximum value size. That
+// bounds the values in flight to 32 * ReplyQueue::kMaxReservedBytes, half the usual output limit.
 class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t largest_bytes)
@@ -284,9 +283,9 @@ class ValueSizeEstimate {
   std::size_t estimate_bytes_;
 };
 
-// Limits how many writes a connection may have in flight, because the writes of other clients wait
-// for them. For writes that may be slow, such as scripts, the limit starts at 1 and grows with each
-// quick one. After any slow write, writes run one at a time until one is quick.
+// Limits a connection's writes in flight, so that slow writes don't hold up other clients. For
+// writes that may be slow, such as scripts, the limit starts at 1 and grows whenever one finishes
+// quickly. After any slow write, all writes run one at a time until a write finishes quickly.
 class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
@@ -312,7 +311,7 @@ class SlowWriteLimiter {
   }
 
  private:
-  // The highest limit. With a lower one, a connection could not saturate a node with short scripts.
+  // The cap on slow_limit_. It is high enough for one client to saturate a node with short scripts.
   static constexpr std::size_t kMaxSlowLimit = 32;
   std::size_t writes_in_flight_ = 0;      // all writes in flight
   std::size_t maybe_slow_in_flight_ = 0;  // writes in flight that may be slow
@@ -334,22 +333,22 @@ class Requests {
   Requests& operator=(const Requests&) = delete;
 
   // ---- Beginning and ending
-  // Creates a request and appends it to the reply queue. Reserves `reserved_bytes` for its reply,
-  // plus room for as many stored values as `values` says.
+  // Creates a request and appends it to the reply queue. Reserves `reserved_bytes` for the reply,
+  // plus the estimated size of the stored values in the reply. `values` is their number.
   template <class Type = Request, class... Arguments>
   Type& add(const Command* command, std::size_t reserved_bytes, std::size_t values = 0,
             Arguments&&... arguments);
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
   // Calls `write(std::string&)` to produce a complete reply, which is sent after all earlier
-  // replies.
+  // replies. `is_notice` marks a reply like that of SUBSCRIBE, which CLIENT REPLY can't suppress.
   template <class Write>
   void reply_at_once(Write write, bool is_notice = false);
   void reply_error(std::string_view text) {
     reply_at_once([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
-  // Refuses a request that would have to wait while the node is stopping. If the session is
-  // configured for it, closes the connection instead of sending an error, as applications expect.
+  // Refuses a request that would have to wait while the node is stopping. With
+  // client.on_unknown_outcome = "disconnect", closes the connection instead of sending an error.
   void refuse_while_stopping(resp::Writer reply) {
     if (!session.closes_on_unknown_outcome) {
       return reply.error("CLUSTERDOWN this node is stopping; nothing was done");
@@ -379,7 +378,7 @@ class Requests {
     return host.store().refusal_text(route.group, slot, refusal, session.by_tls);
   }
 
-  // Returns false, and sends an error, if the operation has scripts that a member can't run.
+  // Returns true unless `type` runs scripts and a member lacks Lua; then replies with an error.
   [[nodiscard]] bool check_lua(OperationType type);
 
   // ---- What later reads must see
@@ -398,8 +397,7 @@ class Requests {
 
   // ---- The queue
 
-  // Queues a request that has had no effect, for a retry. Returns false if it can't wait any
-  // longer.
+  // Queues a request that has had no effect, for a retry. Returns false if it may not wait longer.
   [[nodiscard]] bool enqueue(Request& request, WaitReason reason);
   // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
   void serve_queue_soon() {
@@ -412,9 +410,9 @@ class Requests {
   void delay_later_requests(Request& request) {
     if (!std::exchange(request.delays_later_requests_, true)) ++delaying_requests_;
   }
-  // Returns whether the next request must wait for all earlier ones. That is so after
-  // delay_later_requests(), and after a change of the shard map, when a new route could let it overtake
-  // them.
+  // Returns whether the next request must wait until all earlier requests are answered. It must
+  // after delay_later_requests(). It also must after the shard map has changed, because a request
+  // with a new route could overtake earlier requests.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) map_epoch_ = routing.routing_epoch();
     return delaying_requests_ != 0 || map_epoch_ != routing.routing_epoch();
@@ -423,14 +421,14 @@ class Requests {
   [[nodiscard]] bool is_first(const Request& request) const {
     return request.runs_alone() || request.sequence_number() == replies.front().number_;
   }
-  // For each group, the index of this connection's last entry that the group's Guard has refused.
+  // For each shard, the log index of this connection's last write that the shard refused, as it
+  // does when a key is locked or has moved (kv/shards/guard.hpp).
   std::map<GroupId, Index> refused_at;
-  // Replaces a request with a MultiShardRequest, after a move has spread its keys over shards.
+  // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
   std::function<void(Request&, Args)> run_in_parts;
 
   // ---- Waiting for keys
-  // Returns whether a request is blocked on keys, or may yet block. Later requests must wait for
-  // it.
+  // Returns whether a command such as BLPOP is blocked or may yet block. Later requests must wait.
   [[nodiscard]] bool is_blocked() const { return blocked != nullptr; }
   // Returns whether a request is blocked on keys, and all requests before it are answered.
   [[nodiscard]] bool waits_for_keys() const {
@@ -438,15 +436,15 @@ class Requests {
   }
 
   // ---- Clients that cache values (server/tracking.hpp)
-  // Tracks the keys that the command reads. Call it before the read, so that no change is missed.
+  // Records the command's keys for CLIENT TRACKING. Call it before the read, to miss no change.
   void remember_keys(const Command& command, Args args);
-  // Begins to track the reads of a script. Call it before the command runs.
+  // Returns the timestamp that remember_script_keys() needs later. Call it before the script runs.
   [[nodiscard]] ScriptTracking track_script(const Command& command) const {
     const bool is_script = command.has(kScripting) && command.keys.count_at != 0;
     if (!is_script || !session.tracking.remembers_reads()) return std::nullopt;
     return host.control().tracked_keys.reports();
   }
-  // Tracks the keys that a script has read. `report` is its CalledCommands::report().
+  // Records a script's reads for CLIENT TRACKING. `report`, from CalledCommands, lists the keys.
   void remember_script_keys(ScriptTracking tracking, std::string_view report) {
     if (tracking)
       host.control().tracked_keys.remember_script_reads(session.id, CalledCommands::keys_in(report),
@@ -464,18 +462,18 @@ class Requests {
     has_input_ended = true;
     if (blocked != nullptr) blocked->stop_waiting();
   }
-  // Drops the queued requests. Requests in flight finish without replies.
+  // Handles a disconnect: drops the queued requests. Requests in flight finish without replies.
   void disconnected() {
     is_disconnected = true;
     while (!queue_.empty()) finish(dequeue(queue_.begin()));
     input_ended();
   }
 
-  // Records that a step of the request begins, if the request is traced.
+  // Records that the request has reached the processing phase `kind`, if the request is traced.
   void note(const Request& request, RequestEvent::Kind kind) {
     if (const Traced traced = request.traced()) host.control().traces.note(traced, kind);
   }
-  // Returns the client's ACL permissions as text, which scripts carry in their Operation.
+  // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view permissions() const {
     return session.permissions ? std::string_view(session.permissions->text()) : remote_permissions;
   }
@@ -484,14 +482,14 @@ class Requests {
   Session& session;
   Replies& replies;
   const RoutingTable& routing;
-  // Counts of requests in flight. Admission delays some new requests while a count is not 0.
+  // The number of running reads. Admission delays some requests until this count is 0.
   std::size_t reads_in_flight = 0;
-  std::size_t watches_in_flight = 0;  // included in reads_in_flight
+  std::size_t watches_in_flight = 0;  // running WATCH commands; also counted in reads_in_flight
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
   std::size_t session_changes_in_flight = 0;
   SlowWriteLimiter slow_writes;
-  std::string_view remote_permissions;  // for a remote read: the client's ACL permissions
+  std::string_view remote_permissions;  // ACL rules of another node's client whose read runs here
   Request* blocked = nullptr;           // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
@@ -499,8 +497,8 @@ class Requests {
  private:
   using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
-  // How long a request waits for a leader, not counting the time of elections. Each attempt counts
-  // as kAttemptMs, however long it takes.
+  // A request waits kLeaderWaitMs for a leader, not counting the duration of elections. Each retry
+  // uses up kAttemptMs of that time, however long the retry really takes.
   static constexpr std::uint64_t kLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kAttemptMs = 12;
 
@@ -510,15 +508,15 @@ class Requests {
     request.set_state(Request::State::kRunning);
     return request;
   }
-  // Schedules serve_queue(): for the next change of `group`, or as soon as possible without a
-  // group.
+  // Schedules a retry of the queued requests. With a `group`, the retry waits for the next tick, or
+  // until the group's leader, locks or key ownership change. Otherwise it runs as soon as possible.
   void schedule_queue(std::optional<GroupId> group);
   void serve_queue();
   [[nodiscard]] bool has_in_flight();
   [[nodiscard]] bool wait_for_election();
   void refuse_overtaken();
   void note_executed(const Request& request) {
-    if (&request == &replies.front()) return;  // the usual case: it has overtaken nothing
+    if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
     std::uint64_t& last = last_executed_[request.route.group];
     last = std::max(last, request.sequence_number());
   }
@@ -532,7 +530,7 @@ class Requests {
   std::size_t delaying_requests_ = 0;
   std::uint64_t map_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
   std::uint64_t restarted_ms_ = 0;
-  bool has_new_in_queue_ = false;  // if set, serve_queue() restarts only the first request
+  bool has_new_in_queue_ = false;  // if set, only the first request is retried next
   bool is_queue_scheduled_ = false;
   std::shared_ptr<Requests*> self_;  // lets callbacks detect that this object was destroyed
 };
@@ -546,8 +544,8 @@ inline Request::Request(Requests& of_connection, const Command* its_command)
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::follows_moved() const { return requests.session.follows_moved; }
-// Returns the request's trace. The session holds it until Executor::execute() has returned and the
-// timer takes it over.
+// Returns the request's trace. The trace is stored in the session while Executor::execute() runs,
+// and in the request's timer afterwards.
 inline Traced Request::traced() const { return timer ? timer->traced : requests.session.traced; }
 
 inline void Request::refuse(Refusal refusal) {
@@ -555,7 +553,7 @@ inline void Request::refuse(Refusal refusal) {
   Session& session = requests.session;
   writer().error(requests.refusal_text(route, refusal));
   refused = refusal;
-  // A client that can't be redirected connects to another node when its connection has ended.
+  // A stopping node can't forward requests. Disconnecting makes the client try another node.
   const bool must_reconnect =
       refusal == Refusal::kNotLeader && host.control().is_shutting_down && requests.forwards(route);
   const bool ends_connection =
@@ -724,8 +722,8 @@ inline void Requests::serve_queue() {
   } while (!is_alone && !has_new_in_queue_ && !queue_.empty());
 }
 
-// Returns whether a request for a group or for keys is running. A request that has blocked does not
-// count, because it may never end.
+// Returns whether any running request is routed to a data group or accesses keys. A command such as
+// BLPOP does not count once it has blocked, because it may never end.
 inline bool Requests::has_in_flight() {
   bool found = false;
   replies.for_each([&](const Request& other) {
@@ -739,7 +737,7 @@ inline bool Requests::has_in_flight() {
 
 // Refuses queued writes that a later request has overtaken, because a retry would reorder them.
 // This happens when an old leader refuses one write of a pipeline and a new leader executes a later
-// request. A shard's Guard can't cause it, because a Guard refuses the later requests, too.
+// request. Locked or moved keys can't cause it: the shard then refuses the later requests, too.
 inline void Requests::refuse_overtaken() {
   if (blocked != nullptr && blocked->has_waited()) note_executed(*blocked);
   auto executed = std::exchange(last_executed_, {});

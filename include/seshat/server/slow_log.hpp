@@ -36,8 +36,8 @@ namespace seshat {
 // without secrets.
 [[nodiscard]] std::vector<std::string> logged_arguments(std::span<const std::string_view> args);
 
-// The arguments of a request in flight, saved in case it turns out to be slow. Few requests are
-// slow, so this only copies bytes, and needs no allocation for a short request.
+// The arguments of a request in flight, saved in case it turns out to be slow. Saving is cheap:
+// formatting is deferred, and a short request needs no allocation.
 class SavedArguments {
  public:
   explicit SavedArguments(std::span<const std::string_view> args);
@@ -45,8 +45,8 @@ class SavedArguments {
   [[nodiscard]] std::vector<std::string> logged() const;
 
  private:
-  // The size and the first bytes of each argument. They are in `inline_bytes_` if they fit, or else in
-  // `heap_bytes_`.
+  // Storage for the size and the first bytes of each argument. `heap_bytes_` is used instead of
+  // `inline_bytes_` if the data does not fit.
   std::array<char, 256> inline_bytes_;
   std::string heap_bytes_;
   std::size_t count_;
@@ -63,7 +63,7 @@ class SlowLog {
     std::string name;     // the client's name
   };
 
-  std::int64_t slower_than_us = 10'000;  // 0: every command; negative: none
+  std::int64_t slower_than_us = 10'000;  // threshold; 0 logs every command, a negative value none
 
   [[nodiscard]] bool wants(std::uint64_t took_us) const {
     return slower_than_us >= 0 && max_entries_ > 0 &&
@@ -73,14 +73,15 @@ class SlowLog {
     max_entries_ = max_entries;
     if (entries_.size() > max_entries) entries_.resize(max_entries);
   }
-  // Sets the id of the entry, and removes the oldest entry if the log is full.
+  // Adds `entry` with the next id, and removes the oldest entry if the log is full.
   void add(Entry entry) {
     entry.id = next_id_++;
     entries_.push_front(std::move(entry));
     if (entries_.size() > max_entries_) entries_.pop_back();
   }
   void clear() { entries_.clear(); }
-  [[nodiscard]] const std::deque<Entry>& entries() const { return entries_; }  // newest first
+  // Returns the entries, newest first.
+  [[nodiscard]] const std::deque<Entry>& entries() const { return entries_; }
 
  private:
   std::size_t max_entries_ = 128;
@@ -172,8 +173,8 @@ class Monitor {
     lines_.append(arguments).append("\r\n");
   }
 
-  // Returns the lines since the last call, as complete replies. The count of dropped lines is
-  // formatted like a request, because clients parse each line.
+  // Returns and clears the buffered MONITOR lines, encoded in RESP. If lines were dropped, a last
+  // line gives their number. That line is formatted like a request, because clients parse it.
   [[nodiscard]] std::string take_lines() {
     if (dropped_lines_ > 0) {
       monitor_detail::append_origin(lines_, last_us_, "127.0.0.1:0");
@@ -220,8 +221,9 @@ inline bool is_secret(std::span<const std::string_view> args, std::size_t index)
          argument_equals(args, index - 1, "client.requirepass");
 }
 
-// Truncates and redacts the arguments of a request that has `count` of them. `args` holds at least
-// the first kMaxArguments, possibly truncated. `size_of(i)` returns the full size of argument i.
+// Returns the arguments of a request, truncated and with secrets redacted. `count` is the original
+// number of arguments, and `size_of(i)` the original size of argument i. `args` may already be
+// truncated to the first kMaxArguments.
 template <class SizeOf>
 std::vector<std::string> logged(std::span<const std::string_view> args, std::size_t count,
                                 SizeOf size_of) {

@@ -48,17 +48,17 @@ struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
 enum class Awaited : std::uint8_t { kBytes, kRoom };
 
 struct Readiness {
-  bool has_bytes = false;  // readable; also set at the end of the stream or after an error
-  bool has_room = false;   // writable
-  // Whether to read again even after a short read. The end of the stream, an error, or bytes after
-  // urgent data may remain, and epoll does not report them again.
+  bool has_bytes = false;  // also set at the end of the stream or after an error
+  bool has_room = false;   // the socket's send buffer has room
+  // Whether the caller must read again even after a short read. The socket may still hold an EOF,
+  // an error, or bytes that follow TCP urgent data, and epoll reports these only once.
   bool may_have_more = false;
 };
 
 // The portable SocketWatch, based on asio's async_wait().
 class AsioWatch {
  public:
-  // `loop` is woken when a socket is ready.
+  // Creates a watch that wakes `loop` when a socket is ready.
   explicit AsioWatch(asio::io_context& loop) : loop_(loop) {}
   // Returns the context in which watched sockets must be created.
   [[nodiscard]] asio::io_context& context() { return loop_; }
@@ -67,11 +67,11 @@ class AsioWatch {
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
   // Stops watching a socket. Call this before the socket is closed.
   void forget(WatchedSocket& /*socket*/) {}
-  // Returns whether take() has results to which running more handlers of the loop would add
-  // nothing.
+  // Returns whether take() can find all ready sockets without another poll of the io_context.
+  // Always false for AsioWatch, which learns of each socket through a separate handler.
   [[nodiscard]] bool has_results() const { return false; }
-  // Calls on_ready(WatchedSocket&, Readiness) for each socket that is ready. `on_ready` must not destroy
-  // any of them.
+  // Calls on_ready(WatchedSocket&, Readiness) for each socket that is ready. `on_ready` must not
+  // destroy any watched socket.
   template <class OnReady>
   void take(const OnReady& on_ready);
 
@@ -102,13 +102,14 @@ class EpollWatch {
   void take(const OnReady& on_ready);
 
  private:
-  // Wakes the loop once when take() has results.
+  // Arranges for the event loop to wake up once, when epoll has events.
   void wake_loop() {
     epoll_.async_wait(asio::posix::stream_descriptor::wait_read,
                       [this](const asio::error_code&) { is_dirty_ = true; });
   }
 
-  // The context of the sockets. It is never run, or each socket would wake it as well.
+  // The io_context that owns the sockets. It is never run, so that socket events do not also wake
+  // asio's own reactor.
   asio::io_context idle_context_{1};
   asio::posix::stream_descriptor epoll_;
   bool is_dirty_ = false;
@@ -116,7 +117,7 @@ class EpollWatch {
 
 #endif
 
-// With SESHAT_NO_EPOLL, tests use the implementation for other systems.
+// Tests define SESHAT_NO_EPOLL to use the portable AsioWatch on Linux.
 #if defined(__linux__) && !defined(SESHAT_NO_EPOLL)
 using SocketWatch = EpollWatch;
 #else
@@ -134,7 +135,7 @@ inline asio::error_code AsioWatch::await(WatchedSocket& socket, Awaited what) {
                        what](const asio::error_code& error) {
     if (error == asio::error::operation_aborted) return;
     signals_.push_back(
-        {watched, what});  // also after an error, which the read or write will then find
+        {watched, what});  // errors count as ready; the next read or write reports them
   };
   socket.socket.async_wait(wait, signal);
   return {};
@@ -171,8 +172,8 @@ inline asio::error_code EpollWatch::await(WatchedSocket& socket, Awaited) {
   return {errno, asio::error::get_system_category()};
 }
 
-// Removes the socket from epoll. Closing is not enough: epoll keeps reporting a socket while a new
-// child process has a copy of it.
+// Removes the socket from epoll. Closing is not enough: epoll keeps reporting a socket while a
+// forked child process still holds its file descriptor.
 inline void EpollWatch::forget(WatchedSocket& socket) {
   if (!std::exchange(socket.is_watched, false)) return;
   ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_DEL, socket.socket.native_handle(), nullptr);

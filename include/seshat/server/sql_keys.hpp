@@ -41,7 +41,8 @@ class SqlKeys final : public sql::Keys {
         store_(store),
         databases_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
-    // Use the limit common to all nodes: each must accept the commands that SQL has committed.
+    // Use the size limit that all nodes share, because any node may have to execute a Redis command
+    // that an SQL transaction has committed.
     limits_.max_request_size_bytes = config.common_request_bytes();
   }
 
@@ -144,7 +145,7 @@ class SqlKeys final : public sql::Keys {
                                                  row.command.words.end());
         const Result<GroupId> allowed = routing_.routing_epoch() == 0
                                             ? batch.shard
-                                            : check(row.command);  // the rules may have changed
+                                            : check(row.command);  // a reshard may invalidate it
         if (allowed)
           rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_row(args))]
               .push_back(row);
@@ -158,9 +159,9 @@ class SqlKeys final : public sql::Keys {
   }
 
  private:
-  // Returns the table that maps keys to outbox queues. There is one queue for each shard that the
-  // cluster was created with. So the commands for a key stay in one queue, and in order, wherever
-  // the key moves.
+  // Returns the table that maps keys to outbox queues, in which Redis commands from SQL
+  // transactions wait. There is one queue for each of the cluster's initial shards. So the commands
+  // for a key stay in one queue, and in order, even if the key moves to another shard.
   [[nodiscard]] static RoutingTable queues_of(const RoutingTable& routing) {
     return RoutingTable(founding_map(founding_shards(routing.map())));
   }
@@ -210,8 +211,9 @@ class SqlKeys final : public sql::Keys {
     return command;
   }
 
-  // Returns whether the row's command needs a newer cluster version than this node knows. This is
-  // temporary: an earlier primary accepted the row, so the version has already risen.
+  // Returns whether the row's command needs a newer cluster version than this node has seen. The
+  // caller can retry: an earlier SQL primary accepted the command, so the version has already
+  // risen.
   [[nodiscard]] bool is_too_new(const Row& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);

@@ -59,16 +59,16 @@ namespace seshat::process_info {
 
 // The memory figures that the caller supplies to append_memory().
 struct MemoryUse {
-  std::uint64_t peak_bytes = 0;     // the highest usage that was seen
-  std::uint64_t startup_bytes = 0;  // usage when the node became ready, without data_bytes
+  std::uint64_t peak_bytes = 0;     // highest memory usage so far
+  std::uint64_t startup_bytes = 0;  // memory usage after startup, excluding data_bytes
   std::uint64_t data_bytes = 0;     // caches, write buffers and Raft logs
   std::uint64_t clients_bytes = 0;
   std::uint64_t limit_bytes = 0;
 };
 
-// Appends the lines of the section "memory" about this process. malloc can't say how much of its
-// memory is free without stopping all threads for up to a second. So fragmentation is everything
-// beyond the memory whose use is known.
+// Appends this process's lines of INFO memory. All memory whose use is unknown is reported as
+// fragmentation, because asking malloc for its free memory would stop all threads for up to a
+// second.
 inline void append_memory(std::string& out, const MemoryUse& use) {
   const ProcessMemory now = process_memory();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
@@ -106,7 +106,8 @@ inline void append_os(std::string& out) {
 #endif
 }
 
-// Appends the section "cpu". The main thread is the one that calls this: the event loop.
+// Appends the section "cpu" of INFO. Call it on the event loop, because the calling thread is
+// reported as the main thread.
 inline void append_cpu(std::string& out) {
 #if __has_include(<sys/resource.h>)
   const auto seconds = [](const timeval& time) {
@@ -134,7 +135,7 @@ inline void append_cpu(std::string& out) {
 // are rare.
 class Rate {
  public:
-  // Records `count`, the total number of events so far. It may be called at any rate.
+  // Records `count`, the total number of events so far. Calls need not be evenly spaced.
   void sample(std::uint64_t now_ms, std::uint64_t count) {
     if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleMs) return;
     samples_.push_back({now_ms, count});
@@ -164,8 +165,8 @@ class ServerStats {
   struct CommandStats {
     Histogram took;              // latencies of the calls
     std::uint64_t failed = 0;    // calls that returned an error
-    std::uint64_t rejected = 0;  // calls refused before they ran; not in `took`
-    std::uint64_t nested = 0;    // calls in transactions and scripts; not in `took`
+    std::uint64_t rejected = 0;  // calls refused before they ran; not timed
+    std::uint64_t nested = 0;    // calls inside transactions and scripts; not timed
   };
   struct Answered {
     std::string_view client;  // the client's address
@@ -173,7 +174,7 @@ class ServerStats {
     std::string_view command;
     bool is_write = false;
     std::uint64_t took_us = 0;
-    std::string_view error;  // empty: none
+    std::string_view error;  // the error reply; empty on success
   };
 
   // Counters since the start of the node, or since CONFIG RESETSTAT.
@@ -181,7 +182,7 @@ class ServerStats {
   std::uint64_t connections_received = 0;
   std::uint64_t connections_rejected = 0;
   std::uint64_t tls_handshakes_failed = 0;
-  std::uint64_t clients_over_output_limit = 0;  // clients disconnected for their output size
+  std::uint64_t clients_over_output_limit = 0;  // clients disconnected by the output buffer limit
   std::uint64_t clients_evicted = 0;            // clients disconnected by maxmemory-clients
   std::uint64_t messages_delivered = 0;         // Pub/Sub messages, counted once per receiver
   std::uint64_t bytes_read = 0;
@@ -211,8 +212,8 @@ class ServerStats {
                                                               {"client-output-buffer-limit", 0}};
 
   // Values that CONFIG RESETSTAT keeps.
-  std::uint64_t in_flight = 0;                  // requests whose reply comes later
-  std::uint64_t used_memory_startup_bytes = 0;  // see process_info::MemoryUse
+  std::uint64_t in_flight = 0;                  // number of requests that await their reply
+  std::uint64_t used_memory_startup_bytes = 0;  // memory usage after startup, excluding data
   std::uint64_t used_memory_peak_bytes = 0;
   std::uint64_t memory_sampled_ms = 0;
 
@@ -330,7 +331,7 @@ class ServerStats {
   static constexpr std::size_t kMaxErrorKinds = 128;
 
   std::map<std::string_view, CommandStats> commands_;
-  std::string_view last_command_;  // with last_stats_, caches the last lookup in commands_
+  std::string_view last_command_;  // the command counted last; last_stats_ caches its entry
   CommandStats* last_stats_ = nullptr;
   std::map<std::string, std::uint64_t, std::less<>> errors_;
   std::uint64_t error_count_ = 0;

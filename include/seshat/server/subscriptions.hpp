@@ -51,7 +51,7 @@ struct PublishedMessage {
   std::string_view channel;
   std::string_view text;
   bool is_sharded = false;          // sent with SPUBLISH
-  std::optional<bool> by_tls = {};  // if set, only TLS (true) or plain (false) clients get it
+  std::optional<bool> by_tls = {};  // if set, deliver only to TLS (true) or non-TLS (false) clients
   std::uint32_t database = 0;       // database that the publisher has selected
 
   [[nodiscard]] SubscriptionKind kind() const {
@@ -81,15 +81,15 @@ struct PublishedMessage {
   return out;
 }
 
-// The subscriptions of one client. Its session owns this object.
+// The subscriptions of one client, owned by the client's session.
 class Subscriber {
  public:
   [[nodiscard]] bool has_any() const { return !names_.empty(); }
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const {
     return counts_[static_cast<std::size_t>(kind)];
   }
-  // Returns the subscribed names in alphabetical order. They are copies, so the caller can
-  // unsubscribe while iterating.
+  // Returns the client's channels or patterns in alphabetical order. The strings are copies, so the
+  // caller can unsubscribe while iterating.
   [[nodiscard]] std::vector<std::string> names(SubscriptionKind kind) const {
     std::vector<std::string> names;
     names.reserve(count(kind));
@@ -104,7 +104,7 @@ class Subscriber {
 
  private:
   friend class Subscriptions;
-  // The subscribed names. The views point into the map keys of Subscriptions.
+  // The client's channels and patterns. The views point into the map keys of Subscriptions.
   std::set<std::pair<SubscriptionKind, std::string_view>> names_;
   std::array<std::size_t, 3> counts_{};
   std::size_t memory_bytes_ = 0;
@@ -147,13 +147,13 @@ class Subscriptions {
     std::optional<std::string> next_pattern;  // nullopt: matching has not begun
     bool has_ended = false;
   };
-  // The cost of delivering a message to one client, in GlobMatcher steps.
+  // The cost of delivering a message to one client, in units of pattern-matching work (steps).
   static constexpr std::uint64_t kStepsToSend = 100;
 
-  // Calls visit(pattern, clients) for the subscribers of the channel, with a null pattern, and for
-  // those of each pattern that matches. A client may be visited several times, and gets the message
-  // as often. `visit` must not change subscriptions. Pauses when the patterns have taken
-  // `max_steps`, and returns how many they took.
+  // Finds the receivers of `message`. Calls visit(nullptr, clients) for the channel's subscribers,
+  // and visit(pattern, clients) for each matching pattern. A client gets the message once per
+  // visit. `visit` must not change subscriptions. Returns the work done, in pattern-matching steps.
+  // Stops after `max_steps`; call again with the same `search` to resume.
   template <class Visit>
   std::uint64_t match(const PublishedMessage& message, Search& search, std::uint64_t max_steps,
                       Visit visit) const {
@@ -174,7 +174,7 @@ class Subscriptions {
     if (!search.has_ended) search.next_pattern = next->first;
     return steps;
   }
-  // Visits all subscribers of the message, without a step limit.
+  // Calls `visit` for all subscribers of the message, with no limit on the work.
   template <class Visit>
   void match(const PublishedMessage& message, Visit visit) const {
     Search search;
@@ -184,15 +184,15 @@ class Subscriptions {
   [[nodiscard]] bool empty() const {
     return std::ranges::all_of(names_, [](const Names& names) { return names.empty(); });
   }
-  // Returns how many different names have subscribers.
+  // Returns how many channels or patterns of this kind have subscribers.
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const { return names_of(kind).size(); }
   // Returns how many clients have subscribed to `name`.
   [[nodiscard]] std::size_t subscribers(SubscriptionKind kind, std::string_view name) const {
     const auto found = names_of(kind).find(name);
     return found == names_of(kind).end() ? 0 : found->second.size();
   }
-  // Returns the subscribed names that match `pattern`, or all of them if it is nullopt. The views
-  // are valid until the next change.
+  // Returns the subscribed names that match `pattern`, or all names if `pattern` is nullopt. The
+  // views are valid until a subscription is removed.
   [[nodiscard]] std::vector<std::string_view> names(SubscriptionKind kind,
                                                     std::optional<std::string_view> pattern,
                                                     GlobMatcher& glob) const {
@@ -204,15 +204,15 @@ class Subscriptions {
   }
 
  private:
-  // The subscribers of each name. It is a tree, because clients could choose names that collide in
-  // a hash table.
+  // Maps each channel or pattern to its subscribers. A hash table is avoided, because clients could
+  // choose names that collide.
   using Names = std::map<std::string, ClientIds, std::less<>>;
 
   // The estimated memory of one subscription, in addition to its name.
   static constexpr std::size_t kOverheadBytes = 200;
 
-  // Visits the subscribers of one pattern if it matches the channel. Returns the cost in steps,
-  // which includes copying the message for a match.
+  // Calls `visit` for the subscribers of one pattern if it matches the channel. Returns the work of
+  // matching, copying and delivering the message, in pattern-matching steps.
   template <class Visit>
   static std::uint64_t try_pattern(const PublishedMessage& message, const Names::value_type& entry,
                                    Visit& visit) {
@@ -229,7 +229,8 @@ class Subscriptions {
   [[nodiscard]] const Names& names_of(SubscriptionKind kind) const {
     return names_[static_cast<std::size_t>(kind)];
   }
-  // Removes `client` from the subscribers of `name`, which may be a view of the erased map key.
+  // Removes `client` from the subscribers of `name`. `name` may safely point into the map entry,
+  // which is erased with its last subscriber.
   void forget(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
     Names& names = names_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);
@@ -245,9 +246,9 @@ class Subscriptions {
 
 inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 
-// Tells clients of Redis Sentinel that another node leads, on the channel +switch-master: "orders
-// 10.0.0.1 6379 10.0.0.2 6379". A client ignores messages about masters with other names. So a
-// message is sent for each name that the configuration lists or that a client has asked for.
+// Builds the +switch-master messages that announce a new leader to Redis Sentinel clients, such as
+// "orders 10.0.0.1 6379 10.0.0.2 6379". A client listens only for its own master name, so there is
+// one message for each name that is configured or that a client has asked for.
 //
 // Bounds: kMaxNames names of up to kMaxNameSizeBytes.
 class MasterChanges {
@@ -255,7 +256,7 @@ class MasterChanges {
   static constexpr std::size_t kMaxNames = 256;
   static constexpr std::size_t kMaxNameSizeBytes = 256;
 
-  // Adds a master name to announce. Ignores it if it exceeds kMaxNames or kMaxNameSizeBytes.
+  // Adds a master name to announce, unless the name is too long or there are too many names.
   void add_name(std::string_view name) {
     if (names_.size() < kMaxNames && name.size() <= kMaxNameSizeBytes) names_.emplace(name);
   }
@@ -275,8 +276,8 @@ class MasterChanges {
     std::vector<std::string> plain;
     std::vector<std::string> tls;
   };
-  // Records the new leader of `shard` and returns the messages to publish. There are none for the
-  // shard's first leader.
+  // Records the new leader of `shard` and returns the +switch-master messages to publish. Returns
+  // no messages if the shard had no known leader before.
   [[nodiscard]] Texts new_leader(const RoutingTable& routing, GroupId shard,
                                  const ClusterNode& node) {
     const ClusterNode before = std::exchange(leaders_[shard.value], node);

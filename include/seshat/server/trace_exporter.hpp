@@ -47,7 +47,7 @@ class TraceExporter {
   static constexpr std::size_t kMaxQueuedTraces = 1000;
 
   TraceExporter(HostPort collector, const Logger& logger);
-  // Sends the waiting traces, if that takes at most kTimeout.
+  // Waits up to kTimeout for the queued traces to be sent.
   ~TraceExporter();
   TraceExporter(const TraceExporter&) = delete;
   TraceExporter& operator=(const TraceExporter&) = delete;
@@ -56,7 +56,7 @@ class TraceExporter {
 
  private:
   static constexpr std::chrono::seconds kTimeout{2};
-  // The pause between two requests to the collector. Traces added during it are sent together.
+  // The interval between two requests to the collector, during which traces are batched.
   static constexpr std::chrono::seconds kPause{1};
   static constexpr std::chrono::seconds kPauseAfterFailure{10};
 
@@ -94,7 +94,7 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
   out += "}}";
 }
 
-// Returns the span id of a step. Span ids need to be unique only within a trace.
+// Returns the OTLP span id for the trace step at index `step`. The id is unique within its trace.
 inline std::string span_id(std::size_t step) { return hex_16(std::uint64_t{step} + 1); }
 
 // Returns the index of the parent of step `number`. A parent precedes its children in `steps`.
@@ -135,7 +135,7 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
 }  // namespace trace_detail
 
 inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t origin) {
-  std::map<NodeId, std::string> spans;  // each node is one OTLP resource
+  std::map<NodeId, std::string> spans;  // JSON spans by node; each node is one OTLP resource
   for (const RequestTrace& trace : traces) {
     for (std::size_t i = 0; i < trace.steps.size(); ++i) {
       trace_detail::append_span(spans[trace.steps[i].node], trace, i, origin);
@@ -160,7 +160,7 @@ inline TraceExporter::TraceExporter(HostPort collector, const Logger& logger)
   state_->collector = std::move(collector);
   state_->origin = system_random();
   state_->logger = logger;
-  // Detached, so that the destructor does not wait for a slow lookup of the collector's name.
+  // Detach the thread, so that the destructor does not wait for a slow DNS lookup.
   std::thread([state = state_] { run(*state); }).detach();
 }
 

@@ -39,7 +39,7 @@
 
 namespace seshat {
 
-// The CLIENT TRACKING options of one client. Its session owns this object.
+// The CLIENT TRACKING options of one client, owned by the client's session.
 struct ClientTracking {
   static constexpr std::size_t kMaxPrefixes = 1024;
 
@@ -70,7 +70,7 @@ struct ClientTracking {
   bool skips_own_writes = false;        // NOLOOP: no invalidations for the client's own writes
   bool follows_client_caching = false;  // the last request was CLIENT CACHING
   std::uint64_t redirect = 0;       // id of the client that gets the invalidations; 0: no redirect
-  bool is_redirect_broken = false;  // the client `redirect` has disconnected
+  bool is_redirect_broken = false;  // the redirect target has disconnected
   std::set<std::string, std::less<>> prefixes;
   std::size_t memory_bytes = 0;  // estimated memory of `prefixes`
 };
@@ -83,7 +83,7 @@ struct ClientTracking {
 // Keys to invalidate, each with the index of the log entry that changed it.
 struct StaleKeys {
   std::vector<std::pair<std::string_view, Index>> keys;
-  bool by_prefix = false;  // true: the keys match a BCAST prefix; false: the clients read them
+  bool by_prefix = false;  // whether the keys matched a BCAST prefix instead of being read
 };
 
 class TrackedKeys {
@@ -95,7 +95,7 @@ class TrackedKeys {
   // ---- Clients
   // Updates the tables after a client has changed its tracking options from `before` to `now`.
   void changed(std::uint64_t client, const ClientTracking& before, const ClientTracking& now);
-  // Turns tracking off for a client. It must also be called before the client is destroyed.
+  // Turns tracking off for a client. Call this function before destroying any client.
   void stop(std::uint64_t client, ClientTracking& tracking) {
     changed(client, std::exchange(tracking, {}), {});
   }
@@ -108,9 +108,10 @@ class TrackedKeys {
 
   // ---- Keys
   void remember(std::uint64_t client, std::string_view key);
-  // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each remembered key, which is
-  // then forgotten, and for each matching prefix. `visit` must not change this object. If
-  // ChangedKeys::has_all(), use forget_all() instead: all tracking clients must flush their caches.
+  // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
+  // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
+  // not change this object. If all keys have changed, use forget_all() instead, and flush the
+  // caches of all tracking clients.
   template <class Visit>
   void forget(const ChangedKeys& changed, Visit visit);
   void forget_all() {
@@ -118,12 +119,13 @@ class TrackedKeys {
     keys_.clear();
     size_bytes_ = item_count_ = 0;
   }
-  // Evicts keys until the rest needs at most max_bytes. Calls visit(StaleKeys, ClientIds) for each.
+  // Evicts tracked keys until the table fits its memory limit. Calls visit(StaleKeys, ClientIds)
+  // for each evicted key.
   template <class Visit>
   void make_room(Visit visit);
 
   // ---- Scripts, whose keys are known only after they were read
-  // Returns how many reports of changed keys have been processed. It serves as a logical clock.
+  // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t reports() const { return reports_; }
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
   // `reports_before` is the value of reports() when the script was sent. A key that may have
@@ -143,8 +145,8 @@ class TrackedKeys {
       }
     }
   }
-  // Pairs of client id and key (nullopt: all keys) whose replies must not be cached. The client
-  // gets an invalidation directly after the reply.
+  // Keys that a client has read but must not cache, as pairs of client id and key (nullopt: all
+  // keys). The client gets an invalidation directly after its reply.
   std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable;
 
   // ---- NOLOOP
@@ -156,23 +158,24 @@ class TrackedKeys {
     const auto writer = writers_.find({group, index});
     return writer != writers_.end() && writer->second == client;
   }
-  // Clears the records of note_write(). Call it once the changes of those entries were reported.
+  // Forgets which clients wrote which log entries. Call it after sending the entries'
+  // invalidations.
   void forget_writers() { writers_.clear(); }
 
-  // These return the numbers of tracked keys, of (key, client) pairs and of prefixes, for INFO.
+  // Counts for INFO: tracked keys, (key, client) pairs, and BCAST prefixes.
   [[nodiscard]] std::size_t key_count() const { return keys_.size(); }
   [[nodiscard]] std::size_t item_count() const { return item_count_; }
   [[nodiscard]] std::size_t prefix_count() const { return prefixes_.size(); }
 
  private:
-  // The clients of each key or prefix. It is a tree, because clients could choose names that
-  // collide in a hash table.
+  // Maps each key or prefix to the clients that track it. A hash table is avoided, because clients
+  // could choose names that collide.
   using Names = std::map<std::string, ClientIds, std::less<>>;
 
   static constexpr std::size_t kMaxBytes = 32 << 20;
   static constexpr std::size_t kOverheadBytes = 120;  // estimated memory overhead per key
 
-  // Returns the number of the last report that changed `key`, or another key with the same hash.
+  // Returns the logical time (see reports()) of the last change to any key in `key`'s hash bucket.
   [[nodiscard]] std::uint64_t& changed_at(std::string_view key) {
     constexpr std::size_t kHashes = 16'384;
     changed_at_.resize(kHashes);
@@ -202,7 +205,7 @@ class TrackedKeys {
 
   const std::size_t max_bytes_;
   std::set<std::uint64_t> clients_;
-  Names keys_;  // the clients of each key are sorted
+  Names keys_;  // for each tracked key, the sorted ids of its clients
   std::size_t size_bytes_ = 0;
   std::size_t item_count_ = 0;
   std::string next_to_drop_;  // the key at which make_room() continues
@@ -368,11 +371,11 @@ inline std::string overlap_text(std::string_view prefix, std::string_view kind,
 
 }  // namespace tracking_detail
 
-// An empty list adds the empty prefix, which matches all keys. As in Redis, this prefix is not
-// checked for overlaps.
+// Adds BCAST prefixes to `tracking`, or returns an error. An empty list adds the empty prefix,
+// which matches all keys. As in Redis, that prefix is not checked for overlaps.
 inline std::string add_prefixes(std::span<const std::string_view> prefixes,
                                 ClientTracking& tracking) {
-  constexpr std::size_t kOverheadBytes = 200;  // per prefix, including its entry in TrackedKeys
+  constexpr std::size_t kOverheadBytes = 200;  // estimated memory overhead of one prefix
   std::set<std::string, std::less<>>& known = tracking.prefixes;
   if (known.size() + prefixes.size() > ClientTracking::kMaxPrefixes) {
     return "ERR too many prefixes: a client may have at most " +

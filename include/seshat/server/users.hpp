@@ -43,7 +43,7 @@ struct Account {
   acl::User user;
   std::shared_ptr<const Permissions> permissions;  // null: the user may do everything
   // The id of the account; 0 for the default user. A user that is deleted and created again gets a
-  // new id, so that old clients do not become the new user.
+  // new id, so that clients of the deleted user are not logged in as the new one.
   std::uint64_t id = 0;
 };
 using Accounts = std::map<std::string, Account, std::less<>>;
@@ -51,7 +51,7 @@ using AclFileUsers = std::map<std::string, acl::User, std::less<>>;  // users of
 
 class Users {
  public:
-  // At first, there is only the user "default", who needs no password and may do everything.
+  // Starts with only the user "default", who needs no password and may do everything.
   Users() { ensure_default_user(); }
 
   // Applies changes to the users of the cluster. `commands` is this node's full command table.
@@ -171,8 +171,8 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
 
 }  // namespace users_detail
 
-// Reads lines as ACL LIST shows them: "user alice on #2bb8... ~cache:* +@read". Empty lines and
-// those that begin with # are ignored. An error names the line.
+// Parses an ACL file, whose lines have the format of ACL LIST: "user alice on #2bb8... ~cache:*
+// +@read". Skips empty lines and lines that begin with #. Errors include the line number.
 [[nodiscard]] inline Result<AclFileUsers> parse_acl_file(std::string_view text,
                                                          CommandTable commands) {
   AclFileUsers users;

@@ -34,7 +34,8 @@ namespace seshat::acl_commands {
 
 // ---- SETUSER, DELUSER ---------------------------------------------------------------------------
 
-// A placeholder for ACL SETUSER and DELUSER. Executor runs them, because they need a log entry.
+// Replies with an error. This handler is only a placeholder in the command table: ACL SETUSER and
+// DELUSER need a Raft log entry, so Executor runs them instead.
 inline void change_users(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
@@ -42,8 +43,9 @@ inline void change_users(const LocalCall& call) {
 // Translates ACL SETUSER or DELUSER into the `arguments` of a log entry, with passwords replaced by
 // their hashes. Returns an error message, or "" on success.
 //
-// The rules are tried on the user as this node knows it, so that a wrong one gets the error of
-// Redis. They are checked again when the entry is applied, because other changes may come first.
+// The ACL rules are first tried on this node's copy of the user, so that an invalid rule gets the
+// same error as in Redis. The rules are checked again when the entry is applied, because other
+// changes to the user may be applied first.
 inline std::string prepare_user_change(Args args, const Users& users, CommandTable commands,
                                        std::vector<std::string>& arguments) {
   const Args names = args.subspan(2);
@@ -90,7 +92,7 @@ inline void reply_bulks(std::span<const std::string> texts, resp::Writer& reply)
   for (const std::string& text : texts) reply.bulk(text);
 }
 
-// Writes the fields "commands", "keys" and "channels" of a selector.
+// Writes the fields "commands", "keys" and "channels" of an ACL selector, for ACL GETUSER.
 inline void reply_selector(const acl::Selector& selector, resp::Writer& reply) {
   std::vector<std::string> keys;
   std::vector<std::string> channels;
@@ -163,7 +165,7 @@ inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 // ---- GENPASS ------------------------------------------------------------------------------------
 
-// ACL GENPASS [bits]
+// Implements ACL GENPASS [bits].
 inline void gen_pass(const LocalCall& call) {
   constexpr std::int64_t kMaxBits = 4096;
   if (call.args.size() > 3) return call.refuse_arguments();
@@ -181,7 +183,7 @@ inline void gen_pass(const LocalCall& call) {
 
 // ---- LOG ----------------------------------------------------------------------------------------
 
-// ACL LOG [count | RESET]
+// Implements ACL LOG [count | RESET].
 inline void log(const LocalCall& call) {
   AclLog& log = call.server.access.acl_log;
   resp::Writer reply = call.reply();
@@ -220,7 +222,7 @@ inline void log(const LocalCall& call) {
 
 // ---- CAT, DRYRUN --------------------------------------------------------------------------------
 
-// ACL CAT [category]
+// Implements ACL CAT [category].
 inline void cat(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
@@ -241,7 +243,7 @@ inline void cat(const LocalCall& call) {
   for (const std::string_view name : names) reply.bulk(name);
 }
 
-// ACL DRYRUN user command [arg ...]
+// Implements ACL DRYRUN user command [arg ...].
 inline void dry_run(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
@@ -279,7 +281,8 @@ inline std::string_view reason_of(Denial denial) {
   return denial == Denial::kKey ? "key" : "channel";
 }
 
-// Adds an entry to ACL LOG. `context`: see connection_commands::log_denial().
+// Adds a denied request to ACL LOG. `context` is the entry's field of that name, such as "lua"; if
+// empty, it is derived from the session.
 inline void log_denial(ServerControl& server, const Session& session, const Verdict& verdict,
                        const Command& command, Args args, std::string_view context = {}) {
   const std::string_view object =

@@ -67,8 +67,8 @@ inline void write_boolean(resp::Writer& reply, std::string_view name, bool value
 
 // ---- MEMBERS ------------------------------------------------------------------------------------
 
-// Replies with an array of maps, one for each member. The incarnation has 16 hex digits; times are
-// in milliseconds since 1970.
+// Handles SESHAT.MEMBERS: replies with one map for each member. The incarnation (the random id of
+// the member's data directory) has 16 hex digits. Times are Unix times in milliseconds.
 inline void members(const LocalCall& call) {
   const ClusterStatus cluster = call.server.cluster_status();
   resp::Writer reply = call.reply();
@@ -82,7 +82,8 @@ inline void members(const LocalCall& call) {
     reply.field("incarnation", hex_16(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
-    reply.field("max-operation-version", member.info.capabilities);  // the name used in 1.0
+    // Clients know the capability bits under this field name, which release 1.0 introduced.
+    reply.field("max-operation-version", member.info.capabilities);
     detail::write_boolean(reply, "connected", member.connected);
     detail::write_boolean(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
@@ -94,14 +95,14 @@ inline void members(const LocalCall& call) {
 
 // ---- STATUS -------------------------------------------------------------------------------------
 
-// One row of STATUS.
+// One row of the SESHAT.STATUS reply: the state of one Raft group on one member.
 struct StatusRow {
   const MemberStatus* member = nullptr;
   GroupId group;
   std::optional<GroupStatus> status = {};  // nullopt if the member has not reported this group
-  // How far the applied index is behind the leader's commit index.
+  // The number of entries by which the member's applied index trails the leader's commit index.
   std::optional<std::uint64_t> lag = {};
-  std::string_view role = "unknown";  // stays "unknown" while the node is disconnected
+  std::string_view role = "unknown";  // Raft role; "unknown" while the node is disconnected
   std::string_view state = "unknown";
 };
 
@@ -127,8 +128,8 @@ inline Index commit_index_of(const ClusterStatus& cluster, GroupId group) {
   return term_of_leader == Term{} ? commit : leader_commit;
 }
 
-// Returns the role that STATUS shows. The role of a disconnected node is "unknown", because its
-// last report may be out of date.
+// Returns the Raft role that SESHAT.STATUS shows. The role of a disconnected node is "unknown",
+// because its last report may be out of date.
 inline std::string_view role_of(const MemberStatus& member, const GroupStatus& status) {
   if (!member.connected) return "unknown";
   const bool is_joining = member.info.state == MemberState::kJoining;
@@ -196,14 +197,15 @@ inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::W
 
 }  // namespace detail
 
-// Returns one row for each replica of each member, sorted by node and then by group.
+// Returns the rows of SESHAT.STATUS, one for each Raft group on each member. The rows are sorted by
+// node and then by group.
 inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   std::map<GroupId, Index> commits;
   for (const MemberStatus& member : cluster.members) {
     if (!member.status) continue;
     for (const GroupStatus& status : member.status->groups) commits[status.group] = {};
   }
-  // If no node has reported yet, every member is still shown.
+  // If no node has reported its groups yet, assume the first two, so that every member gets rows.
   if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
   for (auto& [group, commit] : commits) commit = detail::commit_index_of(cluster, group);
   std::vector<StatusRow> rows;
@@ -217,8 +219,8 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   return rows;
 }
 
-// Replies with an array of maps, one for each group of each member. Unknown values are null. Later
-// releases may add fields, but must never remove one.
+// Handles SESHAT.STATUS: replies with one map for each Raft group on each member. Unknown values
+// are null. Later releases may add fields, but must never remove one.
 inline void status(const LocalCall& call) {
   const ClusterStatus cluster = call.server.cluster_status();
   const std::vector<StatusRow> rows = status_rows(cluster);
@@ -229,8 +231,9 @@ inline void status(const LocalCall& call) {
 
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
 
-// Replies with an array of maps, one for each shard. The counts of keys, bytes and writes come from
-// this node's replica, or else from the leader. They are null if there is neither.
+// Handles SESHAT.SHARDS: replies with one map for each shard. The counts of keys, bytes and writes
+// come from this node's replica of the shard, or else from the shard's leader. The counts are null
+// if this node has no replica and the shard has no leader.
 inline void shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto id_if_known = [](NodeId node) {
@@ -293,6 +296,8 @@ inline void moves(const LocalCall& call) {
   reply.field("problem", status.problem);
 }
 
+// Handles SESHAT.FORWARD: from now on, this node forwards the client's requests to their leaders
+// instead of replying MOVED.
 inline void forward(const LocalCall& call) {
   call.session.is_forwarded = true;
   call.reply().simple_string("OK");
@@ -302,7 +307,8 @@ inline void forward(const LocalCall& call) {
 
 namespace detail {
 
-// Parses "COMMAND id" or, if `may_force`, "COMMAND id FORCE".
+// Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `may_force` is set. Returns an
+// error text, or nullopt on success.
 inline std::optional<std::string> parse_node_request(Args args, AdminAction action, bool may_force,
                                                      AdminRequest& request) {
   request.action = action;
@@ -323,6 +329,8 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
 
 }  // namespace detail
 
+// Each function in this section parses the SESHAT.* command of the same name into `request`, and
+// returns an error text, or nullopt on success.
 inline std::optional<std::string> leave(Args args, AdminRequest& request) {
   return detail::parse_node_request(args, AdminAction::kLeave, true, request);
 }
@@ -406,7 +414,8 @@ inline std::optional<BackupStep> backup_step(Args args) {
   return std::nullopt;
 }
 
-// Replies with a syntax error to an unknown subcommand. Executor runs the valid subcommands.
+// Replies with a syntax error to an unknown subcommand of SESHAT.BACKUP. Valid subcommands never
+// reach this function, because Executor runs them.
 inline void backup(const LocalCall& call) {
   call.reply().error("ERR syntax error at " + shown(call.args[1]) +
                      ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");

@@ -56,7 +56,7 @@ inline std::string unknown_type_text(std::string_view type) {
 
 }  // namespace detail
 
-// CLIENT LIST [TYPE type | ID id [id ...]]
+// Handles CLIENT LIST [TYPE type | ID id [id ...]].
 inline void list(const LocalCall& call) {
   const Args options = call.args.subspan(2);
   std::optional<std::set<std::uint64_t>> ids;
@@ -94,7 +94,7 @@ struct KillFilter {
   std::optional<std::string_view> local_address;
   std::optional<ClientType> type;
   std::optional<std::string_view> user;
-  std::uint64_t min_age_secs = 0;  // MAXAGE
+  std::uint64_t min_age_secs = 0;  // the MAXAGE option: younger connections are not killed
   bool skip_me = true;
 
   [[nodiscard]] bool matches(const Session& session, const Session& self,
@@ -154,7 +154,7 @@ inline std::size_t kill_matching(const LocalCall& call, const KillFilter& filter
 
 }  // namespace detail
 
-// CLIENT KILL ip:port, or CLIENT KILL option value [option value ...]
+// Handles CLIENT KILL ip:port, and CLIENT KILL option value [option value ...].
 inline void kill(const LocalCall& call) {
   const Args options = call.args.subspan(2);
   detail::KillFilter filter;
@@ -175,8 +175,8 @@ inline void kill(const LocalCall& call) {
 
 // ---- REPLY, NO-EVICT ----------------------------------------------------------------------------
 
-// CLIENT REPLY ON | OFF | SKIP. Only ON gets a reply. OFF and SKIP set flags that make Connection
-// drop later replies.
+// Handles CLIENT REPLY ON | OFF | SKIP. Only ON gets a reply. OFF and SKIP set flags that make
+// Connection drop later replies.
 inline void reply(const LocalCall& call) {
   Session& session = call.session;
   if (equals_ignoring_case(call.args[2], "on")) {
@@ -195,6 +195,7 @@ inline void reply(const LocalCall& call) {
 // Accepts and ignores CLIENT CAPA: replies do not depend on a client's capabilities.
 inline void capa(const LocalCall& call) { call.reply().simple_string("OK"); }
 
+// Handles CLIENT NO-EVICT and CLIENT NO-TOUCH: turns the session's flag `kFlag` on or off.
 template <bool Session::* kFlag>
 void set_flag(const LocalCall& call) {
   const bool on = equals_ignoring_case(call.args[2], "on");
@@ -207,7 +208,7 @@ void set_flag(const LocalCall& call) {
 
 // ---- PAUSE --------------------------------------------------------------------------------------
 
-// CLIENT PAUSE ms [WRITE | ALL]
+// Handles CLIENT PAUSE ms [WRITE | ALL].
 inline void pause(const LocalCall& call) {
   if (call.args.size() > 4) return call.refuse_arguments();
   AccessControl::Pause what = AccessControl::Pause::kAll;
@@ -217,7 +218,7 @@ inline void pause(const LocalCall& call) {
     return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
   }
   const auto length_ms = resp::parse_integer(call.args[2]);
-  // This limit keeps the end time from overflowing. It is longer than any node runs.
+  // Limit the pause so that its end time can't overflow. The limit is longer than any node runs.
   constexpr std::int64_t kMaxMs = std::int64_t{1} << 52;
   if (!length_ms || *length_ms > kMaxMs) {
     return call.reply().error("ERR timeout is not an integer or out of range");
@@ -237,7 +238,7 @@ inline void unpause(const LocalCall& call) {
 
 // ---- UNBLOCK ------------------------------------------------------------------------------------
 
-// CLIENT UNBLOCK id [TIMEOUT | ERROR]
+// Handles CLIENT UNBLOCK id [TIMEOUT | ERROR].
 inline void unblock(const LocalCall& call) {
   if (call.args.size() > 4) return call.refuse_arguments();
   if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "timeout") &&
@@ -275,8 +276,8 @@ inline void set_name(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// CLIENT SETINFO (since Redis 7.2): records the name or version of the client library. Libraries
-// send it when they connect.
+// Handles CLIENT SETINFO (since Redis 7.2): records the name or version of the client library.
+// Libraries send this command when they connect.
 inline void set_info(const LocalCall& call) {
   const std::string_view attribute = call.args[2];
   const bool is_name = equals_ignoring_case(attribute, "lib-name");
@@ -297,7 +298,7 @@ inline void set_info(const LocalCall& call) {
 namespace detail {
 
 struct TrackingOptions {
-  std::uint64_t redirect = 0;
+  std::uint64_t redirect = 0;  // id of the client that receives the invalidations; 0: no REDIRECT
   bool has_broadcast = false;
   bool has_opt_in = false;
   bool has_opt_out = false;
@@ -379,7 +380,7 @@ inline std::string_view conflict(const TrackingOptions& options, const ClientTra
 
 }  // namespace detail
 
-// CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
+// Handles CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX p ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP].
 inline void tracking(const LocalCall& call) {
   detail::TrackingOptions options;
   const std::string problem = detail::parse_tracking(call, options);
@@ -411,7 +412,7 @@ inline void tracking(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// CLIENT CACHING YES | NO
+// Handles CLIENT CACHING YES | NO.
 inline void caching(const LocalCall& call) {
   using Mode = ClientTracking::Mode;
   const Mode mode = call.session.tracking.mode;

@@ -26,7 +26,7 @@ namespace seshat::connection_commands {
 
 // The Redis version that Seshat reports. Clients use it to decide which commands they can send.
 inline constexpr std::string_view kRedisVersion = "7.4.7";
-// The error for logging in as a user whom this node does not know yet.
+// The error for a failed login on a new node that has not loaded the cluster's ACL users yet.
 inline constexpr std::string_view kUsersUnknownText =
     "LOADING this node is new and does not have the data and the users of its cluster yet; try "
     "again, or ask another node";
@@ -142,7 +142,7 @@ inline std::string_view refuse_login(const LocalCall& call, std::string_view use
 
 }  // namespace detail
 
-// AUTH password, or AUTH user password. A wrong password does not log a client out, as in Redis.
+// Handles AUTH [user] password. As in Redis, a wrong password does not log the client out.
 inline void auth(const LocalCall& call) {
   const AccessControl& access = call.server.access;
   if (call.args.size() > 3) return call.reply().error("ERR syntax error");
@@ -162,8 +162,8 @@ inline void auth(const LocalCall& call) {
 // Redis has no such limit.
 inline constexpr std::size_t kMaxNameSizeBytes = 1024;
 
-// Validates a client or library name. Returns an error text that calls the name `what`, or "" if
-// the name is valid. As in Redis, names must be printable and have no spaces.
+// Validates a client or library name. Returns an error text, or "" if the name is valid. `what` is
+// the subject of the error text. As in Redis, names must be printable and have no spaces.
 inline std::string name_error(std::string_view what, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), is_printable)) {

@@ -36,8 +36,8 @@ inline constexpr std::array<std::string_view, 13> kInfoSections = {
 
 namespace detail {
 
-// Returns whether the arguments of INFO select `section`. No argument, or "default", selects all
-// but the two long sections. "all" and "everything" select every section.
+// Returns whether the arguments of INFO select `section`. No argument, or "default", selects every
+// section except commandstats and latencystats. "all" and "everything" select those two as well.
 inline bool section_is_wanted(Args wanted, std::string_view section) {
   const bool by_default = section != "commandstats" && section != "latencystats";
   if (wanted.empty()) return by_default;
@@ -123,7 +123,7 @@ inline void append_stats(const ServerControl& server, std::uint64_t keys_expired
   line(out, "eventloop_max_duration_us", stats.longest_iteration_us);
 }
 
-// INFO [section ...]
+// Handles INFO [section ...].
 inline void info(const LocalCall& call) {
   const Args wanted = call.args.subspan(1);
   std::string text;
@@ -168,8 +168,8 @@ inline void cluster_info(const LocalCall& call) {
 
 inline void cluster_key_slot(const LocalCall& call) { call.reply().integer(slot_of(call.args[2])); }
 
-// CLUSTER LINKS: lists the connected nodes. Of Redis's fields, only "direction" and "node" are
-// included.
+// Handles CLUSTER LINKS: lists the connected nodes. Each entry has only two of Redis's fields,
+// "direction" and "node".
 inline void cluster_links(const LocalCall& call) {
   const Topology topology = call.server.topology();
   std::vector<NodeId> connected;
@@ -185,9 +185,9 @@ inline void cluster_links(const LocalCall& call) {
   }
 }
 
-// CLUSTER MYSHARDID. If database 0 is sharded, clients see every node as a master without replicas,
-// so each node has its own id. Otherwise they see one master with replicas, and all nodes share one
-// id.
+// Handles CLUSTER MYSHARDID. If database 0 is sharded, clients see every node as a master without
+// replicas, so each node has its own shard id. Otherwise clients see one master with replicas, and
+// all nodes share one shard id.
 inline void cluster_my_shard_id(const LocalCall& call) {
   const NodeId master =
       call.server.routing().is_sharded(0) ? call.server.topology().self : NodeId{};
@@ -252,7 +252,7 @@ inline void write_cluster_slots_node(const ClusterNode& node, const Session& ses
   reply.bulk(node.host);
   reply.integer(node.port_for(session.by_tls));
   reply.bulk(cluster_node_name(node.id));
-  reply.map(0);  // no other addresses
+  reply.map(0);  // the map of additional endpoints, such as a hostname, is empty
 }
 
 // Returns the shard's leader, followed by its connected followers. Nodes without a known client
@@ -293,6 +293,7 @@ inline bool has_address(const Topology& topology, NodeId id) {
   return node != nullptr && !node->host.empty();
 }
 
+// Returns the topology as cluster clients see it, and marks the caller as a cluster client.
 inline Topology topology_for(const LocalCall& call) {
   call.session.follows_moved = true;
   call.session.topology_sent_at_ms = call.server.now_ms();
@@ -322,9 +323,10 @@ inline void cluster_slots(const LocalCall& call) {
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes(topology, *shard);
-    // List the master as its own replica, because phpredis would wait forever for a replica to read
-    // from. Skip this for newer libraries, which send CLIENT SETINFO: they need no replica, and
-    // node-redis would lose track of the master.
+    // List the master as its own replica, because phpredis would otherwise wait forever for a
+    // replica to read from. Libraries that send CLIENT SETINFO are newer and don't get the
+    // duplicate: they need no replica, and the duplicate would make node-redis lose track of the
+    // master.
     if (shard->is_placed && call.session.lib_name.empty()) nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);

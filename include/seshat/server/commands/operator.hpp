@@ -69,7 +69,8 @@ inline void config_rewrite(const LocalCall& call) {
 
 // ---- SLOWLOG ------------------------------------------------------------------------------------
 
-// SLOWLOG GET [count]: replies with the newest `count` entries; 10 by default, all for -1.
+// Handles SLOWLOG GET [count]: replies with the newest `count` entries. The default count is 10,
+// and -1 selects all entries.
 inline void slow_log_get(const LocalCall& call) {
   std::int64_t count = 10;
   if (call.args.size() > 3) return call.refuse_arguments();
@@ -109,8 +110,8 @@ inline void slow_log_reset(const LocalCall& call) {
 
 // ---- LATENCY ------------------------------------------------------------------------------------
 
-// LATENCY LATEST: replies with each event's name, the time and duration of its last sample, and its
-// maximum duration. Durations are in milliseconds.
+// Handles LATENCY LATEST: replies with each event's name, the time and duration of its last sample,
+// and its maximum duration. Durations are in milliseconds.
 inline void latency_latest(const LocalCall& call) {
   const auto& events = call.server.stats.latency.events();
   resp::Writer reply = call.reply();
@@ -137,8 +138,8 @@ inline void latency_history(const LocalCall& call) {
   }
 }
 
-// LATENCY HISTOGRAM [command ...]: replies, for each command that was called, how many calls took
-// less than 1, 2, 4, ... µs. As in Redis, buckets that add no calls are left out.
+// Handles LATENCY HISTOGRAM [command ...]. For each command that was called, the reply says how
+// many calls took less than 1, 2, 4, ... µs. As in Redis, empty buckets are left out.
 inline void latency_histogram(const LocalCall& call) {
   const Args requested_names = call.args.subspan(2);
   const auto is_requested = [&](std::string_view name) {
@@ -176,7 +177,7 @@ inline void latency_histogram(const LocalCall& call) {
   }
 }
 
-// LATENCY RESET [event ...]: replies how many events were reset.
+// Handles LATENCY RESET [event ...]: replies with the number of events that were reset.
 inline void latency_reset(const LocalCall& call) {
   LatencyMonitor& latency = call.server.stats.latency;
   std::vector<std::string> names(call.args.begin() + 2, call.args.end());
@@ -227,10 +228,10 @@ inline void time(const LocalCall& call) {
   reply.bulk(std::to_string(now_us % 1'000'000));
 }
 
-// Returns how many followers have all committed entries. With several shards, returns the minimum
-// over those that the client has written to (over all, if it has not written). For a shard that
-// another node leads, assumes a bare majority. Returns nullopt if there is only one shard and this
-// node does not lead it.
+// Returns how many followers have all committed entries, for WAIT. With several shards, the result
+// is the minimum over the shards that the client has written to, or over all shards if the client
+// has written nothing. If another node leads a shard, just enough followers for a majority are
+// assumed. Returns nullopt if there is only one shard and this node does not lead it.
 inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
   std::optional<std::size_t> lowest;
   const std::uint64_t written =
@@ -247,9 +248,9 @@ inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
   return lowest;
 }
 
-// WAIT numreplicas timeout. Connection runs it after all earlier replies, and writes are
-// acknowledged only when a majority has them on disk. So there is nothing left to wait for. The
-// reply is the number of other voters that are known to have every committed entry.
+// Handles WAIT numreplicas timeout: replies with the number of other voters that are known to have
+// every committed entry. This function never blocks: it runs after the client's earlier writes were
+// acknowledged, so a majority already has these writes on disk.
 inline void wait(const LocalCall& call) {
   const std::optional<std::size_t> replicas = caught_up_replicas(call);
   if (!replicas) {
@@ -267,8 +268,8 @@ inline void wait(const LocalCall& call) {
   call.reply().integer(*replicas);
 }
 
-// WAITAOF numlocal numreplicas timeout. Works like WAIT. The first number in the reply is always 1
-// and stands for the leader's disk.
+// Handles WAITAOF numlocal numreplicas timeout, without blocking. The reply is 1 (for the leader's
+// disk), followed by the number of other voters that have every committed entry on disk.
 inline void wait_aof(const LocalCall& call) {
   resp::Writer reply = call.reply();
   const auto local = arguments::integer(reply, call.args[1]);
@@ -288,9 +289,9 @@ inline void wait_aof(const LocalCall& call) {
 
 inline void module_list(const LocalCall& call) { call.reply().array(0); }
 
-// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], or SHUTDOWN ABORT. Acknowledged writes are on disk
-// already and requests in flight are finished, so the options change nothing. As in Redis, there is
-// no reply: the connection ends with the node.
+// Handles SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], and SHUTDOWN ABORT. The options have no effect,
+// because acknowledged writes are already on disk and requests in flight are always finished. As in
+// Redis, success has no reply: the connection closes when the node stops.
 inline void shutdown(const LocalCall& call) {
   bool save = false;
   bool no_save = false;
@@ -318,8 +319,8 @@ inline void shutdown(const LocalCall& call) {
 
 // ---- BGSAVE, SYNC -------------------------------------------------------------------------------
 
-// BGSAVE [SCHEDULE]. In Redis, SCHEDULE waits until no other child process writes a file. Seshat
-// has none, so a save always begins at once.
+// Handles BGSAVE [SCHEDULE]. In Redis, SCHEDULE waits until no other child process writes a file.
+// Seshat saves without child processes, so a save always begins at once.
 inline void save_in_background(const LocalCall& call) {
   if (call.args.size() > 2 ||
       (call.args.size() == 2 && !equals_ignoring_case(call.args[1], "schedule"))) {
@@ -338,8 +339,9 @@ inline void last_save(const LocalCall& call) {
   call.reply().integer(call.server.save_status().last_saved_at_secs);
 }
 
-// Accepts the REPLCONF options that `redis-cli --rdb FILE` sends before SYNC: "capa eof" (it reads
-// up to an end marker) and "rdb-only 1" (it wants only the file). See server/requests/backup.hpp.
+// Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC: "capa
+// eof" (the client reads up to an end marker) and "rdb-only 1" (the client wants only the RDB
+// file). See server/requests/backup.hpp.
 inline void replconf(const LocalCall& call) {
   const Args options = call.args.subspan(1);
   for (std::size_t i = 0; i + 1 < options.size(); i += 2) {

@@ -116,8 +116,8 @@ inline void publish(const LocalCall& call, bool is_sharded) {
   call.reply().integer(receivers);
 }
 
-// Describes a subcommand of PUBSUB. It either selects names by a pattern (`by_pattern`), or takes
-// them from its arguments.
+// A subcommand of PUBSUB. If `by_pattern` is set, the subcommand selects channel names with an
+// optional glob pattern. Otherwise its arguments are the channel names.
 struct PubSubQuery {
   std::string_view subcommand;
   SubscriptionKind kind;
@@ -139,8 +139,8 @@ inline const PubSubQuery* find_query(Args args) {
   return found == kPubSubQueries.end() ? nullptr : &*found;
 }
 
-// Adds the counts that answer() produced on another node to `counts`. Ignores malformed text,
-// because that node may run a different version.
+// Adds another node's subscriber counts to `counts`. `text` is the result of answer() on that node.
+// Malformed text is ignored, because the node may run a different release.
 inline void add_answer(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
   if (parser.parse(text) != resp::Status::kComplete) return;
@@ -196,7 +196,8 @@ inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions,
   };
   if (query->by_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    constexpr std::uint64_t kStepsPerName = 128;  // about the cost of listing one name
+    // Give the glob matcher an extra work budget for each name, about the cost of listing the name.
+    constexpr std::uint64_t kStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kEventLoopSteps +
                      kStepsPerName * subscriptions.count(query->kind));
     const std::vector<std::string_view> names = subscriptions.names(query->kind, pattern, glob);

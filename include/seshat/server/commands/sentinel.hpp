@@ -223,7 +223,7 @@ inline void replicas(const LocalCall& call) {
   }
 }
 
-// SENTINEL SENTINELS: lists the other nodes. Clients add them to their list of Sentinels.
+// Handles SENTINEL SENTINELS: lists the other nodes. Clients add them to their list of Sentinels.
 inline void sentinels(const LocalCall& call) {
   call.server.master_changes.add_name(call.args[2]);
   const Topology topology = call.server.topology();

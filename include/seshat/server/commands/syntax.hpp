@@ -39,11 +39,11 @@ namespace seshat::command_docs {
 struct Argument {
   std::string name;
   std::string_view type;  // Redis's name for the type, such as "key" or "integer"
-  std::string_view token = {};
-  std::string_view since = {};
+  std::string_view token = {};  // keyword that the client writes, such as "EX"
+  std::string_view since = {};  // Redis version that added the argument
   bool is_optional = false;
   bool is_multiple = false;
-  bool repeats_token = false;
+  bool repeats_token = false;  // each repetition of the argument starts with `token`
   std::vector<Argument> arguments = {};  // nested arguments, if `type` is "oneof" or "block"
 };
 
@@ -53,7 +53,8 @@ struct Argument {
 // Returns the usage text for `arguments`, such as "key value [NX | XX]".
 [[nodiscard]] std::string usage_of(const std::vector<Argument>& arguments);
 
-// For each type other than "string", the names of the arguments that have this type.
+// A table from each argument type to the space-separated names of the arguments of that type.
+// Arguments that are not listed are strings.
 inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentTypes = {{
     {"key", "key source destination newkey"},
     {"integer",

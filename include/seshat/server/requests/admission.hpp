@@ -49,7 +49,8 @@ class Admission {
     waits_for_ = WaitsFor::kNothing;
     if (command_ != nullptr && session_.permissions != nullptr) {
       if (requests_.session_changes_in_flight > 0) {
-        waits_for_ = WaitsFor::kReplies;  // ACL SETUSER may be about to permit this request
+        // A pending ACL SETUSER may be about to permit this request.
+        waits_for_ = WaitsFor::kReplies;
       } else if (awaits_users(*command_, args)) {
         waits_for_ = WaitsFor::kPause;
       } else if (!check_permission(*command_, args)) {
@@ -108,7 +109,7 @@ class Admission {
     if (depends_on_reply) return WaitsFor::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_in_flight > 0) {
-      // A read after WATCH must not return older data than WATCH has seen.
+      // A read waits for an earlier WATCH, so that it can't return older data than WATCH saw.
       const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
       if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
     }
@@ -141,9 +142,9 @@ class Admission {
   }
   // The moments at which a request publishes its Pub/Sub messages.
   struct PublishTimes {
-    bool with_entry = false;  // when its log entry is applied: PUBLISH in a script
-    bool with_reply = false;  // when its reply is built: PUBLISH in a transaction
-    bool at_once = false;
+    bool with_entry = false;  // when the log entry is applied (PUBLISH in a script)
+    bool with_reply = false;  // when the reply is built (PUBLISH in a transaction)
+    bool at_once = false;  // as soon as the request runs (plain PUBLISH)
   };
   [[nodiscard]] PublishTimes publish_times_of(const Command& command) const {
     if (session_.queues(command)) return {};
@@ -196,8 +197,8 @@ class Admission {
       return awaits({.group = group, .is_forwarded = to.is_forwarded});
     });
   }
-  // Returns whether the request must wait for the end of an election. A client that can be
-  // redirected does not wait, because it retries by itself. SENTINEL commands wait, so that they
+  // Returns whether the request must wait until its group has elected a leader. A client that can
+  // be redirected does not wait, because it retries by itself. SENTINEL commands wait, so that they
   // report the new leader.
   [[nodiscard]] bool needs_leader(const Command& command, const Route& to) const {
     if (command.group == "sentinel") return true;
@@ -205,8 +206,8 @@ class Admission {
                               (command.is_read() && !session_.read_only);
     return touches_keys && !session_.queues(command) && requests_.forwards(to);
   }
-  // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if a shard will
-  // start reporting only after the entries that it is applying now.
+  // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard does
+  // not report yet, because it must first finish the log entries that it is applying.
   [[nodiscard]] bool enable_change_reports() const {
     bool all_enabled = true;
     for (const GroupId shard : requests_.routing.shards()) {
@@ -215,8 +216,8 @@ class Admission {
     if (!all_enabled) server_.tracked_keys.awaits_reports = true;
     return all_enabled;
   }
-  // Returns whether the request must wait until this node has loaded the users of its cluster.
-  // Before that, only users of client.acl_file can log in.
+  // Returns whether the request must wait until this node has loaded the cluster's ACL users. Until
+  // they are loaded, only users from the local client.acl_file can log in.
   [[nodiscard]] bool awaits_users(const Command& command, Args args) const {
     if (!access_.awaits_users || access_.users.is_from_acl_file(session_.user)) return false;
     const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
@@ -235,8 +236,8 @@ class Admission {
     acl_commands::log_denial(server_, session_, verdict, command, args);
     return false;
   }
-  // Returns the error for a request that arrives before this node has loaded the cluster's users.
-  // If there is no leader, the error reports that instead.
+  // Returns the error for a request that arrives before this node has loaded the cluster's ACL
+  // users. If the cluster has no leader, returns the error about the missing leader instead.
   [[nodiscard]] std::string users_unknown_error() const {
     std::string text = store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.by_tls);
     return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersUnknownText) : text;
@@ -248,9 +249,9 @@ class Admission {
   AccessControl& access_;
   ReplicatedStore& store_;
   const Command* command_ = nullptr;
-  std::string reply_;  // error or help text; a member, so that its buffer is reused
+  std::string reply_;  // error or HELP text for the last request; its buffer is reused
   WaitsFor waits_for_ = WaitsFor::kNothing;
-  PublishTimes unsent_messages_;  // messages that requests in flight may still publish
+  PublishTimes unsent_messages_;  // when requests in flight may still publish messages
 };
 
 }  // namespace seshat

@@ -57,17 +57,18 @@ class SyncFile {
   }
 
  private:
-  // The end-of-file marker. It is random, or a client could store it in a value and make another
-  // client's file seem to end there.
+  // The end-of-file marker. It is random so that no client can store it in a value, which would
+  // make the file appear to end early.
   const std::string mark_ = random_id();
   std::string bytes_;  // output that add() has not returned yet
   backup::RdbWriter writer_;
 };
 
+// Executes SESHAT.BACKUP and SYNC for one connection.
 class BackupReplies {
  public:
-  // A callback that runs when the reply is complete, possibly synchronously. The reply must stay
-  // alive until then.
+  // A callback that runs when a reply is complete, possibly synchronously. The caller must keep the
+  // QueuedReply alive until the callback has run.
   using Done = std::function<void()>;
 
   explicit BackupReplies(ReplicatedStore& store) : store_(store) {}

@@ -74,7 +74,7 @@ class UsersRequest final : public LoggedRequest {
     requests.finish(*this);
   }
 
-  bool is_applied_ = false;  // the leader has applied the change
+  bool is_applied_ = false;  // whether the leader has applied the ACL change
 };
 
 class Executor {
@@ -143,7 +143,7 @@ class Executor {
   // After MULTI, an error makes EXEC refuse the whole transaction.
   void refuse(Args args, std::string_view reply) {
     TransactionQueue& transaction = requests_.session.transaction;
-    if (reply.starts_with('-')) {  // an error, not the text of HELP
+    if (reply.starts_with('-')) {  // `reply` is an error rather than HELP text
       transaction.mark_broken();
       ServerStats& stats = requests_.host.control().stats;
       stats.count_error(reply.substr(1));
@@ -160,8 +160,9 @@ class Executor {
     reply.remove_suffix(2);
     requests_.reply_error("EXECABORT Transaction discarded because of: " + std::string(reply));
   }
-  // Returns whether SYNC is sending a file. While it is, call continue_sync() whenever all replies
-  // are complete and the client has read enough. The connection is closed after the file.
+  // Returns whether SYNC is sending an RDB file. During the transfer, call continue_sync() whenever
+  // all replies are complete and the output buffer has room. The connection is closed when the file
+  // has been sent.
   [[nodiscard]] bool is_syncing() const { return backups_.is_syncing(); }
   void continue_sync() {
     Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
@@ -282,8 +283,8 @@ class Executor {
       request.requests.finish(request);
     });
   }
-  // Executes a command that administers the cluster. The answer may arrive before administer()
-  // returns, or long after the client has disconnected.
+  // Executes a cluster administration command. The reply callback may run synchronously, or long
+  // after the client has disconnected.
   void run_admin(const Command& command, Args args) {
     if (const auto denied = admin_commands::denial(command, requests_.session)) {
       return requests_.reply_error(*denied);

@@ -41,7 +41,8 @@ namespace seshat {
 
 class MultiShardRequest final : public Request, private RequestPart {
  public:
-  // A callback that starts one shard's part. It must add one request to the reply queue.
+  // A callback that starts the sub-request for one shard. The callback must add exactly one request
+  // to the reply queue.
   using RunPart = std::function<void(const Command& command, Args args, const Route& route)>;
 
   MultiShardRequest(Requests& connection_requests, const Command* request_command, RunPart run_part)
@@ -50,8 +51,9 @@ class MultiShardRequest final : public Request, private RequestPart {
     if (is_watch()) ++requests.watches_in_flight;
   }
 
-  // Starts the request. If `replaced` is not null, the reply is delivered to that request. This
-  // object may be deleted before the call returns.
+  // Starts the request. `replaced` is null, or a request whose keys now span several shards; this
+  // request then runs in its place and hands it the reply. This object may be deleted before the
+  // call returns.
   void begin(Args words, Request* replaced);
 
   // ---- Request
@@ -76,6 +78,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   }
 
  private:
+  // The sub-request that one shard executes.
   struct Part final : RequestPart {
     Part(MultiShardRequest& parent, GroupId part_group) : request(parent), group(part_group) {}
     [[nodiscard]] Request& parent_request() const override { return request; }
@@ -89,7 +92,7 @@ class MultiShardRequest final : public Request, private RequestPart {
     GroupId group;
     std::string reply;
     std::optional<Refusal> refusal;
-    KeySet keys;  // for a write: the slots and databases that the shard owned
+    KeySet keys;  // the shard's slots and databases when a write began; empty for a read
   };
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
@@ -139,13 +142,13 @@ class MultiShardRequest final : public Request, private RequestPart {
   std::deque<Part> parts_;
   std::optional<SplitCommand> split_;
   std::map<GroupId, std::string>
-      first_round_replies_;  // each shard's reply to the first of the two reads
+      first_round_replies_;  // each shard's first reply, for a command that reads twice
 
   bool fits_in_log_entry_ = true;
   std::map<GroupId, KeySet>
-      written_shards_;  // the shards that have executed a write, with their keys
+      written_shards_;  // shards that have executed the write, and the keys they owned
   std::size_t unfinished_parts_ = 0;
-  std::size_t reply_bytes_ = 0;    // total size of the replies of all parts
+  std::size_t reply_bytes_ = 0;    // total size of the shards' replies
   KeyUnit scan_end_ = kSlotCount;  // first slot after the range that SCAN is reading
 };
 
@@ -194,12 +197,14 @@ inline void MultiShardRequest::run() {
 
 inline void MultiShardRequest::run_parts() {
   reply_bytes_ = 0;
-  unfinished_parts_ = parts_.size() + 1;  // a part may be done before the next one has begun
+  // The extra 1 keeps the request from finishing before all sub-requests have been started.
+  unfinished_parts_ = parts_.size() + 1;
   for (Part& each : parts_) {
     const SplitCommand::Words& part_words = split_->parts().at(each.group);
     std::vector<std::string_view> words(part_words.begin(), part_words.end());
     const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
-    if (!first_round_replies_.empty()) words[0] = "";  // the second round reads only the version
+    // The second of the two reads needs only the version of the keys, so it names no command.
+    if (!first_round_replies_.empty()) words[0] = "";
     if (is_versioned()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_part(each);
     run_part_(is_versioned() ? versioned_read::kCommand : *command, words,
@@ -210,8 +215,8 @@ inline void MultiShardRequest::run_parts() {
 
 // ---- Dividing -----------------------------------------------------------------------------------
 
-// Returns the groups that still have to execute the request. A shard does not execute a write
-// twice, unless it has gained keys since.
+// Returns the groups that still have to execute the request. A retried write skips each shard that
+// has already executed it, unless keys have moved into that shard in the meantime.
 inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
@@ -223,9 +228,9 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   return groups;
 }
 
-// Returns the groups that each get a copy of the request. For SCAN, they include shards that this
-// node led until recently: the client may have scanned their new leader already, or not know it.
-// This is safe, because SCAN may return a key twice.
+// Returns the groups to which the request is broadcast. SCAN also covers shards that this node led
+// until recently, because the client may have scanned their new leader already, or may not know the
+// new leader. The overlap is safe, because SCAN may return a key twice.
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -241,9 +246,9 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   return shards;
 }
 
-// Returns the shard in which SCAN continues, if any, and sets scan_end_. Once begun, a slot range
-// is scanned to its end, even if another node leads it by now. The shard itself refuses an invalid
-// cursor.
+// Returns the shard in which SCAN continues (none if no slot is left), and sets scan_end_. SCAN
+// finishes a slot range that it has begun, even if the shard's leader has changed. The cursor is
+// validated later, by the shard.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
@@ -269,8 +274,8 @@ inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) co
   return std::nullopt;
 }
 
-// Trims the SCAN reply if it has reached the end of the current slot range, and points its cursor
-// at the next slot to scan. The shard may have continued into its own next range, skipping the
+// Handles a SCAN reply that has reached the end of the current slot range: drops the keys beyond
+// the range, and points the cursor at the next slot to scan. The shard's own cursor would skip the
 // slots of other shards.
 inline void MultiShardRequest::end_scan_of_range() {
   resp::ReplyParser parser(resp::Limits::none());
@@ -330,9 +335,10 @@ inline void MultiShardRequest::end_after_refusal(const Part& worst) {
   refuse(written_shards_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
-// Handles the replies of one round of a versioned read: starts the second round, or merges the
-// values if no version has changed, or falls back to locking the keys. Each reply is an array of
-// the version and, in the first round, the command's reply.
+// Checks that a multi-shard read such as MGET saw a consistent state, by reading each shard twice.
+// After the first read, starts the second. After the second, merges the values if no shard's
+// version has changed, or else falls back to locking the keys. Each shard replies with an array:
+// the version, followed in the first read by the command's reply.
 inline void MultiShardRequest::compare_versions() {
   const auto take_version = [](std::string_view& array) {
     SplitCommand::take_number(array);

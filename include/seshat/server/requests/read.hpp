@@ -52,8 +52,8 @@ struct RemoteRead {
   Slot slot = 0;
   KeyScope scope;
   std::string permissions;  // the user's ACL rules; set only for scripts
-  bool may_wait = false;
-  bool has_waited = false;
+  bool may_wait = false;  // the command may block, like XREAD BLOCK
+  bool has_waited = false;  // this is a retry of a blocked read
   std::uint64_t routing_epoch = 0;
   bool tracks_keys = false;
 };
@@ -62,7 +62,7 @@ struct RemoteRead {
 struct RemoteReply {
   std::string reply;
   std::vector<std::string> args;
-  std::string called = {};  // report of CalledCommands, if RemoteRead::tracks_keys was set
+  std::string called = {};  // a script's calls and keys, if RemoteRead::tracks_keys was set
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
@@ -104,7 +104,8 @@ inline void read_through_log(Request& request) {
 }
 
 inline void finish_logged_read(Request& request, const Outcome& outcome) {
-  // A read that is too large for a log entry is retried: it can succeed while no key is locked.
+  // Retry on any other outcome than a valid reply. Even a read that is too large for the Raft log
+  // can succeed later, without the log, when none of its keys is locked.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.failed(Refusal::kRetry);
   resp::Writer to = request.writer();
@@ -118,10 +119,10 @@ class Reads {
   explicit Reads(Requests& requests) : requests_(requests) {}
 
   void run(const Command& command, Args args, const Route& to);
-  // Executes a read from memory, and returns kFound if `reply` is complete. Returns kNotInMemory
-  // also for a large read, which would delay heartbeats. See ReadCall for `next_args` and
-  // `has_waited`, and ReadTimes for `is_fresh`. For a script, `report` receives the report of
-  // CalledCommands, including the keys that were read.
+  // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
+  // kNotInMemory, because it would delay heartbeats. For a script, `report` receives the called
+  // commands and their keys. ReadCall explains `next_args` and `has_waited`, and ReadTimes explains
+  // `is_fresh`.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
                                       std::vector<std::string>* next_args = nullptr,
@@ -172,8 +173,8 @@ class ReadRequest : public Request {
         requests.session.read_only || (command != nullptr && command->has(kAllowedOnFollowers));
     requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
   }
-  // Executes the read on another thread, so that the event loop does not wait for the disk. Tries
-  // DiskRead::kBrief first, then kLive, then kFrozen.
+  // Executes the read on another thread, so that the event loop does not wait for the disk. Starts
+  // with a small work budget, and retries with a large budget or on a snapshot if necessary.
   void read_from_disk() {
     read_from_disk(command->has(kScripting) ? DiskRead::kLive : DiskRead::kBrief);
   }
@@ -182,8 +183,8 @@ class ReadRequest : public Request {
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
   void wait_for_time(OperationType type = OperationType::kTime);
 
-  // Asks the store to report keys that gain elements, for a blocking read. If reports were off,
-  // they are complete only after another log entry.
+  // Asks the store to report keys that gain elements, so that a blocking read can be woken. If
+  // reporting was off, it is reliable only after the next log entry has been applied.
   void enable_key_reports() {
     lacks_key_reports_ =
         !requests.host.store().reports().report_gained_keys(route.group) || lacks_key_reports_;
@@ -197,14 +198,14 @@ class ReadRequest : public Request {
   void on_finish() override;
 
  protected:
-  std::string script_report_;  // report of CalledCommands; set only with script_tracking
+  std::string script_report_;  // a script's calls and keys; set only for CLIENT TRACKING
 
  private:
   // The maximum number of calls of wait_for_time(). A limit is needed because more keys may expire
   // during each wait.
   static constexpr int kMaxWaitsForTime = 16;
 
-  // The operation whose outcome done() receives next.
+  // The kind of asynchronous operation that the read is waiting for.
   enum class PendingOperation : std::uint8_t {
     kTimeEntry,
     kRemoteRead,
@@ -217,17 +218,17 @@ class ReadRequest : public Request {
   [[nodiscard]] std::uint64_t replica_number() const {
     return requests.host.store().replica_number(route.group);
   }
-  // Returns true if the shard's Guard lets the read run now. Otherwise, the request continues
-  // asynchronously or has ended.
+  // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
+  // arranges a retry or fails the request.
   [[nodiscard]] bool pass_guard();
   void wait_for_guard();
   [[nodiscard]] bool read_closed_keys(const ReadWriteSet& used);
   [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Blocks a read that has found nothing. If key changes are not reported yet, first commits a log
-  // entry and reads again. The first read must not wait for this entry, because it resolves XREAD's
-  // $.
+  // Blocks a read that has found nothing. If the store does not report key changes yet, first
+  // commits a log entry and reads again. The entry can't precede the first read, because XREAD must
+  // resolve the id "$" without delay.
   void found_nothing() { lacks_key_reports_ ? wait_for_time() : begin_waiting(); }
   // Finishes the request with its reply, unless a blocking read has found nothing or WATCH must be
   // repeated.
@@ -243,10 +244,11 @@ class ReadRequest : public Request {
     requests.finish(*this);
   }
   [[nodiscard]] bool begin_keeping_removals();
-  // Moves the watched keys from the reply to the session, and replies OK.
+  // Completes WATCH: stores the key versions from `reply` in the session, and replies OK.
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
-    if (reply.starts_with('+') || (part != nullptr && refused)) return;  // see MultiShardRequest
+    // Skip a WATCH that a MultiShardRequest has completed, or whose refusal it will handle.
+    if (reply.starts_with('+') || (part != nullptr && refused)) return;
     if (!reply.starts_with('*')) return transaction.fail_watch();
     for (WatchedKey& watched : watched_keys(args, reply, route.database)) {
       watched.group = route.group;
@@ -258,17 +260,17 @@ class ReadRequest : public Request {
 
   Reads& reads_;
   std::vector<std::string> next_args_;   // arguments for the next attempt of a blocking read
-  std::uint64_t disk_read_replica_ = 0;  // replica_number() when the disk read began
+  std::uint64_t disk_read_replica_ = 0;  // id of the local replica when the disk read began
   PendingOperation pending_operation_ = PendingOperation::kTimeEntry;
   int time_wait_count_ = 0;
-  // Number of a move whose target shard did not serve the keys yet when this read began.
+  // The id of a key migration whose target shard was not serving the keys when this read began.
   std::uint64_t undecided_move_ = 0;
 
-  std::shared_ptr<const Guard> guard_;  // the guard that pass_guard() checked last
+  std::shared_ptr<const Guard> guard_;  // the shard's key ownership and locks, as last checked
   Index last_lock_ = Guard::kAllLocks;  // the read ignores locks taken after this log index
   int guard_wait_count_ = 0;
   std::uint64_t guard_deadline_ms_ = 0;
-  bool is_fresh_ = false;  // a time entry was applied after the request arrived
+  bool is_fresh_ = false;  // whether replicated time has advanced since the request arrived
   bool lacks_key_reports_ = false;
 };
 
@@ -278,11 +280,11 @@ class ReadRequest : public Request {
 
 namespace read_detail {
 
-// The maximum bytes that a request may read and reply on the event loop, which takes a few
-// milliseconds. Larger reads run on the thread pool.
+// The maximum number of bytes that a request may read or return on the event loop (a few
+// milliseconds of work). Larger reads run on the thread pool.
 inline constexpr std::size_t kMaxBytesOnLoop = 1 << 20;
-// The work budget of a read on the thread pool, unless Limits::max_steps_per_read allows more. It
-// lasts a second or two, in which other reads may have to wait.
+// The maximum bytes that a read may process on the thread pool, unless Limits::max_steps_per_read
+// allows more. A read of this size can delay other reads for a second or two.
 inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
 
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
@@ -296,16 +298,16 @@ inline int first_key_of(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKey;
 }
 
-// Returns whether the read needs an atomic view of several keys. Other reads can ignore a
-// transaction that locks a key after they began, and count as earlier. An atomic read can't,
-// because another of its keys may show a write that followed the transaction.
+// Returns whether the read must see several keys atomically. An atomic read must respect locks
+// taken after it began, because one of its keys may already show a write that followed the locking
+// transaction. Other reads ignore those locks, and are ordered before the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.is_one_key() && !used.has_all && command.kind != CommandKind::kWatch &&
          command.waits == nullptr && &command != &versioned_read::kCommand;
 }
 
-// Returns whether a read must be repeated because keys were moved or locked after `guard` admitted
-// it.
+// Returns whether a read must be repeated because keys were moved or locked while it ran. `guard`
+// holds the shard's key ownership and locks from before the read.
 inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
                         Args args, const Route& route) {
   if (shared.has_moved_since(guard)) return true;
@@ -363,7 +365,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   } else {
     requests_.keep_before_messages(request);
   }
-  // look_up_cached() could not serve this read, so it is not called again.
+  // If the in-memory lookup above has missed, go straight to the disk.
   if (lookup == Lookup::kNotInMemory && host.has_memory()) return request.read_from_disk();
   is_readable ? request.readable() : request.wait_until_readable();
 }
@@ -398,7 +400,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
       guard.check(read_write_set_of(command, args, route.database, route.scope),
                   route.routing_epoch, last_lock) != Guard::Verdict::kFree)
     return Lookup::kGuarded;
-  // Update the access times of the keys. In a script, each called command does this itself.
+  // Update the access times of the keys. For a script, the commands that it calls update them.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     record_key_uses(key_uses_, command, args, number);
   const std::size_t begin = reply.size();
@@ -428,7 +430,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
     lookup = Lookup::kGuarded;
   } else if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
     reply.cut_back(begin);
-    lookup = Lookup::kNotInMemory;  // read_from_disk() can wait for FLUSHDB or SWAPDB
+    lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
   }
   if (lookup == Lookup::kFound) {
     host.control().stats.keyspace_hits += scratch_.hits;
@@ -441,7 +443,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
 }
 
 inline bool Reads::are_absent(const Route& route, const std::vector<std::string>& keys) {
-  constexpr std::size_t kMaxKeys = 128;  // more would delay the event loop
+  constexpr std::size_t kMaxKeys = 128;  // checking more keys would delay the event loop
   if (keys.size() > kMaxKeys) return false;
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
@@ -519,8 +521,9 @@ inline void ReadRequest::readable() {
   reply_found();
 }
 
-// The read also waits for earlier queued requests of its connection. During a leadership transfer,
-// the leader refuses writes but serves reads, which must not overtake the refused writes.
+// Returns true if the read may run now: its keys are in this shard and unlocked, and no earlier
+// request of the connection awaits a retry. The order matters during a leadership transfer, when
+// the leader refuses writes but still serves reads.
 inline bool ReadRequest::pass_guard() {
   guard_ = requests.host.store().guard(route.group).current();
   if (requests.has_queued_before(*this)) {
@@ -543,12 +546,12 @@ inline bool ReadRequest::pass_guard() {
   return false;
 }
 
-// Lets the first attempt of a blocking read use keys that are closed for a move to another shard.
-// Returns false if the read has to wait instead.
+// Lets the first attempt of a blocking read use keys that are frozen for migration to another
+// shard. Returns false if the read has to wait instead.
 //
-// XREAD must resolve $ at once, or it would miss entries. Closed keys are identical in both shards
-// until the target shard serves them. To check that it does not yet, this repeats a step of the
-// move, which the target accepts only until then.
+// XREAD must resolve the id "$" at once, or it would miss entries. Frozen keys are identical in
+// both shards until the target shard starts serving them. To verify that it has not started, this
+// function sends the target an empty batch of migrated rows, which a serving shard refuses.
 inline bool ReadRequest::read_closed_keys(const ReadWriteSet& used) {
   const Ownership& own = *guard_->ownership;
   const auto is_moving = [&](ReadWriteSet::Key key) { return own.keys.has(key.unit); };
@@ -569,8 +572,9 @@ inline bool ReadRequest::read_closed_keys(const ReadWriteSet& used) {
   return true;
 }
 
-// Retries the read when the guard has changed, or sends it through the log. The wait is short,
-// because remote reads queue behind each other (cluster/forwarding.hpp).
+// Retries the read when the shard's locks or key ownership have changed, or sends it through the
+// Raft log. The wait is kept short, because reads from other nodes may be queued behind this read
+// (cluster/forwarding.hpp).
 inline void ReadRequest::wait_for_guard() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
@@ -739,7 +743,7 @@ inline void ReadRequest::handle_remote_reply(std::string_view answer) {
 
 inline void ReadRequest::failed(Refusal refusal) {
   if (refusal == Refusal::kRetry) return wait_for(WaitReason::kGuard);
-  // The entry that a read waited for changes no key, so its outcome does not matter.
+  // An unknown outcome is safe to retry, because a read's log entry changes no key.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;
   const bool is_local_read = requests.session.read_only && !route.is_forwarded;
@@ -761,8 +765,8 @@ inline void ReadRequest::on_finish() {
 
 // ---- WATCH --------------------------------------------------------------------------------------
 
-// Proposes that the replicas start to record removed keys, and then repeats WATCH. This happens the
-// first time that an absent key is watched. Returns false if nothing was proposed.
+// Proposes that the replicas start to record removed keys, and then repeats WATCH. The record is
+// needed as soon as a client watches an absent key. Returns false if nothing was proposed.
 inline bool ReadRequest::begin_keeping_removals() {
   if (!reply.starts_with('*') || time_wait_count_ >= kMaxWaitsForTime) return false;
   const auto is_unsure = [](const WatchedKey& watched) {

@@ -77,6 +77,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     Reads reads{requests};
   };
 
+  // A read that this node executes for a client of another node.
   class ServedRead final : public ReadRequest {
    public:
     ServedRead(Requests& client_requests, const Command* request_command, Client& client)

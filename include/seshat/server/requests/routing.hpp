@@ -39,9 +39,9 @@ struct Route {
   Slot slot = 0;               // slot of the first key
   std::uint32_t database = 0;  // database that was selected when the request arrived
   KeyScope scope = {};
-  bool is_forwarded = false;        // forward to the leader, regardless of client.on_follower
-  std::uint64_t routing_epoch = 0;  // RoutingTable::routing_epoch() when the route was chosen
-  std::uint64_t groups = 0;         // bitmask of the shards, if the keys are in several
+  bool is_forwarded = false;        // whether a follower must forward instead of redirecting
+  std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
+  std::uint64_t groups = 0;         // bitmask of the shards if the keys span several; else 0
 
   template <class Test>
   [[nodiscard]] bool any_group(Test test) const {
@@ -69,8 +69,9 @@ class Router {
            (command.reach == Reach::kCode && command.is_write());
   }
 
-  // Returns the route that runs a write for all shards as one transaction, or nullopt if each shard
-  // runs the command separately. SCRIPT LOAD is frequent and idempotent, so it takes no locks.
+  // Returns the route that runs a broadcast write, such as FLUSHALL, as one transaction over all
+  // shards. Returns nullopt if each shard runs the command separately. SCRIPT LOAD runs separately
+  // to avoid locks, because it is frequent and idempotent.
   [[nodiscard]] static std::optional<Route> atomic_route(const ReplicatedStore& store,
                                                          const Command& command) {
     if (!command.is_write() || command.reach == Reach::kCode || command.has(kAdmin) ||
@@ -131,8 +132,8 @@ class Router {
              session_.is_forwarded,
              routing_.routing_epoch()};
     if (to.scope.kind == Kind::kAll) return to;
-    // Requests for a moving slot are forwarded. Nodes learn of a move at different times, so they
-    // would redirect the client to each other.
+    // Forward requests for a migrating slot instead of redirecting them. Nodes learn of a migration
+    // at different times, so they would redirect the client to each other.
     const std::optional<Move>& move = routing_.map().move;
     if (database_ != 0 || !slot_ || other_groups_ != 0 || (move && move->keys.has(slot)))
       to.is_forwarded = true;
@@ -156,8 +157,8 @@ class Router {
     add_keys(command, args, false);
     add_reach(command, args);
   }
-  // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI, because in a
-  // transaction a shard can't tell whether it succeeds in the other shards.
+  // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI: within a
+  // transaction, one shard can't know whether the keys in the other shards exist.
   void add_keys(const Command& command, Args args, bool is_outside_multi) {
     std::optional<Slot> first;
     for_each_key(command, args, [&](std::string_view key) {
@@ -196,14 +197,15 @@ class Router {
   std::optional<Slot> slot_;
   bool has_database_ = false;
   std::uint64_t other_groups_ = 0;  // bitmask of the shards of all slots other than slot_
-  // The request's error if database 0 is sharded, and if there are several shards; empty: none.
+  // The error that the request gets if database 0 is sharded, or an empty string.
   std::string_view error_if_sharded_;
+  // The error that the request gets if the cluster has several shards, or an empty string.
   std::string_view error_if_many_shards_;
 };
 
-// Returns whether a subscriber of this shard channel must be redirected. As in Redis Cluster, the
-// channel belongs to the master of its slot. A client that follows the master would otherwise be
-// subscribed twice.
+// Returns whether SSUBSCRIBE to `channel` must be redirected to another node. As in Redis Cluster,
+// a shard channel belongs to the master of its slot. Without the redirect, a client that
+// resubscribes at a new master would be subscribed twice.
 [[nodiscard]] inline bool is_channel_elsewhere(const ReplicatedStore& store, const Session& session,
                                                std::string_view channel) {
   return store.routing().is_sharded(session.database) && !session.is_forwarded &&

@@ -44,15 +44,15 @@ class TransactionRequest final : public LoggedRequest {
       : LoggedRequest(connection_requests, exec),
         commands_(std::move(commands)),
         changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
-          // kNoAuth matches AUTH and HELLO.
+          // AUTH and HELLO, which change the session, are recognized by their flag kNoAuth.
           return (queued.command->flags & (kSelects | kNoAuth | kRepliesWithPush)) != 0;
         })) {
     if (changes_session_) ++requests.session_changes_in_flight;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
-  // Records the shard of each watched key. A watch token is valid only in its own shard, so a key
-  // that has moved counts as changed.
+  // Records the shard of each watched key. The version that WATCH saw is valid only in that shard,
+  // so a key that moves to another shard counts as changed.
   void note_watched(const std::vector<WatchedKey>& watched) {
     for (const auto& [key, token, group] : watched)
       watched_.emplace_back(unit_of(token.database, slot_of(key)), group);
@@ -88,7 +88,7 @@ class TransactionRequest final : public LoggedRequest {
         commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
     return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(count));
   }
-  // Publishes the transaction's messages, although the client has disconnected or gets an error.
+  // Runs the transaction's PUBLISH commands when it was executed but its replies are discarded.
   void on_replies_lost() override {
     for (const auto& [queued, words] : commands_) {
       if (!queued->has(kPublishes)) continue;
@@ -100,9 +100,11 @@ class TransactionRequest final : public LoggedRequest {
   // Builds the reply of EXEC. `replies` holds the replies of the commands that access keys. Local
   // commands, such as PING, run now.
   void reply_all(std::string_view replies) {
-    // Local replies, such as that of COMMAND, need their own limit: the log entry's excludes them.
+    // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
+    // The transaction's own size limit does not count these replies.
     constexpr std::size_t kMaxLocalBytes = 8 << 20;
-    // Extra cost of a command such as CONFIG GET, which can take a millisecond for a short reply.
+    // Bytes charged against kMaxLocalBytes for each slow command. CONFIG GET, for example, can take
+    // a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
@@ -140,7 +142,8 @@ class TransactionRequest final : public LoggedRequest {
     }
     if (queued.has(kRepliesWithPush)) requests.replies.order_before_messages(*this);
     queued.local({queued, arguments, session, requests.host.control(), reply});
-    if (queued.name == "hello") protocol = session.protocol;  // applies to the later replies, too
+    // HELLO also sets the protocol of the transaction's remaining replies.
+    if (queued.name == "hello") protocol = session.protocol;
   }
 
   Commands commands_;
@@ -161,7 +164,7 @@ class Transactions {
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
     const bool mutes_replies =
-        command.name == "client|reply";  // it would leave gaps in the reply of EXEC
+        command.name == "client|reply";  // CLIENT REPLY would leave gaps in the reply of EXEC
     if (command.kind == CommandKind::kAdmin ||
         !command.may_be_nested(requests_.host.store().cluster_version()) || mutes_replies) {
       problem = "ERR Command not allowed inside a transaction";
@@ -182,7 +185,7 @@ class Transactions {
     transaction.queue(command, args);
     requests_.reply_at_once([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
-  // Executes EXEC for a transaction whose has_work() is true.
+  // Executes EXEC. Requires that TransactionQueue::has_work() is true.
   void run(const Command& exec) {
     Session& session = requests_.session;
     TransactionQueue transaction = std::exchange(session.transaction, {});
@@ -198,7 +201,7 @@ class Transactions {
     if (needs_entry && !requests_.check_lua(operation.type)) return;
     const std::size_t size_bytes = transaction.size_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
-    const std::size_t values = values_in_replies(transaction);  // before the commands are taken
+    const std::size_t values = values_in_replies(transaction);  // must precede take_commands()
     auto& request =
         requests_.add<TransactionRequest>(&exec, size_bytes, values, transaction.take_commands());
     requests_.replies.set_memory(request, memory_bytes);
@@ -249,8 +252,8 @@ class Transactions {
     }
     return {};
   }
-  // Builds the log operation for a transaction. Its arguments point into `transaction` and
-  // `numbers`.
+  // Builds the Raft log operation for a transaction. `numbers` receives the text of numeric
+  // arguments. The result points into `transaction` and `numbers`, so both must outlive it.
   [[nodiscard]] Operation operation_of(const TransactionQueue& transaction, const Route& to,
                                        std::vector<std::string>& numbers) const {
     const kv::Limits& limits = requests_.host.limits();

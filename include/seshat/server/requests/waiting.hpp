@@ -110,7 +110,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
       case WaitEnd::kRedirected:
         this->writer().error(requests.refusal_text(route, Refusal::kNotLeader));
         break;
-      case WaitEnd::kStopping:  // clients then connect to another node
+      case WaitEnd::kStopping:  // the error makes the client connect to another node
         requests.refuse_while_stopping(this->writer());
         break;
     }
@@ -135,9 +135,9 @@ class WaitingRequest final : public Type, private BlockedRequest {
   bool has_waited_ = false;
 };
 
-// Invalidates the keys of a blocking read (XREAD) right after its reply, so that the client does
-// not cache it. Invalidations do not wait for a blocked reply, which may never come. So the client
-// may already have received one for a change that the reply does not show.
+// Sends invalidations for the keys of a blocking read (XREAD) right after its reply, so that the
+// client does not cache the reply. The reply may be stale: invalidations are not held back while a
+// request blocks, so the client may already have received the one for a later change.
 template <class Type>
 void WaitingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

@@ -132,7 +132,8 @@ class LoggedRequest : public Request {
 
   // Writes the reply and finishes the request.
   virtual void answer(const Outcome& outcome) = 0;
-  // Returns whether the operation can have this outcome. Another node may have sent a wrong one.
+  // Returns whether `outcome` is valid for this operation. The outcome of a forwarded write comes
+  // from another node, and so must be checked.
   [[nodiscard]] virtual bool is_possible_outcome(const Outcome& outcome) const {
     return kv::is_valid_outcome(outcome, false, 1);
   }
@@ -153,8 +154,8 @@ class LoggedRequest : public Request {
   }
 
   // ---- Many shards
-  // Sets the fields of `operation` that keep it from overtaking an earlier, refused write of the
-  // connection. Returns false if the write must wait for earlier requests.
+  // Keeps pipelined writes in order: marks `operation` so that the shard refuses it if an earlier
+  // write of the connection was refused. Returns false if the write must wait for earlier requests.
   [[nodiscard]] bool order_in_pipeline(Operation& operation) {
     if (operation.type == OperationType::kUsers) return true;
     const bool is_first = part != nullptr || requests.is_first(*this);
@@ -226,8 +227,8 @@ class WriteRequest : public LoggedRequest {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
     } else if (route.groups != 0 && command->merge == Merge::kOneSucceeded &&
                !requests.forwards() && SplitCommand::is_library_not_found(outcome.reply)) {
-      // A Redis Cluster client sends FUNCTION DELETE to every master; an earlier one has executed
-      // it.
+      // A Redis Cluster client sends FUNCTION DELETE to every master. The first master deletes the
+      // library in all shards, so "not found" counts as success.
       writer().simple_string("OK");
     } else {
       resp::Writer to = writer();
@@ -266,14 +267,16 @@ class Writes {
   }
 
  private:
-  // Returns whether all keys of a blocking write are absent, so that it can block without a log
-  // entry. Key changes must be reported from before the lookup, so that no later element is missed.
+  // Returns whether all keys of a blocking write (BLPOP) are absent, so that it can block without a
+  // log entry. Returns false unless the store was already reporting key changes, because the client
+  // could otherwise miss its wake-up.
   [[nodiscard]] bool are_awaited_keys_absent(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
-    const bool is_reported = store.reports().report_gained_keys(group);  // also turns reports on
+    // This call turns on the reporting of keys that gain elements, if it was off.
+    const bool is_reported = store.reports().report_gained_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
-    return request.command->shares_with == nullptr &&  // XREADGROUP may fail
+    return request.command->shares_with == nullptr &&  // XREADGROUP fails on an absent key
            is_reported && store.readable(group, requests_.last_write(group), false) &&
            reads_.are_absent(request.route, awaited_keys(*request.command, words));
   }
