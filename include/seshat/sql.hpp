@@ -43,8 +43,8 @@ class SqlServer {
   virtual void administer(std::vector<std::string> words,
                           std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
-  // Hands the primary role to another node, if this node has it. Call it repeatedly until it
-  // returns true, which takes at most 25 seconds.
+  // Prepares for shutdown: if this node runs the PostgreSQL primary, hands that role to another
+  // node. Call it repeatedly until it returns true, which takes at most 25 seconds.
   [[nodiscard]] virtual bool prepare_stop() = 0;
   // Sets the TLS context for new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;

@@ -15,27 +15,28 @@
 
 namespace seshat::sql {
 
-// The metadata of this node's copy of the database. It is stored next to PostgreSQL's files.
+// The metadata of this node's copy of the SQL database, stored next to PostgreSQL's files.
 struct Copy {
   using Message = proto::SqlCopy;
-  // These numbers are stored on disk, and must never change.
+  // The PostgreSQL role of the data directory. The values are stored on disk and must not change.
   enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
 
   Kind kind = Kind::kNone;
-  Token database = 0;
-  Token timeline = 0;            // for a primary: the timeline it has begun, or was about to
-  std::uint64_t next_piece = 0;  // the WAL files have all earlier pieces, and are synced
+  Token database = 0;  // random id of the database
+  Token timeline = 0;            // id of the WAL timeline that a primary has begun or will begin
+  std::uint64_t next_piece = 0;  // first WAL piece (chunk in the Raft log) not yet synced to pg_wal
   std::uint32_t version = kFormatVersion;
 
   friend bool operator==(const Copy&, const Copy&) = default;
 };
 
+// What this node's copy of the SQL database can be used for.
 enum class CopyRole : std::uint8_t {
-  kUnknown,  // after a restart, the applied log is still behind the copy
-  kNone,     // there is no usable copy, so the node needs a clone
+  kUnknown,  // after a restart, the applied Raft log is still behind PostgreSQL's files
+  kNone,     // the node has no usable database files, and must clone the primary
   kDeposed,  // a former primary that was replaced; it needs pg_rewind or a clone
   kReplica,
-  kPrimary,  // the copy may continue its timeline as the primary
+  kPrimary,  // PostgreSQL may run as the primary and continue its WAL timeline
 };
 
 [[nodiscard]] inline CopyRole role_of(const Copy& copy, const WalLog& log) {
@@ -44,8 +45,9 @@ enum class CopyRole : std::uint8_t {
   const bool is_primary = copy.kind == Copy::Kind::kPrimary;
   const bool is_same_database = copy.database == log.database.token;
   if (is_primary && !log.has(copy.timeline)) {
-    // If the log has continued, another server may have used the same number for its timeline.
-    // pg_rewind would not notice that.
+    // This primary's timeline is not in the Raft log yet, and may begin only if the log has not
+    // grown. Otherwise another server may have used the same timeline number, which pg_rewind would
+    // not notice.
     const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
     return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
   }

@@ -29,7 +29,7 @@ struct View {
   NodeId self;
   NodeId leader;  // 0: unknown
   Term term;
-  // This node is the leader, and has applied all entries of earlier leaders.
+  // Whether this node is the leader and has applied all entries of earlier leaders.
   bool leads = false;
   std::vector<NodeId> members;  // all members of the cluster
   std::vector<NodeId> voters;
@@ -37,11 +37,12 @@ struct View {
   bool is_stopping = false;
   std::optional<NodeId> transfer_to;  // target of a requested leadership transfer; 0: any node
   WalLog log;
-  bool may_create = false;  // a leader without a copy may create the first database
+  bool may_create = false;  // whether this node, as leader, may create the initial SQL database
   std::optional<std::uint64_t>
-      history;  // see ClusterMembership::sql_history; nullopt: not known yet
+      history;  // 0, or a random id set by `seshat recover`; nullopt: not known yet
 
-  // Returns the name under which positions in the WAL and ids of transactions are unique.
+  // Returns a name for the database's history, which changes with each restore or recovery. WAL
+  // positions and transaction ids are unique only within one history.
   [[nodiscard]] std::string history_name() const {
     return std::to_string(log.database.token) +
            (history.value_or(0) == 0 ? "" : "-" + std::to_string(*history));
@@ -56,11 +57,12 @@ class Group {
   // block or call listen().
   class Listener {
    public:
-    // Called when view() has changed. On the leader, it is not called for each new WAL piece.
+    // Called when view() has changed. The leader omits the call if only new WAL was appended.
     virtual void view_changed() = 0;
     virtual void received(NodeId from, const EncodedMessage& message) = 0;
-    // Offers a message before the event loop has checked its sender, and possibly before earlier
-    // messages reach received(). Returns false if the message must be passed to received(), too.
+    // Offers a message on a fast path that bypasses the event loop. The sender is not checked yet,
+    // and the message may overtake earlier ones. Returns false if the message must also be passed
+    // to received().
     [[nodiscard]] virtual bool received_early(NodeId from, const EncodedMessage& message) = 0;
     virtual void disconnected(NodeId node) = 0;
 
@@ -77,14 +79,14 @@ class Group {
   // committed and took effect, and false if it did not or the outcome is unknown. Callbacks may run
   // inside this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
-  // Calls `done` when a majority of the voters has a copy of the database, and has on disk all
-  // entries that are committed now. The callback is dropped when `term` ends, and may be dropped in
-  // favour of a later callback.
+  // Calls `done` once a majority of the voters both has a copy of the SQL database and has stored
+  // all currently committed entries. `done` is dropped when `term` ends, and a later call may
+  // replace it.
   virtual void await_copies(Term term, std::function<void()> done) = 0;
-  // Sets the other nodes that await_copies() counts as having a copy.
+  // Tells await_copies() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
-  // Returns a batch of WAL pieces starting at number `first`, or none if the log does not have that
-  // piece. Blocks on the disk.
+  // Reads a batch of pieces (chunks of PostgreSQL's WAL) from the Raft log, starting at number
+  // `first`. The batch is empty if the log lacks that piece. Blocks on the disk.
   [[nodiscard]] virtual Result<std::vector<Piece>> read(std::uint64_t first) = 0;
 
   // Returns whether this node leads in `term`, and no other node can lead before this call returns.
@@ -95,12 +97,13 @@ class Group {
   // Requests a leadership transfer by setting View::transfer_to for a few seconds, so that the
   // Keeper can stop PostgreSQL first. nullopt cancels the request.
   virtual void request_transfer(std::optional<NodeId> to) = 0;
-  // Sets the nodes that could take over. `seshat transfer-leader` waits until its target is one.
+  // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its
+  // target is among them.
   virtual void set_candidates(std::vector<NodeId> candidates) = 0;
   virtual void transfer_leadership(NodeId to) = 0;
 
-  // Reports whether this node has a copy of the database. A new node becomes a voter only when it
-  // has one. A node leaves only when a majority of the others has one.
+  // Reports whether this node has a copy of the SQL database. A new node needs a copy to become a
+  // voter. A node may leave the cluster only when a majority of the other nodes has a copy.
   virtual void set_has_copy(bool has_copy) = 0;
   // Makes the Raft leader write to its disk, so that it notices a stalled disk and transfers
   // leadership.

@@ -51,7 +51,7 @@ class Keeper {
  public:
   struct Options {
     std::function<std::uint64_t()> random;
-    std::uint64_t max_kept_bytes = 512 << 20;  // see Reports::trim_point
+    std::uint64_t max_kept_bytes = 512 << 20;  // most WAL bytes retained for lagging nodes
   };
 
   Keeper(Group& group, Postgres& postgres, Options options)
@@ -61,8 +61,8 @@ class Keeper {
         copy_(postgres.load()),
         next_piece_(copy_.next_piece) {}
 
-  // Takes the next action that brings PostgreSQL into its role. Call it when the view has changed,
-  // and every few milliseconds while is_busy().
+  // Takes the next action that makes PostgreSQL a primary or a standby, as the Raft group requires.
+  // Call it when the group's View has changed, and every few milliseconds while is_busy().
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool is_busy() const {
     return (activity_ != Activity::kStopped && activity_ != Activity::kReplica && !is_serving_) ||
@@ -75,11 +75,11 @@ class Keeper {
   [[nodiscard]] Report report() const;
   [[nodiscard]] const View& view() const { return view_; }
   [[nodiscard]] std::uint64_t failures() const { return all_failures_; }
-  // Requests that this replica be replaced with a fresh clone as soon as a primary serves.
+  // Requests that this node's PostgreSQL standby be cloned afresh as soon as a primary serves.
   void request_clone() { wants_clone_ = true; }
-  // Sets the first WAL piece that this node's archive lacks.
+  // Sets the number of the first piece (WAL chunk) that this node has not archived yet.
   void set_archives_from(std::uint64_t piece) { archives_from_ = piece; }
-  // Stops a server that does not answer. A later step() starts it again.
+  // Stops a PostgreSQL server that does not respond. A later step() starts it again.
   void restart(const Error& why) { fail(why); }
   [[nodiscard]] bool commits_wait() const {
     return is_serving_ && view_.log.is_established && !has_majority();
@@ -185,24 +185,24 @@ class Keeper {
   // State that each step() refreshes.
   std::uint64_t now_ms_ = 0;
   View view_;
-  Result<Database> local_build_ = Database{};  // local version and platform, from Postgres::check
+  Result<Database> local_build_ = Database{};  // version and platform of the local PostgreSQL
   Activity activity_ = Activity::kStopped;
   CopyRole role_ = CopyRole::kUnknown;
   bool is_writing_ = false;
 
-  Copy copy_;                 // the copy's metadata, as stored on disk
-  std::uint64_t next_piece_;  // next piece to write to the WAL files
+  Copy copy_;                 // metadata of the local database, as stored on disk
+  std::uint64_t next_piece_;  // number of the next WAL chunk to write to pg_wal
   std::uint64_t save_at_ms_ = 0;
   std::uint64_t archives_from_ = Report::kNeedsNothing;
 
-  // State for making a new copy.
+  // State while the local database is being created, cloned or rewound.
   Method method_ = Method::kClone;
   Copy pending_copy_;
   Term creation_term_;
   bool wants_clone_ = false;
   bool is_damaged_ = false;
 
-  // State while the server is a replica.
+  // State while PostgreSQL runs as a standby.
   Lsn replayed_ = 0;
   bool has_caught_up_ = false;
   Term clone_source_term_;
@@ -210,18 +210,19 @@ class Keeper {
   std::uint64_t check_replay_at_ms_ = 0;
   std::uint64_t progress_at_ms_ = 0;
 
-  // State while the server is the primary.
-  Term primary_term_;  // term in which the server runs as the primary; 0: it does not
+  // State while PostgreSQL runs as the primary.
+  Term primary_term_;  // Raft term in which PostgreSQL became the primary; 0 if it is not
   std::shared_ptr<WalFeed> feed_;
   std::uint64_t feed_at_ms_ = 0;
   Lsn serves_from_ = 0;
   bool is_serving_ = false;
   bool is_read_only_ = false;
   std::uint64_t maintain_at_ms_ = 0;
-  std::uint64_t proposed_trim_point_ = 0;  // highest proposed trim point; perhaps not applied yet
+  // This leader has proposed to delete the WAL pieces before this number from the Raft log.
+  std::uint64_t proposed_trim_point_ = 0;
   std::optional<Transfer> transfer_;
   std::uint64_t transfer_at_ms_ = 0;
-  std::uint64_t waits_since_ms_ = 0;  // when this leader began to wait for its server to serve
+  std::uint64_t waits_since_ms_ = 0;  // when this leader began to wait for PostgreSQL to serve
 
   std::string problem_;
   std::uint64_t failures_ = 0;  // consecutive failures
@@ -236,7 +237,8 @@ class Keeper {
 
 inline void Keeper::step(std::uint64_t now_ms) {
   now_ms_ = now_ms;
-  // Poll first, so that the view includes the server's last WAL.
+  // Poll PostgreSQL before reading the group's view, so that the view includes the last WAL that
+  // PostgreSQL has sent.
   const Postgres::Status status = postgres_.poll();
   view_ = group_.view();
   view_.disk_low = view_.disk_low || postgres_.is_disk_low();
@@ -350,7 +352,7 @@ inline void Keeper::lead() {
   if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
     declines_until_ms_ = now_ms_ + kDeclineLeadershipMs;
-    transfer_leadership();  // the server keeps running, in case no node takes over
+    transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
   } else if (now_ms_ < declines_until_ms_ && primary_term_ == Term{} &&
              (others_can_serve || failures_ >= kRestartsInPlace) && transfer_leadership()) {
     return;
@@ -360,9 +362,10 @@ inline void Keeper::lead() {
   if (activity_ == Activity::kReplica && next_piece_ == view_.log.next) promote();
 }
 
-// Handles a promotion that lacks a majority of replicas. First waits briefly, because this term's
-// reports are usually just in flight. Then transfers leadership to the old primary, unless that
-// would abort a clone. Otherwise lets the other nodes clone this replica.
+// Handles the case that too few nodes have a PostgreSQL standby for this leader to promote its own.
+// First waits briefly, because the nodes' status reports are usually just in flight. Then transfers
+// leadership to the old primary, unless the transfer would abort a clone. Otherwise lets the other
+// nodes clone this node's standby.
 inline void Keeper::await_replicas() {
   if (clone_source_term_ != view_.term && now_ms_ - waits_since_ms_ < 2 * Reports::kIntervalMs)
     return;
@@ -389,7 +392,7 @@ inline void Keeper::plan_transfer() {
   transfer_ = Transfer{to, view_.term, Transfer::Phase::kCheckpoint, now_ms_ + kCheckpointMs};
 }
 
-// Advances the leadership transfer. Returns whether the server must stay out of service.
+// Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
 inline bool Keeper::continue_transfer() {
   constexpr std::uint64_t kShutdownMs = 8'000;
   constexpr std::uint64_t kElectionMs = 2'000;
@@ -431,9 +434,9 @@ inline void Keeper::promote() {
   primary_term_ = view_.term;
 }
 
-// Starts the server as the primary, streams its WAL to the log, and then admits clients.
-// write_wal() matters only if the disk was reverted to an older state: a primary's files normally
-// have all its WAL.
+// Starts PostgreSQL as the primary, streams its WAL to the Raft log, and then admits clients. A
+// primary normally has all its WAL on disk, so write_wal() has work to do only if the disk was
+// reverted to an older state.
 inline void Keeper::run_primary() {
   const WalLog& log = view_.log;
   if (may_start() && write_wal()) {
@@ -496,7 +499,8 @@ inline void Keeper::maintain_log() {
   if (now_ms_ < maintain_at_ms_) return;
   Entry entry;
   if (log.is_established) {
-    constexpr std::uint64_t kMostPieces = 20'000;  // so that one entry is applied quickly
+    // Limit the WAL pieces that one log entry deletes, so that the entry is applied quickly.
+    constexpr std::uint64_t kMostPieces = 20'000;
     entry.trim_before = std::min({reports_.trim_point(view_, options_.max_kept_bytes, now_ms_),
                                   log.first + kMostPieces, copy_.next_piece});
   } else if (reports_.synced_by_majority(view_, now_ms_)) {
@@ -533,7 +537,7 @@ inline void Keeper::follow() {
   role_ == CopyRole::kReplica ? run_replica() : stop();
 }
 
-// Writes new WAL to the files, and runs the server as a replica. The server starts only after all
+// Writes new WAL to pg_wal, and runs PostgreSQL as a standby. PostgreSQL starts only after all
 // missing WAL is written, because after a crash the tables may be ahead of the WAL files.
 inline void Keeper::run_replica() {
   if (now_ms_ < retry_at_ms_) return;
@@ -577,8 +581,8 @@ inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
   replayed_ = 0;
 }
 
-// Installs a finished copy that has the WAL up to `copied_to`. The log may have been trimmed during
-// a long copy, which is harmless if the copy contains the trimmed WAL.
+// Installs a newly made copy of the database, which contains the WAL up to `copied_to`. Fails if
+// the Raft log has meanwhile dropped WAL that the copy lacks.
 inline void Keeper::adopt_copy(Lsn copied_to) {
   const WalLog& log = view_.log;
   if (method_ != Method::kCreate && pending_copy_.next_piece < log.first) {
@@ -594,7 +598,7 @@ inline void Keeper::adopt_copy(Lsn copied_to) {
   clear_failures();
 }
 
-// Writes the next batch of pieces to the WAL files. Returns whether they now have the whole log.
+// Copies the next batch of WAL from the Raft log to pg_wal. Returns whether pg_wal has caught up.
 inline bool Keeper::write_wal() {
   if (next_piece_ >= view_.log.next) return true;
   const Result<std::vector<Piece>> pieces = group_.read(next_piece_);
@@ -608,8 +612,9 @@ inline bool Keeper::write_wal() {
   return next_piece_ == view_.log.next;
 }
 
-// Syncs the WAL files and stores `copy`. On failure, returns false and rewinds next_piece_: a
-// failed sync may lose written data, even if the next sync succeeds.
+// Syncs the WAL files and stores the metadata `copy`. On failure, returns false and resets
+// next_piece_ so that the unsynced WAL is written again: a failed fsync may lose data even if the
+// next one succeeds.
 inline bool Keeper::save(const Copy& copy) {
   const Result<void> saved = postgres_.save(copy);
   if (saved) copy_ = copy;

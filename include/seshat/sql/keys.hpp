@@ -31,11 +31,11 @@ class Keys {
     std::uint64_t id = 0;
     KeyCommand command;
   };
-  // Rows of one shard, in the order of their ids. See kv/outbox.hpp.
+  // A batch of outbox rows (queued Redis commands) for one shard, sorted by id. See kv/outbox.hpp.
   struct Batch {
     raft::GroupId shard;
-    std::string source;
-    std::uint64_t number = 0;
+    std::string source;  // identifies the outbox table that holds the rows
+    std::uint64_t number = 0;  // sequence number of the batch
     std::vector<Row> rows;
   };
   struct BatchResult {
@@ -43,18 +43,19 @@ class Keys {
     Status status = Status::kTryAgain;
     std::map<std::uint64_t, std::string> errors = {};  // error text by row id
   };
-  // The access of Redis clients. kOpen means that a local client needs no password and no
-  // certificate, and may do everything.
+  // Whether Redis clients are subject to access control. kOpen means that a local client needs no
+  // password and no certificate, and may do everything.
   enum class Access : std::uint8_t { kUnknown, kOpen, kRestricted };
 
   // Runs a Redis command that accesses keys. `done` gets the reply in RESP2.
   virtual void run(KeyCommand command, bool may_write, std::function<void(std::string)> done) = 0;
-  // Validates a command for the outbox, and returns its queue or an error. The id of the queue is
-  // that of the shard that owned the command's keys when the cluster was created.
+  // Validates a Redis command that an SQL transaction wants to run at commit. Returns the id of the
+  // command's outbox queue, or an error. The id is the shard that owned the command's keys when the
+  // cluster was created.
   [[nodiscard]] virtual Result<raft::GroupId> check(const KeyCommand& command) const = 0;
   // Returns whether `command` is a script and some node can't run scripts now.
   [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;
-  // Executes those rows that the shard has not executed yet.
+  // Executes the Redis commands in `batch`, skipping those that were already executed.
   virtual void execute(Batch batch, std::function<void(BatchResult)> done) = 0;
   [[nodiscard]] virtual Access access() const = 0;
 

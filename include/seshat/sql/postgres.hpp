@@ -24,19 +24,20 @@ class Postgres {
  public:
   enum class Activity : std::uint8_t {
     kStopped,
-    kCopying,   // after make_copy()
-    kStarting,  // after start() or promote()
+    kCopying,   // make_copy() is in progress
+    kStarting,  // start() or promote() is in progress
     kReplica,
     kPrimary,
-    kShuttingDown,  // after shut_down()
+    kShuttingDown,  // shut_down() is in progress
     kStopping,
   };
   enum class Method : std::uint8_t { kCreate, kClone, kRewind };
+  // How make_copy() obtains a new PostgreSQL data directory.
   struct CopyPlan {
     Method method = Method::kCreate;
-    Timeline timeline = {};       // the timeline that the leader's server must be on
-    bool from_replica = false;    // the leader's server is not promoted yet
-    bool may_delete_old = false;  // the old copy may be deleted if two do not fit on the disk
+    Timeline timeline = {};       // the WAL timeline that the source server must be on
+    bool from_replica = false;    // whether the source server is still a standby
+    bool may_delete_old = false;  // whether the old data directory may be deleted to make room
   };
   enum class Cause : std::uint8_t {
     kOther,
@@ -45,12 +46,14 @@ class Postgres {
   };
   struct Status {
     Activity activity = Activity::kStopped;
-    // `failure` and `copied_to` are each reported once, with kStopped.
+    // Why the server or make_copy() has failed. poll() reports it once, with Activity::kStopped.
     std::optional<Error> failure = {};
-    // Set when a copy is complete and synced: the position up to which its files have the WAL, at
-    // least. Every change in a cloned or rewound copy is also in the Raft log.
+    // Set once, with Activity::kStopped, when make_copy() has finished and synced the new data
+    // directory. The directory has the WAL at least up to this position. Every change in a cloned
+    // or rewound directory is also in the Raft log.
     std::optional<Lsn> copied_to = {};
   };
+  // The progress of a standby's WAL replay.
   struct Replay {
     Lsn position = 0;
     bool is_waiting = false;   // the server is waiting for more WAL
@@ -59,16 +62,17 @@ class Postgres {
   // The timeline and the WAL positions of a primary.
   struct Origin {
     std::uint32_t timeline = 0;
-    std::uint32_t parent = 0;
-    Lsn fork = 0;
-    std::string history = {};
-    Lsn checkpoint = 0;  // where recovery would begin
-    Lsn flushed = 0;
+    std::uint32_t parent = 0;  // the timeline from which `timeline` has branched
+    Lsn fork = 0;  // WAL position of the branch
+    std::string history = {};  // contents of the timeline history file
+    Lsn checkpoint = 0;  // WAL position at which crash recovery would begin
+    Lsn flushed = 0;  // end of the WAL on disk
   };
 
   virtual ~Postgres() = default;
 
-  // Returns the version and platform with which this node would run `database`, or why it can't.
+  // Returns the version and platform of the local PostgreSQL that would run `database`, or an error
+  // if this node can't run it.
   [[nodiscard]] virtual Result<Database> check(const Database& database) = 0;
   [[nodiscard]] virtual Status poll() = 0;
   // Returns why the server has failed since its last start.
@@ -77,21 +81,22 @@ class Postgres {
   [[nodiscard]] virtual bool is_disk_low() = 0;
 
   // ---- files
+  // Returns the stored metadata of the data directory.
   [[nodiscard]] virtual Copy load() = 0;
-  // Syncs what write() has written, and then stores `copy`.
+  // Syncs the WAL files, and then stores `copy` as the metadata of the data directory.
   [[nodiscard]] virtual Result<void> save(const Copy& copy) = 0;
-  // Writes a piece to the WAL files. Writing the same piece again is harmless.
+  // Writes a chunk of WAL to the WAL files. Writing the same chunk again is harmless.
   [[nodiscard]] virtual Result<void> write(const Piece& piece) = 0;
-  // Returns whether the stopped server is still a replica, although promote() may have been called.
+  // Returns whether the stopped server is still a standby, because no promotion has taken effect.
   [[nodiscard]] virtual bool is_still_replica() = 0;
 
   // ---- while the server is stopped
-  // Makes a new copy next to the old one.
+  // Starts to create, clone or rewind the database in a new data directory next to the old one.
   virtual void make_copy(const CopyPlan& plan) = 0;
-  // Replaces the old copy with the new one, and stores `copy` as its metadata. After a crash, the
-  // files and the metadata are both old or both new.
+  // Replaces the old data directory with the one from make_copy(), and stores `copy` as its
+  // metadata. After a crash, the files and the metadata are both old or both new.
   [[nodiscard]] virtual Result<void> install_copy(const Copy& copy) = 0;
-  // Turns a primary into a replica, if it has shut down cleanly and `log` has all its WAL.
+  // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
   virtual void demote(const WalLog& log) = 0;
   virtual void start(Copy::Kind as) = 0;
 
@@ -106,9 +111,9 @@ class Postgres {
   // Streams the primary's WAL to `feed` until the feed breaks.
   virtual void stream(std::shared_ptr<WalFeed> feed) = 0;
   virtual void set_read_only(bool is_read_only) = 0;
-  // Begins a checkpoint, which shortens the shutdown. Call it until it returns true.
+  // Starts or polls a checkpoint, which shortens a later shutdown. Returns true once it has ended.
   [[nodiscard]] virtual bool checkpoint() = 0;
-  // Ends all sessions, sends the remaining WAL to the feed, and stops.
+  // Shuts the primary down cleanly: ends all sessions, streams the remaining WAL, and stops.
   virtual void shut_down() = 0;
 
   // Stops the server immediately, or cancels make_copy().

@@ -25,8 +25,8 @@ namespace seshat::sql {
 
 // The state of a node's PostgreSQL server. Nodes send each other these numbers: never change them.
 enum class State : std::uint8_t {
-  kWaiting = 0,  // waiting for a leader, or for a primary to copy from
-  kUnusable = 1,
+  kWaiting = 0,  // waiting for a Raft leader, or for a primary to clone the database from
+  kUnusable = 1,  // this node has no PostgreSQL that can run the database
   kCreating = 2,
   kCloning = 3,
   kRewinding = 4,
@@ -44,27 +44,36 @@ enum class State : std::uint8_t {
 
 // What a node periodically tells the other nodes about its PostgreSQL server.
 struct Report {
+  // The value of `needs_from` or `archives_from` if the node needs no WAL from the Raft log.
   static constexpr std::uint64_t kNeedsNothing = ~std::uint64_t{0};
 
   State state = State::kWaiting;
   std::string problem = {};
-  // The database of which the node has a copy that could become the primary; 0: none.
+  // Identifies the database in the node's data directory. It is 0 if the node has no data directory
+  // that could become the primary.
   Token database = 0;
-  std::uint64_t needs_from = 0;  // the first WAL piece that the node's files may lack
-  bool can_lead = false;
+  // The number of the first WAL piece (chunk of WAL in the Raft log) that the node's WAL files may
+  // lack.
+  std::uint64_t needs_from = 0;
+  bool can_lead = false;  // the node could run the primary if it became the Raft leader
   bool disk_low = false;
-  Term primary_in = {};  // the term in which the node's server is the primary; 0: none
-  Token timeline = 0;    // the current timeline, as far as the node knows
+  Term primary_in = {};  // the Raft term in which the node runs the primary; 0: none
+  Token timeline = 0;    // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
-  // The term in which the node's copy is a replica that can follow any new timeline; 0: none.
+  // The Raft term in which the node has a PostgreSQL replica that can follow the timeline of any
+  // new primary; 0: none.
   Term replica_in = {};
-  // The term in which the node leads and lets other nodes clone its replica; 0: none.
+  // The Raft term in which the node leads and lets other nodes clone its PostgreSQL replica; 0:
+  // none.
   Term source_in = {};
-  bool can_resume = false;          // the node's copy is a primary that needs no promotion
-  bool is_current = false;          // the node's server runs, and has caught up
-  std::uint64_t archives_from = 0;  // the first WAL piece that the node's archive lacks
+  // Whether the node's data directory can start as the primary without a promotion.
+  bool can_resume = false;
+  // Whether the node's PostgreSQL runs, and has caught up with the replicated WAL.
+  bool is_current = false;
+  // The number of the first WAL piece that the node has not archived yet.
+  std::uint64_t archives_from = 0;
   // The fields below are mainly for operators.
-  Lsn position = 0;             // WAL position replayed; on the primary, the end of the log
+  Lsn position = 0;             // WAL position replayed; on the primary, the end of the WAL
   std::uint64_t lag_bytes = 0;  // size of the committed WAL that is not replayed yet
   std::string version = {};     // PostgreSQL version
   std::string extensions = {};  // extensions whose files are installed, separated by spaces
@@ -97,8 +106,8 @@ class Reports {
     return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
   }
 
-  // Returns the other voters that have a replica with all WAL pieces before `first`. A report of an
-  // earlier term does not count, because that node may have been promoted since.
+  // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first`.
+  // A report of an earlier term is ignored, because that replica may have been promoted since.
   [[nodiscard]] std::vector<NodeId> replicas(const View& view, std::uint64_t first,
                                              std::uint64_t now_ms) const {
     std::vector<NodeId> found = view.voters;
@@ -109,7 +118,8 @@ class Reports {
     });
     return found;
   }
-  // Returns whether the replicas on the other voters, plus `more` copies, are a majority.
+  // Returns whether a majority of the voters has a usable copy of the SQL database. It counts the
+  // PostgreSQL replicas of the other voters, and adds `more`.
   [[nodiscard]] bool has_majority(const View& view, std::size_t more, std::uint64_t now_ms) const {
     return replicas(view, view.log.first, now_ms).size() + more >=
            raft::majority_of(view.voters.size());
@@ -124,8 +134,8 @@ class Reports {
     return {};
   }
 
-  // Returns the piece number before which a majority of the voters has all WAL in its copies.
-  // Returns nullopt if no majority has a copy.
+  // Returns the highest number n such that a majority of the voters has synced all WAL pieces below
+  // n to PostgreSQL's files. Returns nullopt if no majority has a copy of the database.
   [[nodiscard]] std::optional<std::uint64_t> synced_by_majority(const View& view,
                                                                 std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced;
@@ -141,9 +151,9 @@ class Reports {
     return synced[majority - 1];
   }
 
-  // Returns the piece number before which the log may be trimmed. A piece is always kept until a
-  // majority has it in its copies. For slower members, up to `max_kept_bytes` are kept; a member
-  // that lags more needs a new clone.
+  // Returns the number of the first WAL piece that the log must keep. A piece is always kept
+  // until a majority has synced it to PostgreSQL's files. For slower members, up to
+  // `max_kept_bytes` are kept; a member that lags more must clone the database again.
   [[nodiscard]] std::uint64_t trim_point(const View& view, std::uint64_t max_kept_bytes,
                                          std::uint64_t now_ms) const {
     const WalLog& log = view.log;
@@ -162,7 +172,8 @@ class Reports {
     return std::min(needed, synced_by_majority(view, now_ms).value_or(0));
   }
 
-  // Returns another voter that could lead, preferably one with free disk space; 0 if there is none.
+  // Returns the best other voter to take over leadership, or 0 if none can. Voters with a low
+  // disk come last, and are excluded if `needs_room` is true.
   [[nodiscard]] NodeId successor(const View& view, bool needs_room, std::uint64_t now_ms) const {
     NodeId best;
     std::tuple<bool, bool, Lsn> best_rank;

@@ -25,25 +25,27 @@ namespace seshat::sql {
 
 class WalFeed : public std::enable_shared_from_this<WalFeed> {
  public:
-  // Limit of the WAL that is proposed but not yet committed. With a higher limit, a bulk load would
-  // delay heartbeats and the writes of keys.
+  // The limit on WAL bytes that are proposed but not yet committed. With a higher limit, an SQL
+  // bulk load would delay Raft heartbeats and Redis writes.
   static constexpr std::size_t kMaxWaitingBytes = 1 << 20;
 
-  // `first` describes the first piece that the feed will propose, without its bytes.
+  // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
+  // WAL position of the first chunk to propose; it has no bytes.
   WalFeed(Group& group, Term term, Piece first)
       : group_(group), term_(term), next_(std::move(first)), logged_(next_.offset) {}
 
-  // Returns the first piece, without its bytes. Call it only before add().
+  // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
+  // first add().
   [[nodiscard]] const Piece& first() const { return next_; }
-  // Sets the callback that is told up to which position the WAL is safely replicated. Call it
-  // before add(). `acknowledge` must not block.
+  // Sets the callback that receives the position up to which the WAL is safely replicated. Call
+  // it before add(). `acknowledge` must not block.
   void on_safe(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_ = std::move(acknowledge);
-    await_copies();  // commits may already be waiting for WAL that an earlier feed has logged
+    await_copies();  // commits may be waiting for WAL that is already in the Raft log
   }
 
-  // Proposes the next `bytes` of the WAL to Raft, as one piece.
+  // Proposes the next `bytes` of the WAL to Raft, as one log entry.
   void add(std::string_view bytes) {
     std::unique_lock lock(mutex_);
     Entry entry{next_};
@@ -86,8 +88,9 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     logged_ = end;
     await_copies();
   }
-  // Acknowledges the logged WAL as soon as a majority has a copy of the database. Until then the
-  // feed keeps logging WAL, which a new copy needs. Requires that `mutex_` is held.
+  // Acknowledges the WAL in the Raft log to PostgreSQL, as soon as a majority of the nodes has a
+  // copy of the database. Until then the feed keeps proposing WAL, which nodes need to finish
+  // cloning the database. Requires that `mutex_` is held.
   void await_copies() {
     group_.await_copies(term_, [self = shared_from_this(), end = logged_] {
       const std::lock_guard lock(self->mutex_);

@@ -49,28 +49,30 @@ struct Database {
   friend bool operator==(const Database&, const Database&) = default;
 };
 
+// A PostgreSQL timeline: the WAL that one primary has written since its promotion.
 struct Timeline {
   Token token = 0;
   std::uint32_t number = 0;
-  Lsn begins_at = 0;
+  Lsn begins_at = 0;  // the WAL position at which the timeline begins
 
   friend bool operator==(const Timeline&, const Timeline&) = default;
 };
 
-// The additional fields in the first piece of a timeline.
+// Describes a new WAL timeline. Only the timeline's first Piece carries this record.
 struct TimelineStart {
   Database database;
   std::uint32_t parent = 0;  // number of the parent timeline; 0: the database is new
   std::string history = {};  // contents of PostgreSQL's timeline history file
 };
 
+// A chunk of PostgreSQL's WAL, which one Raft log entry carries.
 struct Piece {
-  std::uint64_t number = 0;
-  Token token = 0;  // token of the piece's timeline
+  std::uint64_t number = 0;  // sequence number of the piece
+  Token token = 0;  // random id of the piece's timeline
   std::uint32_t timeline = 0;
   Lsn offset = 0;
   std::string bytes = {};
-  std::optional<TimelineStart> beginning = {};
+  std::optional<TimelineStart> beginning = {};  // set only in the first piece of a timeline
 
   [[nodiscard]] Lsn end() const { return offset + bytes.size(); }
 };
@@ -79,25 +81,26 @@ struct Piece {
 struct Entry {
   using Message = proto::SqlEntry;
   std::optional<Piece> piece = {};
-  std::uint64_t trim_before = 0;  // deletes the pieces before this piece number
-  Token establishes = 0;          // records that a majority has a copy of this database
+  std::uint64_t trim_before = 0;  // deletes the WAL pieces with a lower number than this
+  // Records that a majority of the nodes has a copy of the database with this token.
+  Token establishes = 0;
   std::uint32_t version = kFormatVersion;
 };
 
-// The metadata of the replicated WAL: everything but the pieces themselves.
+// The metadata of the replicated WAL. The WAL bytes are stored separately, as Piece records.
 struct WalLog {
   using Message = proto::SqlWalLog;
   static constexpr std::size_t kMaxTimelines = 64;
 
   Database database;
-  // Whether a majority has had a copy of the database. Before that, no client has used the
-  // database, and a leader without a copy may replace it.
+  // Whether a majority of the nodes has ever had a copy of the database. Until then, no client has
+  // used the database, so a leader without a copy may create a new database instead.
   bool is_established = false;
   std::vector<Timeline> timelines;  // the most recent timelines; the current one is last
-  std::uint64_t first = 0;          // the number of the oldest piece that is kept
-  std::uint64_t next = 0;           // the number that the next piece must have
+  std::uint64_t first = 0;          // sequence number of the oldest WAL piece that is kept
+  std::uint64_t next = 0;           // sequence number that the next WAL piece must have
   Lsn start = 0;                    // WAL position of the oldest kept piece
-  Lsn end = 0;
+  Lsn end = 0;  // the WAL position just after the newest piece
   std::uint32_t version = kFormatVersion;
 
   [[nodiscard]] Timeline current() const {
@@ -108,12 +111,13 @@ struct WalLog {
   }
   [[nodiscard]] std::uint64_t kept_bytes() const { return end - std::min(start, end); }
 
+  // Returns whether `piece` may be appended: it must continue the WAL, or begin a valid timeline.
   [[nodiscard]] bool accepts(const Piece& piece) const {
     if (piece.number != next) return false;
     if (!piece.beginning) return piece.token == current().token && piece.offset == end;
     if (piece.beginning->parent == 0) return !is_established;
-    // A fork may lie after `end`, up to the end of that WAL file: a segment switch record skips the
-    // remainder of its file.
+    // A new timeline may begin after `end`, up to the end of that WAL file, because a segment
+    // switch record skips the remainder of its file.
     const Lsn furthest = (end + kSegmentBytes - 1) / kSegmentBytes * kSegmentBytes;
     return piece.beginning->database == database && piece.beginning->parent == current().number &&
            piece.timeline > current().number && piece.offset > current().begins_at &&
@@ -135,7 +139,7 @@ struct WalLog {
   friend bool operator==(const WalLog&, const WalLog&) = default;
 };
 
-// Serializes an Entry, a WalLog or a Copy as protobuf.
+// Serializes a sql::Entry, sql::WalLog or sql::Copy record as protobuf.
 template <class Record>
 [[nodiscard]] std::string encode(const Record& record) {
   return protobuf::encode<typename Record::Message>(record);

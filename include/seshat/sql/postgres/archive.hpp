@@ -37,7 +37,7 @@ class Archive {
  public:
   static constexpr std::chrono::milliseconds kInterval{500};
 
-  // `directory` is sql.archive_dir. If it is empty, nothing is archived.
+  // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables it.
   Archive(std::string directory, sql::Group& group, Logger logger)
       : directory_(std::move(directory)),
         group_(group),
@@ -69,8 +69,8 @@ class Archive {
   }
 
  private:
-  // Writes all new WAL pieces to the archive and syncs them. Opens the folder each time, because
-  // its file system may have been remounted.
+  // Writes all new WAL from the Raft log to the archive and syncs it. Opens the folder each time,
+  // because its file system may have been remounted.
   [[nodiscard]] Result<void> write(const sql::View& view) {
     Result<Directory> folder = Directory::open(directory_);
     for (const std::string& name :
@@ -111,7 +111,7 @@ class Archive {
   const Logger logger_;
   std::atomic<std::uint64_t> next_piece_;
   const BootClock clock_{};
-  std::atomic<std::uint64_t> waits_since_ms_{0};  // 0: all WAL is archived
+  std::atomic<std::uint64_t> waits_since_ms_{0};  // 0 if all WAL is archived
   std::atomic<std::uint64_t> gaps_{0};
   mutable std::mutex mutex_;
   std::string problem_;

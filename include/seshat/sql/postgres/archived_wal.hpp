@@ -50,8 +50,8 @@ class ArchivedWal {
  public:
   struct Record {
     Lsn begin = 0;
-    Lsn next = 0;                 // where the next record begins, or the page header before it
-    std::uint64_t commit_us = 0;  // commit time since 1970; 0: the record is not a commit
+    Lsn next = 0;                 // start of the next record, or of the page header preceding it
+    std::uint64_t commit_us = 0;  // Unix time of the commit; 0 if the record is not a commit
     bool is_prepare = false;      // the record is a PREPARE TRANSACTION
   };
 
@@ -61,8 +61,8 @@ class ArchivedWal {
   [[nodiscard]] std::optional<Record> read(Lsn position);
   // Returns the first record that can be found after `position`.
   [[nodiscard]] std::optional<Record> find_after(Lsn position);
-  // Returns whether a node has archived more than the beginning of the unreadable record at
-  // `position`.
+  // Returns whether the archive extends past the unreadable record at `position`. If so, the record
+  // is damaged or missing, and is not just the unfinished end of the WAL.
   [[nodiscard]] bool continues_after(Lsn position);
   // Assembles the WAL file that begins at `start`, taking each record from the folder where read()
   // found it.
@@ -91,8 +91,9 @@ class ArchivedWal {
  private:
   static constexpr std::size_t kHeaderBytes = 24;
 
-  // One node's folder, with its open file and cached page. The last source has no folder: it merges
-  // the others, for records that are split between them.
+  // One node's archive folder, with its open file and cached page. The last element of sources_ has
+  // no folder: it overlays the pages of all folders, to read records that no single folder has in
+  // full.
   struct Source {
     std::string folder;
     std::string name = {};  // name of the open `file`
@@ -121,7 +122,8 @@ class ArchivedWal {
   std::set<Lsn> segments_;
   std::uint32_t timeline_ = 0;  // the latest timeline
   Forks forks_;
-  // The highest timeline and position in the nodes' `end` files. Seshat 1.0 does not write them.
+  // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is
+  // zero for archives of Seshat 1.0, which have no such file.
   std::pair<std::uint64_t, Lsn> end_;
   std::uint64_t magic_ = 0;  // page magic number, which depends on PostgreSQL's version
 };
@@ -198,7 +200,8 @@ inline bool ArchivedWal::has_header(std::string_view page, Lsn at) const {
 
 inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source, Lsn position) {
   constexpr std::uint64_t kContinues = 1;
-  constexpr std::uint64_t kOverwrites = 8;  // a crashed primary left the record unfinished
+  // Page flag: a crash left the previous record unfinished.
+  constexpr std::uint64_t kOverwrites = 8;
   constexpr std::size_t kHeadBytes = 64;
   const std::uint64_t length =
       number(page(source, position), after_header(position) % kPageBytes, 4);
@@ -235,8 +238,8 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source,
   return record;
 }
 
-// Fills in `record` from `head`, its first bytes. A commit record has no block references. Its data
-// follows a few short headers, and begins with the commit time.
+// Fills in `record` from `head`, the first bytes of a WAL record. In a commit record, the commit
+// time directly follows a few short headers, because there are no block references.
 inline void ArchivedWal::parse_record_head(std::string_view head, Record& record) {
   constexpr std::uint64_t kYear2000Us = 946'684'800'000'000;
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
@@ -267,8 +270,9 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
   return std::nullopt;
 }
 
-// The search stops at end_, because later WAL may have been archived during the read. Only the
-// first page of a folder can lack its header.
+// Searches page by page for the first readable record after `position`. Stops at end_, because
+// later WAL may have been archived during the read. A page can lack its header only if it is the
+// first page that a node has archived.
 inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) {
   for (const Lsn start : segments_) {
     for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kSegmentBytes;
@@ -286,7 +290,8 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) 
   return std::nullopt;
 }
 
-// A record with a damaged length can look unfinished, so this also searches for a later record.
+// Returns whether the archive extends past the unreadable record at `position`. The record's length
+// field may be damaged, so this function also searches for a later record.
 inline bool ArchivedWal::continues_after(Lsn position) {
   for (Lsn at = after_header(position) + 8; at % kPageBytes != 0 && at < end_.second; at += 8) {
     if (read(at)) return true;

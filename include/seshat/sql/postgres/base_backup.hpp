@@ -74,8 +74,8 @@ class BaseBackup {
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
       : primary_(std::move(primary)), archive_(std::move(archive)) {}
 
-  // Returns the next bytes of the backup. An empty result means that it is time for pause(), or,
-  // after the pause, that the backup is complete.
+  // Returns the next bytes of the backup. After the first empty result, the caller must call
+  // pause() and resume(), and then read on. The next empty result ends the backup.
   [[nodiscard]] Result<std::string> read() {
     constexpr std::size_t kPieceBytes = 1 << 20;
     Result<void> taken;
@@ -88,6 +88,7 @@ class BaseBackup {
     return piece;
   }
 
+  // Pauses the outbox (Redis commands queued by SQL), and fixes the backup's final WAL position.
   [[nodiscard]] Result<void> pause(const Home& home) {
     auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
     if (!paused) return paused.error();
@@ -97,7 +98,8 @@ class BaseBackup {
     end_ = lsn_of(now->front());
     return primary_->await_log();
   }
-  // Resumes the outbox. Fails if the pause ended early because its connection broke.
+  // Resumes the outbox (Redis commands queued by SQL) after pause(). Fails if the pause ended early
+  // because its connection broke.
   [[nodiscard]] Result<void> resume() {
     const std::unique_ptr<Connection> paused = std::move(pause_connection_);
     return paused ? paused->run("") : Error{"this backup has not paused"};
@@ -156,9 +158,9 @@ class BaseBackup {
 
   const std::unique_ptr<Connection> primary_;
   std::unique_ptr<Connection>
-      pause_connection_;  // the outbox pauses while it is open (Session::pause_outbox)
+      pause_connection_;  // pauses the outbox for as long as this connection is open
   Socket archive_;
-  std::optional<Program> program_;  // pg_basebackup, until its output has ended
+  std::optional<Program> program_;  // the pg_basebackup process; reset when its output ends
   std::uint32_t timeline_ = 0;
   Lsn next_segment_start_ = 0;  // the next WAL file begins here
   std::optional<Lsn> end_;      // WAL position at which the backup ends; set by pause()

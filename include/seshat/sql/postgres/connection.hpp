@@ -75,7 +75,7 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
   return parse_number<std::uint64_t>(text).value_or(0);
 }
 
-// Reads whole messages from a pipe.
+// Reads complete PostgreSQL protocol messages from a byte stream.
 class Messages {
  public:
   Messages(Pipe& pipe, std::size_t max_bytes, std::string received = {})
@@ -93,7 +93,7 @@ class Messages {
   }
   [[nodiscard]] char type() const { return scanner_.type(); }
   [[nodiscard]] std::string_view body() const { return scanner_.body(); }
-  // Returns the whole message.
+  // Returns the current message, including its type and length header.
   [[nodiscard]] std::string bytes() const { return pgwire::Body().bytes(body()).message(type()); }
   [[nodiscard]] std::string_view unread() const { return unread_; }
 
@@ -182,7 +182,7 @@ class Connection {
   [[nodiscard]] Result<void> await_log() {
     return run("SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
-  // Commits without waiting for the Raft log. Returns the server's flushed WAL position.
+  // Commits a dummy transaction without waiting for Raft. Returns the flushed WAL position.
   [[nodiscard]] Result<sql::Lsn> commit_locally() {
     const Result<Rows> rows = query(
         "BEGIN; SET LOCAL synchronous_commit = local; SELECT pg_logical_emit_message(true, "

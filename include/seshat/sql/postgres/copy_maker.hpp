@@ -88,8 +88,8 @@ class CopyMaker {
     is_cancelled_ = true;
     if (primary_) primary_->socket().close();
   }
-  // Returns the position up to which the finished copy has the WAL, or nullopt while the work
-  // continues. The result can be taken only once.
+  // Returns the WAL position that the new copy of the database has reached, or nullopt while
+  // copying continues. The result can be taken only once.
   [[nodiscard]] std::optional<Result<Lsn>> take_result() {
     if (result_.wait_for(std::chrono::seconds(0)) != std::future_status::ready) return std::nullopt;
     return result_.get();
@@ -145,8 +145,8 @@ class CopyMaker {
                          is_cancelled_);
   }
 
-  // Creates a new database with initdb, and installs Seshat's schema. It uses the C collation,
-  // because others could sort differently on another node and damage indexes.
+  // Creates a new database with initdb, and installs Seshat's schema. Uses the C collation, because
+  // other collations could sort differently on another node and corrupt indexes.
   [[nodiscard]] Result<void> create() {
     Arguments arguments = {pgdata_option(), "--username=" + std::string(kAdmin),
                            "--auth=reject", "--encoding=UTF8",
@@ -204,8 +204,9 @@ class CopyMaker {
     }
   }
 
-  // Copies the WAL files that the clone needs from the leader's replica. Streaming is not enough: a
-  // replica streams only what it has replayed, but the log may end inside a record.
+  // Copies the WAL files that the clone needs from the PostgreSQL standby on the Raft leader.
+  // Streaming is not enough: a standby streams only the records that it has replayed, but the Raft
+  // log may end in the middle of a record.
   [[nodiscard]] Result<void> fetch_wal() {
     const auto segment_suffix = [](Lsn position) {
       return in_quotes(segment_name(0, position).substr(8));
@@ -268,9 +269,9 @@ class CopyMaker {
     return end;
   }
 
-  // Runs pg_rewind on a duplicate of the old copy. pg_rewind sees the new timeline only after a
-  // checkpoint. It does not check that the WAL files it copies reach back far enough, so this
-  // function does.
+  // Runs pg_rewind on a duplicate of the old data directory. First forces a checkpoint on the
+  // primary, so that pg_rewind sees the new timeline. Afterwards verifies that the copied WAL
+  // reaches back far enough, which pg_rewind does not check.
   [[nodiscard]] Result<Lsn> rewind() {
     Result<void> done = duplicate();
     home_.remove("next/postmaster.pid");
@@ -300,7 +301,7 @@ class CopyMaker {
   const Environment environment_;
   const Home& home_;
   const sql::Postgres::CopyPlan plan_;
-  Lsn began_at_ = 0;  // end of the primary's WAL when the copy began
+  Lsn began_at_ = 0;  // end of the primary's WAL when copying began
   std::mutex mutex_;  // guards changes of is_cancelled_ and primary_
   std::atomic<bool> is_cancelled_{false};
   std::unique_ptr<Connection> primary_;

@@ -28,8 +28,8 @@ namespace seshat::postgres {
 }
 
 // Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
-// was dropped. If it forbids connections, they are allowed for a moment, because its outbox may
-// hold commands of at_commit.
+// was dropped. A database that forbids connections is briefly opened up, because it may still hold
+// Redis commands that seshat.at_commit() has queued.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database(const Home& home,
                                                                        Connection& control,
                                                                        std::uint64_t oid,

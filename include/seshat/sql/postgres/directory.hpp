@@ -85,11 +85,13 @@ class Directory {
 
   // Returns the absolute path of `file`, for use in messages.
   [[nodiscard]] std::string name_of(std::string_view file) const { return name_ + "/" += file; }
-  // Returns the path by which this process opens `file`. Use it under as_owner().
+  // Returns the path by which this process opens `file`. Use the path only while the object that
+  // as_owner() returns is alive.
   [[nodiscard]] std::string path(std::string_view file) const { return path_ + "/" += file; }
   [[nodiscard]] int fd() const { return handle_.fd(); }
   // Returns the directory's owner, or nullopt if that is the user of this process.
   [[nodiscard]] const std::optional<Account>& account() const { return account_; }
+  // Returns a scope guard that makes this thread access files as the directory's owner.
   [[nodiscard]] ActingAs as_owner() const { return ActingAs(account_); }
 
   // Opens `file` with the flags of open(2). It follows no symlink, and does not block on a FIFO.
@@ -143,11 +145,12 @@ class Directory {
     return ::fstatvfs(fd(), &disk) == 0 ? std::uint64_t{disk.f_bavail} * disk.f_frsize : 0;
   }
 
-  // Creates a subdirectory. Like remove(), it ignores errors, which make a later step fail.
+  // Creates a subdirectory. Errors are ignored; a later use of the subdirectory then fails.
   void make_directory(std::string_view directory) const {
     const ActingAs owner = as_owner();
     ::mkdir(path(directory).c_str(), 0700);
   }
+  // Removes a file or a directory tree. Errors are ignored.
   void remove(std::string_view file) const {
     const ActingAs owner = as_owner();
     std::error_code ignored;
@@ -183,7 +186,7 @@ class Directory {
   Directory() = default;
 
   std::string name_;
-  std::string path_;
+  std::string path_;  // the directory as /proc/self/fd/N, or `name_` without /proc
   FileHandle handle_;
   std::optional<Account> account_;
 };

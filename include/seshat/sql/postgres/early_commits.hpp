@@ -20,10 +20,11 @@
 
 namespace seshat::postgres {
 
+// Counts early commits: commits that PostgreSQL has made visible without waiting for replication.
 class EarlyCommits {
  public:
-  // Sets the server process to watch; null if none runs. When this returns, the previous server is
-  // no longer used.
+  // Sets the PostgreSQL process whose log is watched; pass null if none runs. After this call, the
+  // previous process object may be destroyed.
   void watch(Program* server) {
     const std::lock_guard lock(mutex_);
     server_ = server;
@@ -32,8 +33,8 @@ class EarlyCommits {
     if (line.is_early_commit()) ++count_;
   }
 
-  // Returns the number of early commits so far. Returns nullopt if the server has ended, because
-  // commits may then have stopped waiting without a warning.
+  // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns
+  // nullopt if PostgreSQL has ended, because there may then be such commits that it has not logged.
   [[nodiscard]] std::optional<std::uint64_t> count() {
     const std::lock_guard lock(mutex_);
     if (server_ == nullptr || !server_->catch_up()) return std::nullopt;

@@ -22,8 +22,9 @@
 
 namespace seshat::postgres {
 
-// Script that installs or updates an extension, and installs those that it requires. It avoids
-// CREATE with CASCADE or IF NOT EXISTS, so that it fails if a user takes one of the names first.
+// SQL script that installs or updates an extension, and installs the extensions that it requires.
+// The script avoids CASCADE and IF NOT EXISTS, so that it fails if a user creates an extension or a
+// schema of the same name first.
 inline constexpr std::string_view kInstallExtension = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
   wanted name := current_setting('seshat.extension');
@@ -78,7 +79,7 @@ BEGIN
   EXECUTE moves;
 END $$;)sql";
 
-// Script that drops an extension. It refuses plpgsql, because Seshat's schema is a member of it.
+// SQL script that drops an extension. It refuses to drop plpgsql, which contains Seshat's schema.
 inline constexpr std::string_view kDropExtension = R"sql(DO $$ DECLARE detail text; BEGIN
   IF current_setting('seshat.extension') = 'plpgsql' THEN RAISE 'Seshat needs it'; END IF;
   EXECUTE format('DROP EXTENSION %I', current_setting('seshat.extension'));
@@ -94,7 +95,8 @@ inline constexpr std::string_view kDropUnusedSchema = R"sql(DO $$ BEGIN
   END IF;
 END $$;)sql";
 
-// Installs the extension if it is missing, or updates it. Returns its version.
+// Installs the extension `name` if it is missing, or updates it if `updates` is true. Returns the
+// extension's version.
 [[nodiscard]] inline Result<std::string> install_extension(Connection& database,
                                                            const std::string& name, bool updates) {
   std::string script = "SET seshat.extension = " + in_quotes(name) +

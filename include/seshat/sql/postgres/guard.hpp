@@ -28,17 +28,19 @@
 
 namespace seshat::postgres {
 
+// Terminates PostgreSQL sessions that use up shared resources: disk space and the lock table.
 class Guard {
  public:
   static constexpr std::chrono::milliseconds kInterval{100};
 
-  // `reserve_bytes` is the disk space that must stay free (limits.min_free_disk_mb).
+  // Creates a guard that tries to keep `reserve_bytes` of the disk free
+  // (limits.min_free_disk_mb).
   Guard(const Home& home, std::uint64_t reserve_bytes, Logger logger)
       : home_(home), reserve_bytes_(reserve_bytes), logger_(std::move(logger)) {}
 
-  // Ends sessions that fill the disk, hoard locks, or belong to a locked user. Call it every
-  // kInterval while the server runs. Set `is_lock_table_full` if a new connection has found the lock table
-  // full. Returns whether it has ended a session that blocked new connections.
+  // Ends sessions that fill the disk, hoard locks, or belong to a locked-out user. Call it every
+  // kInterval while PostgreSQL runs. Set `is_lock_table_full` if a new connection has found
+  // PostgreSQL's lock table full. Returns whether a session was ended for blocking logins.
   bool run(bool is_lock_table_full) {
     const std::lock_guard lock(mutex_);
     protect_disk();
@@ -59,7 +61,7 @@ class Guard {
   }
 
   // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
-  // ROLE would otherwise keep that access. Call it on a replica, before run().
+  // ROLE would otherwise keep that access. Call it before run() if PostgreSQL is a replica.
   void enforce_key_access() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < next_check_ms_) return;
@@ -73,9 +75,9 @@ class Guard {
     if (connection_) key_users_ = rows->at(0).at(0);
   }
 
-  // Ends sessions to make room in a replica's lock table. Call it before the replica gets more WAL:
-  // replay crashes if the table is full, and PostgreSQL can't reserve room in it. A user whose
-  // advisory locks fill half of the table is banned from the replica for ten minutes.
+  // Ends sessions to make room in the lock table of a PostgreSQL replica. Call it before the
+  // replica gets more WAL: replay crashes if the table is full, and PostgreSQL can't reserve room
+  // for replay. A user whose advisory locks fill half of the table is banned for ten minutes.
   void protect_replay() {
     const std::lock_guard lock(mutex_);
     const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
@@ -92,7 +94,7 @@ class Guard {
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
   }
 
-  // Returns whether this node's replica refuses the role. It does not block.
+  // Returns whether `role` is banned from this node's PostgreSQL replica. It does not block.
   [[nodiscard]] bool is_banned(const std::string& role) const {
     const std::lock_guard lock(bans_mutex_);
     const auto found = banned_until_ms_.find(role);
@@ -100,9 +102,9 @@ class Guard {
   }
 
  private:
-  // Begins a transaction that locks the catalogs in advance. Otherwise each query of the guard
-  // would need room in the lock table, and might have to wait. The transaction has no snapshot
-  // between queries, so it does not hold up VACUUM.
+  // SQL that begins a transaction and locks the system catalogs in advance. Otherwise each query of
+  // this class would need room in the lock table, and might have to wait. The transaction has no
+  // snapshot between queries, so it does not hold up VACUUM.
   static constexpr std::string_view kLockCatalogs = R"sql(SET track_activities = off; BEGIN;
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
@@ -118,8 +120,9 @@ class Guard {
   static constexpr std::string_view kSessionWithMostLocks = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
-  // Selects the sessions with more than their share of the lock table, if their user is over its
-  // limit. A user may hold half of the table in advisory locks, or all of it in idle sessions.
+  // Selects the sessions that hold over max_locks_per_transaction locks, if their user exceeds its
+  // quota. A user's advisory locks may fill half of the lock table. The other locks of a user's
+  // idle sessions may fill the entire table.
   static constexpr std::string_view kLockHoarders = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,
@@ -141,7 +144,8 @@ WHERE total > 0.75 * size)sql";
       SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND total > 0.75 * share * current_setting('max_connections')::int)sql";
-  // Selects sessions that have blocked a query of the node for 3 s. Oid 10 is the first superuser.
+  // Selects sessions that have blocked one of Seshat's own queries for 3 s. Seshat connects as the
+  // bootstrap superuser, whose oid is 10.
   static constexpr std::string_view kNodeQueryBlockers = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
@@ -157,9 +161,10 @@ WHERE total > 0.75 * size)sql";
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
   }
-  // Ends sessions that fill the disk. The session with the largest temporary files is ended before
-  // the reserve is touched. Writing sessions are ended if the disk keeps filling: clients can
-  // override read-only mode, which they need in order to delete data.
+  // Ends sessions that fill the disk. When free space nears `reserve_bytes_`, the session with
+  // the largest temporary files is ended. If the disk keeps filling, all writing sessions are
+  // ended. Read-only mode does not stop them, because clients may override it in order to delete
+  // data.
   void protect_disk() {
     const std::uint64_t free_bytes = home_.free_bytes();
     if (free_bytes < reserve_bytes_ + reserve_bytes_ / 2) {
@@ -219,9 +224,10 @@ WHERE total > 0.75 * size)sql";
   std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string key_users_ = "{}";  // oids of the roles that may use keys, as an SQL array
+  std::string key_users_ = "{}";  // oids of the roles that may use Redis keys, as an SQL array
   std::uint64_t next_check_ms_ = 0;
-  // Watermark of free disk space; writing sessions are ended a little below it.
+  // A watermark of free disk space. Writing sessions are ended when the free space is more than
+  // `reserve_bytes_ / 8` below this watermark.
   std::uint64_t free_watermark_bytes_ = 0;
 };
 

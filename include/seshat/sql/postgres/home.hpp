@@ -36,9 +36,11 @@
 
 namespace seshat::postgres {
 
-// The port numbers in the names of the sockets.
+// The port numbers in the names of the Unix sockets. kServer reaches this node's PostgreSQL, kKeys
+// the Redis keys, and kPrimary the PostgreSQL primary on whichever node it runs.
 enum class Port : std::uint16_t { kServer = 5432, kKeys = 5433, kPrimary = 5434 };
 
+// The directory <data_dir>/sql, which holds all files and sockets of this node's PostgreSQL.
 class Home : public Directory {
  public:
   // File descriptor numbers under which child programs inherit the lock file and this directory.
@@ -58,6 +60,7 @@ class Home : public Directory {
   [[nodiscard]] std::string child_path(std::string_view file = {}) const {
     return file.empty() ? child_path_ : child_path_ + "/" += file;
   }
+  // Returns the file name of the Unix socket for `port`.
   [[nodiscard]] static std::string socket(Port port) {
     return ".s.PGSQL." + std::to_string(static_cast<int>(port));
   }

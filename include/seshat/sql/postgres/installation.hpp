@@ -35,11 +35,12 @@ namespace seshat::postgres {
 inline constexpr std::uint32_t kOldestMajor = 15;
 
 struct Installation {
-  std::string bin;      // the directory with the programs
+  std::string bin;      // the directory with PostgreSQL's programs
   std::string version;  // full version, such as "15.8"
   std::uint32_t major = 0;
 };
 
+// A user account of the operating system.
 struct Account {
   uid_t user = 0;
   gid_t group = 0;
@@ -78,8 +79,8 @@ namespace detail {
                       leading_number(words[2])};
 }
 
-// Returns the directories to search for PostgreSQL: PATH, and those of Debian, Red Hat and
-// Homebrew.
+// Returns the directories to search for PostgreSQL: the entries of PATH, and the install locations
+// of Debian, Red Hat and Homebrew.
 [[nodiscard]] inline std::vector<std::string> search_directories() {
   std::vector<std::string> places;
   const char* path = std::getenv("PATH");
@@ -103,6 +104,8 @@ namespace detail {
   return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
 }
 
+// Returns why Seshat can't use the installation `found`, or "" if it can. `major` is the required
+// major version, or 0 for any.
 [[nodiscard]] inline std::string why_unsupported(const Installation& found, std::uint32_t major) {
   const std::string has = found.bin + " has PostgreSQL " + found.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";

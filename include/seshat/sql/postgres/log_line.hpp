@@ -32,9 +32,10 @@ inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
 struct LogLine {
   std::string_view text;
   std::string_view pid = {};
-  std::string_view code = {};  // an SQLSTATE
-  std::string_view process = {};
+  std::string_view code = {};  // the SQLSTATE error code
+  std::string_view process = {};  // the type of the process, such as "client backend"
 
+  // Returns whether the line warns that a commit has stopped waiting for replication.
   [[nodiscard]] bool is_early_commit() const {
     constexpr std::string_view kWarning = "WARNING:  ";
     return !pid.empty() && text.starts_with(kWarning) &&
@@ -71,7 +72,8 @@ struct LogLine {
 
 // Returns the level at which the node logs a line of PostgreSQL's output.
 [[nodiscard]] inline LogLevel level_of(std::string_view line) {
-  // Parts of the messages that PostgreSQL logs at each start and promotion, or while it awaits WAL.
+  // Substrings of the messages that PostgreSQL logs at each start and promotion, or while it waits
+  // for WAL.
   constexpr auto kRoutineMessages =
       std::to_array<std::string_view>({"invalid record length",
                                        "invalid magic number",

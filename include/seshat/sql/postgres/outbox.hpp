@@ -47,6 +47,7 @@ using Pid = std::uint64_t;  // process id of a session's backend
 
 class Outbox {
  public:
+  // The numbers of at_commit commands that have succeeded and failed, for metrics.
   struct Counts {
     std::atomic<std::uint64_t> executed{0};
     std::atomic<std::uint64_t> failed{0};
@@ -57,12 +58,13 @@ class Outbox {
     Counts& counts;
     Logger logger;
     sql::Database database;
-    std::string history;  // name of the WAL history; see sql::View::history_name()
+    // Identifies the SQL data since its last restore or recovery; see sql::View::history_name().
+    std::string history;
     std::size_t max_workers;
   };
   // One call of the SQL function seshat.at_commit().
   struct Call {
-    Oid oid = 0;
+    Oid oid = 0;  // the database in which the function was called
     Xid xid = 0;
     Pid pid = 0;
     bool waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
@@ -76,14 +78,14 @@ class Outbox {
   // Wakes all waiting callers, and joins the threads. Only one thread at a time may call it.
   void stop();
 
-  // Registers a call of at_commit. Returns when a worker is connected to the call's database, which
-  // keeps that database from being dropped.
+  // Registers a call of seshat.at_commit(). Blocks until a worker thread is connected to the call's
+  // database. That connection keeps the database from being dropped.
   [[nodiscard]] Result<void> announce(const Call& call);
   // Waits until the committed at_commit commands of session `pid` have run; 0 means all sessions.
   // Call it when the session may have committed. Returns a warning for the client, "" if there is
   // none, or nullopt if the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
-  // Returns whether await() for this session would return at once, without a warning.
+  // Returns whether await(oid, pid) would return at once, without a warning.
   [[nodiscard]] bool has_nothing_to_await(Oid oid, Pid pid) const {
     const std::lock_guard lock(mutex_);
     const auto found = workers_.find(oid);
@@ -97,14 +99,16 @@ class Outbox {
     changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Scans one database now if the initial scan has not reached it yet. This upgrades its schema.
+  // Connects a worker to the database `oid` now, unless the initial scan of all databases has
+  // already done so. Connecting also upgrades Seshat's schema in that database.
   [[nodiscard]] Result<void> scan(Oid oid) {
     std::unique_lock lock(mutex_);
     return unscanned_.contains(oid) ? connect(lock, oid) : Result<void>();
   }
 
-  // Pauses delivery for a backup: until resume(), each command is either executed and deleted, or
-  // not begun. Returns false after a timeout or stop(). Call resume() in that case, too.
+  // Pauses the delivery of commands for a backup. Until resume(), each command is either executed
+  // and deleted from the outbox, or not begun. Returns false after a timeout or stop(). The caller
+  // must call resume() whatever the result.
   [[nodiscard]] bool pause() {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
@@ -120,7 +124,7 @@ class Outbox {
     for (const auto& [oid, worker] : workers_) worker->wakeup->wake();
   }
 
-  // Returns the number of committed transactions whose commands have not run yet.
+  // Returns the number of committed transactions whose at_commit commands have not run yet.
   [[nodiscard]] std::uint64_t waiting() const {
     const std::lock_guard lock(mutex_);
     std::uint64_t count = 0;
@@ -142,13 +146,16 @@ class Outbox {
 
   using Lock = std::unique_lock<std::mutex>;
 
-  // A session's transactions whose commands it has not awaited yet, and the error to report to it.
+  // The state of one SQL session that has called at_commit.
   struct Client {
+    // For each pending transaction of the session, whether COMMIT waits for its commands.
     std::map<Xid, bool> waits;
-    std::string error;
+    std::string error;  // error of a failed command, to be reported to the session
   };
+  // The thread that delivers the outbox of one database, and its state.
   struct Worker {
-    // Returns the last time at which a shard with pending rows of `xid` completed a batch.
+    // Returns when delivery last made progress for transaction `xid`: the latest time at which
+    // one of the shards that the transaction waits for completed a batch.
     [[nodiscard]] std::uint64_t last_progress_ms(Xid xid) {
       std::uint64_t at_ms = 0;
       if (!shards.contains(xid)) return at_ms;
@@ -156,26 +163,31 @@ class Outbox {
       return at_ms;
     }
 
-    std::set<Xid> open;
-    std::set<Xid> committed;
+    std::set<Xid> open;  // transactions that have called at_commit and may still be running
+    std::set<Xid> committed;  // ended transactions whose commands have not all run
     std::map<Pid, Client> clients;
-    // For each committed transaction, the shards that still have to execute its rows.
+    // For each committed transaction, the shards that still have to execute commands of it.
     std::map<Xid, std::set<raft::GroupId>> shards;
     std::map<raft::GroupId, std::uint64_t> progress_at_ms;
     std::uint64_t used_at_ms = 0;
+    // The numbers of the latest PostgreSQL snapshot that find_commits() has requested, and of the
+    // latest one that it has processed.
     std::uint64_t snapshots_begun = 0;
     std::uint64_t snapshots_ended = 0;
     std::uint64_t failures = 0;
     bool is_connected = false;
-    bool may_have_batch = false;
+    bool may_have_batch = false;  // a batch of commands may be in flight to a shard
     bool has_ended = false;
     std::shared_ptr<Socket> socket;
-    // Wakes the worker; it is shared because callbacks of shards may outlive the worker.
+    // Wakes the worker thread. The pointer is shared with reply callbacks, which may outlive the
+    // worker.
     std::shared_ptr<Wakeup> wakeup = std::make_shared<Wakeup>();
     std::thread thread;
   };
 
   void scan();
+  // Starts a worker for the database `oid` if it has none, and waits until the worker is
+  // connected. Also registers `call` with the worker, unless `call` is null.
   [[nodiscard]] Result<void> connect(Lock& lock, Oid oid, const Call* call = nullptr);
   void work(Oid oid, Worker& worker);
   [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
@@ -224,8 +236,8 @@ inline void Outbox::stop() {
   if (scanner_.joinable()) scanner_.join();
 }
 
-// Starts a worker for each database, to deliver what the last primary has left. A database that
-// can't be opened is retried until it opens or is dropped.
+// Starts a worker for each database, to deliver the commands that the previous primary has left in
+// the outbox. A database that can't be opened is retried until it opens or is dropped.
 inline void Outbox::scan() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
@@ -283,8 +295,8 @@ inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
                                        : "the node can't connect to this database"};
 }
 
-// The wait ends with a warning if none of the transaction's shards completes a batch for
-// kShardTimeoutMs.
+// Waits until the committed at_commit commands of a session have run. Gives up with a warning if
+// none of the shards involved completes a batch for kShardTimeoutMs.
 inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
@@ -360,7 +372,8 @@ inline void Outbox::work(Oid oid, Worker& worker) {
   changed_.notify_all();
 }
 
-// Delivers the commands of one database, until its outbox is empty and was unused for kWorkerIdleMs.
+// Delivers the at_commit commands of one database to their shards. Returns when the outbox is empty
+// and has been idle for kWorkerIdleMs.
 inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
@@ -395,8 +408,9 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
   return {};
 }
 
-// Finds the open transactions that have ended, and queues their rows. It takes the snapshot before
-// it goes through `worker.open`, so each transaction that has ended in it is already announced.
+// Finds the transactions in `worker.open_xids` that have ended, and queues their outbox rows. The
+// PostgreSQL snapshot is taken before `worker.open_xids` is read, so the set can't miss a
+// transaction that the snapshot shows as ended.
 inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery) {
   if (worker.open.empty()) return {};
   ++worker.snapshots_begun;

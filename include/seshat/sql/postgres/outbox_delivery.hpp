@@ -39,11 +39,11 @@
 
 namespace seshat::postgres {
 
-using Xid = std::uint64_t;  // a transaction id, with its epoch
+using Xid = std::uint64_t;  // a 64-bit PostgreSQL transaction id, which does not wrap around
 
 // A PostgreSQL snapshot: it tells which transactions had ended at one moment.
 struct Snapshot {
-  Xid next = 0;
+  Xid next = 0;  // no transaction with this id or a higher one had ended
   std::set<Xid> running = {};
 
   [[nodiscard]] bool has_ended(Xid xid) const { return xid < next && !running.contains(xid); }
@@ -55,26 +55,30 @@ class OutboxDelivery {
     Connection& connection;
     sql::Keys& keys;
     std::string source;  // identifies this outbox to the shards; see sql::Keys::Batch
-    // Called when a shard has replied: on any thread, and possibly after this object is destroyed.
+    // Called when a shard has replied. It may be called on any thread, even after the
+    // OutboxDelivery is destroyed.
     std::function<void()> wake;
   };
+  // What the delivery has achieved since the previous call of advance().
   struct Progress {
-    std::vector<Xid> finished;
+    std::vector<Xid> finished;  // transactions that have no pending rows left
     std::vector<std::pair<Xid, std::string>> errors;
     std::set<raft::GroupId> shards;  // shards that have completed a batch
-    std::uint64_t rows = 0;
+    std::uint64_t rows = 0;  // number of outbox rows completed, including failed ones
+    // The (transaction, shard) pairs whose outbox rows were queued.
     std::vector<std::pair<Xid, raft::GroupId>> parts_queued;
+    // The (transaction, shard) pairs whose outbox rows are now all executed.
     std::vector<std::pair<Xid, raft::GroupId>> parts_finished;
   };
 
   explicit OutboxDelivery(Environment environment)
       : environment_(std::move(environment)), connection_(environment_.connection) {}
 
-  // Scans the outbox table, and returns the transactions that have rows in it or are prepared. Call
-  // it before any other function.
+  // Scans the outbox table. Returns the transactions that have pending rows there, and the prepared
+  // (two-phase) transactions. Call it before any other function.
   [[nodiscard]] Result<std::set<Xid>> load();
-  // Returns the current snapshot. PostgreSQL prints it as "10:20:10,14": the oldest running
-  // transaction, the next one, and all running ones.
+  // Returns PostgreSQL's current snapshot. It parses text such as "10:20:10,14": the oldest running
+  // transaction id, the next id, and the list of running ids.
   [[nodiscard]] Result<Snapshot> snapshot() {
     const auto row = connection_.row("SELECT pg_current_snapshot()");
     if (!row) return row.error();
@@ -83,11 +87,12 @@ class OutboxDelivery {
     for (std::size_t i = 2; i < numbers.size(); ++i) snapshot.running.insert(number_of(numbers[i]));
     return snapshot;
   }
-  // Appends the rows of the `ended` transactions to the queues of their shards (step 1 above). Pass
-  // all transactions that have ended in one snapshot together.
+  // Appends the outbox rows of the `ended` transactions to the queues of their shards. To keep
+  // the commit order, pass all transactions that one snapshot shows as ended in a single call.
   [[nodiscard]] Result<void> enqueue(const std::vector<Xid>& ended);
-  // Forms batches, sends them, and deletes executed rows (steps 2 to 4 above), without waiting for
-  // a shard. It forms new batches only if `may_claim` is true.
+  // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
+  // executed rows. It does not wait for a shard. It forms new batches only if `may_claim` is
+  // true.
   [[nodiscard]] Result<Progress> advance(bool may_claim);
   [[nodiscard]] bool has_batch() const {
     return std::ranges::any_of(shards_,
@@ -99,31 +104,35 @@ class OutboxDelivery {
 
   static constexpr std::uint64_t kBatchRows = 500;
   static constexpr std::uint64_t kBatchBytes = 512 << 10;
-  // Number of bits for the row id in a row's position in its batch: `part << kIdBits | id`.
+  // The number of low bits that hold the row id in a row's position, which orders the rows of a
+  // batch. The higher bits hold the column `part`, which orders the batch's transactions.
   static constexpr int kIdBits = 48;
   static constexpr std::string_view kColumns =
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
 
-  // The rows of one transaction for one shard that are in no batch yet.
+  // The outbox rows that one transaction has for one shard, and that are not in a batch yet.
   struct Part {
     Xid xid;
     std::uint64_t rows;
     std::uint64_t largest_bytes;
     std::uint64_t after_id = 0;
   };
+  // An outbox row that was assigned to a batch.
   struct ClaimedRow {
     Xid xid;
     std::uint64_t id;
     sql::KeyCommand command;
     std::string error = {};
   };
+  // The state of the delivery to one shard.
   struct Shard {
     std::deque<Part> queue;
     std::uint64_t number = 0;                   // number of the current batch
     std::map<std::uint64_t, ClaimedRow> batch;  // rows of the current batch, by position
-    std::deque<std::uint64_t> unexecuted;       // positions of the rows not yet executed
+    std::deque<std::uint64_t> unexecuted;       // keys in `batch` of the rows not yet executed
     std::size_t rows_per_request = kBatchRows;
-    // Keeps the promise from breaking when a stopping node drops the callback that fulfils it.
+    // The promise behind `answer`. Holding it here prevents a broken_promise error when a
+    // stopping node drops the reply callback.
     std::shared_ptr<std::promise<BatchResult>> promise;
     std::future<BatchResult> answer;
     std::uint64_t retry_at_ms = 0;
@@ -136,6 +145,8 @@ class OutboxDelivery {
     return {static_cast<std::uint32_t>(number_of(row.at(5))),
             decode_hex_words(split(row.at(6), " "))};
   }
+  // Returns a WHERE clause for the pending rows of `xid` and `shard`. The clause ends with "id ",
+  // so the caller must append a comparison.
   [[nodiscard]] static std::string where_prefix(Xid xid, raft::GroupId shard) {
     return " WHERE xid = " + std::to_string(xid) + " AND shard = " + std::to_string(shard.value) +
            " AND error IS NULL AND id ";
@@ -148,6 +159,7 @@ class OutboxDelivery {
   }
 
   [[nodiscard]] Result<void> correct_shards(std::set<Xid>& found);
+  // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
   [[nodiscard]] Result<void> claim();
   void add_claimed_rows(const Connection::Rows& rows);
   void receive(Shard& shard);
@@ -159,6 +171,7 @@ class OutboxDelivery {
   const BootClock clock_{};
   std::map<raft::GroupId, Shard> shards_;
   std::map<Xid, std::uint64_t> rows_left_;
+  // Whether load() has found batches whose commit may not be in the Raft log yet.
   bool has_unlogged_claim_ = false;
   Progress progress_;
 };
@@ -167,8 +180,8 @@ class OutboxDelivery {
 // Bodies
 // =================================================================================================
 
-// Pending rows that CREATE DATABASE has copied from a template are deleted here, because the
-// template's own outbox executes them.
+// Scans the outbox table, and returns the pending transactions. It first deletes the pending rows
+// that CREATE DATABASE has copied from a template, because the template's own outbox executes them.
 inline Result<std::set<Xid>> OutboxDelivery::load() {
   const auto prepared = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
@@ -232,8 +245,8 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
   return {};
 }
 
-// Deleting executed rows does not wait for replication: if a crash loses the deletion, the batch is
-// only sent again.
+// Processes the shards' replies, deletes executed rows, and sends the next batches. The deletion
+// does not wait for replication: if a crash loses it, the shard ignores the repeated batch.
 inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) {
   std::string deletions;
   for (auto& [id, shard] : shards_) {
@@ -248,7 +261,8 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) 
   if (done && !deletions.empty()) {
     done = connection_.run(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
                            array_of(progress_.finished));
-    environment_.wake();  // claim in the next round, so that clients get their replies first
+    // Form new batches only in the next call, so that clients get their replies first.
+    environment_.wake();
   } else if (done && may_claim) {
     done = claim();
   }
@@ -289,8 +303,8 @@ inline Result<void> OutboxDelivery::claim() {
   return {};
 }
 
-// Adds claimed rows to the batches of their shards. It checks each command again, because limits
-// may have changed since at_commit checked it.
+// Adds outbox rows that have a batch number to the batches of their shards. It validates each
+// command again, because limits may have changed since at_commit validated it.
 inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
     Shard& shard = shards_[shard_of(row.at(0))];

@@ -36,14 +36,15 @@ using backup::FileHandle;
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
-// The callbacks of Pipe::watch(). Each watch() causes one call of one of them, possibly before
+// The callbacks of Pipe::watch(). Each watch() calls exactly one callback once, possibly before
 // watch() returns.
 class PipeWatcher {
  public:
-  // Asks the watcher to wait for `socket` itself: the pipe is ready when that socket is.
+  // Asks the watcher to poll the file descriptor `socket` for the event `what`. The pipe is ready
+  // when that socket is ready.
   virtual void watch_socket(int socket, PipeEvent what) = 0;
-  // Reports that the pipe is ready. Any thread may call it. If `may_run_inline` is true, the watcher may
-  // do brief work on the calling thread.
+  // Reports that the pipe is ready. Any thread may call it. If `may_run_inline` is true, the
+  // watcher may do brief work on the calling thread.
   virtual void pipe_is_ready(bool may_run_inline) = 0;
 
  protected:
@@ -53,8 +54,8 @@ class PipeWatcher {
 class Pipe {
  public:
   virtual ~Pipe() = default;
-  // Waits for bytes, and returns them; "" at the end of the stream. They are valid until the next
-  // read.
+  // Waits for bytes, and returns them. Returns "" at the end of the stream. The returned view is
+  // valid until the next read() or try_read().
   [[nodiscard]] virtual std::string_view read() = 0;
   // Writes all `bytes`, blocking while the pipe is full. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool write(std::string_view bytes) = 0;
@@ -63,11 +64,11 @@ class Pipe {
   // Closes both directions, and wakes a blocked read() or write().
   virtual void close() = 0;
 
-  // ---- Without waiting
+  // ---- Non-blocking I/O
   // Reads like read(), but returns nullopt instead of blocking.
   [[nodiscard]] virtual std::optional<std::string_view> try_read() = 0;
-  // Writes as much as fits without blocking, and removes it from `bytes`. The next call must pass
-  // the remainder. Returns false if the pipe is broken.
+  // Writes as much of `bytes` as fits without blocking, and removes the written prefix from
+  // `bytes`. The next try_write() must pass the remainder. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
   // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each value of `what`
   // can have only one watcher at a time.
@@ -102,7 +103,7 @@ class Socket final : public Pipe {
   [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }
   [[nodiscard]] bool write(std::string_view bytes) override {
     while (send(bytes, 0) && !bytes.empty() && !has_timeout_) {
-      // Wait for buffer space here, because a watcher has made the socket non-blocking.
+      // Wait for buffer space with poll(), because a PipeWatcher has made the socket non-blocking.
       pollfd watched{file_.fd(), POLLOUT, 0};
       ::poll(&watched, 1, -1);
     }

@@ -40,8 +40,8 @@ class Probe {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
     }
-    // Records that the server has made progress. If the step is still blocked, its timer restarts:
-    // the server may hang right now, and no later probe would notice that.
+    // Records that PostgreSQL has made progress. If the probe is still blocked, the timer restarts
+    // instead of stopping: PostgreSQL may hang right now, and no later probe would notice.
     void note_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
@@ -49,7 +49,7 @@ class Probe {
 
     std::uint64_t since_ms = 0;  // when the wait began; 0: not waiting
     std::string reason;
-    bool is_blocked = false;  // whether the step is inside a call to the server
+    bool is_blocked = false;  // whether the probe is inside a call to PostgreSQL
   };
 
   Probe(const Home& home, const Clock& clock) : home_(home), clock_(clock) {}
@@ -78,10 +78,10 @@ class Probe {
     if (written ? *written <= logged_ : is_resource_error((*connection)->code())) writing_ = {};
   }
 
-  // Returns whether a probe has found the lock table full since the last call.
+  // Returns whether a probe has found PostgreSQL's lock table full, and clears that flag.
   [[nodiscard]] bool take_lock_table_full() { return is_lock_table_full_.exchange(false); }
-  // Restarts the timers, because a client has caused the wait so far. A failover would not help:
-  // the client could block the next primary in the same way.
+  // Restarts the timers that detect a hung server. Call it when a client has blocked the probe. A
+  // failover would not help then, because the client could also block the next primary.
   void restart_timers() {
     const std::lock_guard lock(mutex_);
     for (Wait* wait : {&connecting_, &writing_}) {
@@ -102,8 +102,8 @@ class Probe {
   }
 
  private:
-  // Query that checks the shared memory segments for statistics, which systemd may remove. It
-  // visits all entries, because clients of other databases may need other segments than the probe.
+  // Query that fails if one of PostgreSQL's shared memory segments for statistics is gone; systemd
+  // may remove them. The query reads the statistics of all databases, to touch every segment.
   static constexpr std::string_view kAttachMemory =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 

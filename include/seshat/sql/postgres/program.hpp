@@ -50,7 +50,7 @@ class Program {
  public:
   struct Options {
     std::vector<std::string> arguments;  // argv, beginning with the program's path
-    std::string input = {};              // file in the Home to use as stdin; empty: none
+    std::string input = {};              // file for stdin, relative to `home`; empty: none
     int output = -1;                     // file descriptor for stdout; -1: use `on_line`
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_line = {};
@@ -67,6 +67,7 @@ class Program {
   Program(const Program&) = delete;
   Program& operator=(const Program&) = delete;
 
+  // Sends `signal` to the program, after waiting for it to start.
   void send(int signal) {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [this] { return pid_ != 0 || result_; });
@@ -80,7 +81,8 @@ class Program {
     return result_;
   }
 
-  // Passes all lines that are printed by now to `on_line`. Returns whether the program still runs.
+  // Passes all lines that the program has printed so far to the `on_line` callback. Returns
+  // whether the program still runs.
   [[nodiscard]] bool catch_up() {
     {
       const std::lock_guard lock(output_mutex_);
@@ -173,8 +175,8 @@ class Program {
                                           "cp: ",          "outside the valid range",
                                           "requires a ",   "terminated by signal",
                                           "invalid value", "unrecognized configuration"};
-    // Messages that do not explain a failure: they follow from another error, or concern one
-    // client.
+    // Substrings of error messages that do not explain why the program has failed. These errors
+    // follow from another error, or concern only one client.
     constexpr std::array kIgnoredErrors = {"the database system is", "contains errors",
                                            "authentication failed",  "does not exist",
                                            "terminating connection", "connection to client"};
@@ -232,7 +234,7 @@ class Program {
   }
   [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
-    ::setsid();  // keeps Ctrl-C from reaching the program; the node stops it itself
+    ::setsid();  // keeps Ctrl-C from reaching the child, which the node stops explicitly
     for (auto& [parent_fd, child_fd] : plan.files)
       parent_fd = ::fcntl(parent_fd, F_DUPFD, Home::kDirectoryFd + 1);
     for (int fd = 3; fd <= Home::kDirectoryFd; ++fd) ::close(fd);
@@ -253,9 +255,9 @@ class Program {
 #endif
     for (int fd = first; fd < end; ++fd) ::close(fd);
   }
-  // Switches the child to `plan.account`. On Linux, it also requests SIGQUIT when the parent dies.
-  // It makes raw system calls there: after vfork(), the C library would switch all of the node's
-  // threads.
+  // Switches the child to `plan.account`. On Linux, it also requests SIGQUIT when the parent
+  // dies. The Linux code makes raw system calls, because after vfork() the C library would switch
+  // the account of all threads of the parent.
   [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
     const std::optional<Account>& to = plan.account;
 #ifdef __linux__

@@ -23,9 +23,9 @@
 
 namespace seshat::postgres {
 
-// The WAL history and WAL position at which a backup begins, from its file backup::kOriginName.
+// Where a backup begins in the WAL archive. It is parsed from the file backup::kOriginName.
 struct BackupOrigin {
-  std::string history;
+  std::string history;  // name of the archive folder with the database's WAL
   Lsn start = 0;
 
   [[nodiscard]] static std::optional<BackupOrigin> parse(std::string_view text) {
@@ -38,22 +38,23 @@ struct BackupOrigin {
 
 class RestoredDatabase {
  public:
+  // The value of `until_us` that makes finish() replay the entire archive.
   static constexpr std::uint64_t kLatest = ~std::uint64_t{0};
 
-  // Only `archive_dir` and `postgres_dir` of `config` are used.
+  // Prepares a restore into `home`. It uses only `config.archive_dir` and `config.postgres_dir`.
   RestoredDatabase(Home home, const Config::Sql& config)
       : home_(std::move(home)), config_(config) {}
 
   // Unpacks the next bytes of the backup (backup/sql_file.hpp).
   [[nodiscard]] Result<void> write(std::string_view bytes);
-  // Completes the restore, replaying archived WAL up to `until_us`. If `until_us` is nullopt or
-  // before the backup, it restores the moment of the backup. `force` accepts databases that can't
-  // be opened. Returns the time of the last commit replayed from the archive, or 0. All times are
-  // Unix times.
+  // Completes the restore, replaying archived WAL up to the time `until_us`. If `until_us` is
+  // nullopt or before the backup, no archived WAL is replayed. With `force`, a database that
+  // can't be opened is not an error. Returns the time of the last commit replayed from the
+  // archive, or 0. All times are Unix times.
   [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
                                              std::optional<std::uint64_t> until_us, bool force);
 
-  // Returns the databases that can't be opened, which finish() has accepted because of `force`.
+  // Returns the names of the databases that finish(), called with `force`, could not open.
   [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_; }
 
  private:
@@ -104,7 +105,7 @@ inline Result<void> RestoredDatabase::write(std::string_view bytes) {
     home_.make_directory("data");
     tar_.emplace(home_,
                  Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
-    tar_->send(0);  // waits until tar has started and inherited its socket
+    tar_->send(0);  // signal 0 only waits until tar has started and inherited its socket
   }
   if (to_tar_->write(bytes)) return {};
   const Result<void> ended = end_unpacking();
@@ -161,7 +162,7 @@ inline Result<void> RestoredDatabase::open_archive() {
   Result<ArchivedWal> own = ArchivedWal::open({folders->front()});
   Result<ArchivedWal> all = ArchivedWal::open(*folders);
   if (!own || !all) return own ? all.error() : own.error();
-  // The file begins like this: "START WAL LOCATION: 0/2000028 ...".
+  // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
   const std::string label = home_.read("data/backup_label");
   backup_end_ =
       lsn_of(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
@@ -173,8 +174,9 @@ inline Result<void> RestoredDatabase::open_archive() {
   return {};
 }
 
-// Sets `target_` to the last commit up to `until_us`. Given a target time, PostgreSQL would replay
-// until just before the next commit, but DROP DATABASE deletes its files before it commits.
+// Sets `target_` to the last archived commit up to `until_us`. PostgreSQL's recovery_target_time
+// is not used, because it replays until just before the next commit. If that is a DROP DATABASE,
+// the database's files would already be deleted.
 inline Result<void> RestoredDatabase::find_target(std::uint64_t until_us) {
   Lsn position = backup_end_;
   std::uint64_t newest_us = 0;

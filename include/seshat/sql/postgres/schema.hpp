@@ -31,8 +31,9 @@ CREATE ROLE seshat_keys;
 CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 )sql";
 
-// Idempotent script that creates Seshat's roles. If a user has created a role with one of these
-// names, the script renames it. Such a role is recognized by having an administrator.
+// Idempotent SQL script that creates Seshat's roles. If a user has already created a role with one
+// of their names, the script renames the user's role. It recognizes a user's role by a member with
+// the ADMIN option.
 inline constexpr std::string_view kRoles = R"sql(DO $$
 DECLARE each record;
 BEGIN
@@ -91,10 +92,11 @@ CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFE
 )sql"};
 inline constexpr std::uint64_t kSchemaVersion = kSchemaSteps.size();
 
-// Script that defines the schema's functions. Each upgrade runs it after the migrations. Types of
-// variables are schema-qualified, because a user can make PL/pgSQL compile a function with the
-// user's own search_path. Only connect() runs as the superuser, because dblink demands that. It
-// takes no input, and its names are bound when it is created.
+// SQL script that defines the functions of the schema `seshat`. Each upgrade runs it after the
+// migrations. Types of variables are schema-qualified, because a user can make PL/pgSQL compile a
+// function with the user's own search_path. Only seshat.connect() runs as the superuser, as
+// dblink demands. That is safe: it takes no input, and the names in its body are resolved at
+// creation.
 inline constexpr std::string_view kFunctions =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -213,14 +215,16 @@ inline constexpr std::string_view kPrivileges = R"sql(DO $$ DECLARE id regproced
 END $$;
 )sql";
 
-// Subquery that lists the stand-in roles (sql/server/logins.hpp). A row has the oids of the role,
-// of the operator who uses it, and of the database owner whose rights it has.
+// Subquery that lists the stand-in roles. A stand-in role replaces an operator's role in a user's
+// database, and has only the owner's rights (sql/server/logins.hpp). Each row has three oids: the
+// stand-in role, the operator, and the database's owner.
 inline constexpr std::string_view kStandIns = R"sql((
   SELECT member AS id, oids[1]::int8 AS operator, oids[2]::int8 AS owner
   FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
   WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
 
-// Returns an SQL expression for the oid of a session's user, in a row of pg_stat_get_activity().
+// Returns an SQL expression for the oid of the role with which a session has logged in. The session
+// is a row of pg_stat_get_activity().
 [[nodiscard]] inline std::string login_role_sql() {
   return "coalesce((SELECT operator FROM " + std::string(kStandIns) +
          " WHERE id = usesysid), usesysid::int8)";
@@ -231,9 +235,10 @@ inline constexpr std::string_view kManagedRoles =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
-// Returns an SQL condition that a session (a row of pg_stat_get_activity()) may stay connected.
-// From PostgreSQL 16 on, users can create roles. Such a role is admitted only while its creator is.
-// The creator is the role's administrator, by a grant of the superuser (oid 10).
+// Returns an SQL condition that is true if a session (a row of pg_stat_get_activity()) may stay
+// connected. From PostgreSQL 16 on, users can create roles; such a role may stay connected only
+// while its creator may. The creator is the member to which the superuser (oid 10) has granted the
+// role's ADMIN option.
 [[nodiscard]] inline std::string is_admitted() {
   return login_role_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
@@ -244,10 +249,12 @@ inline constexpr std::string_view kManagedRoles =
          "SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
 }
 
-// Query for a database's schema version, which is the schema's comment. No comment means version 1.
+// Query for the version of the schema `seshat`, which is stored with COMMENT ON SCHEMA. A schema
+// without a comment has version 1.
 inline constexpr std::string_view kSchemaVersionQuery =
     "SELECT coalesce(obj_description('seshat'::regnamespace, 'pg_namespace'), '1')";
-// The version of Seshat's roles and of template0. Older releases of Seshat accept a higher one.
+// The version of Seshat's server-wide objects in PostgreSQL: its roles and the database template0.
+// A release of Seshat accepts a stored version that is higher than its own.
 inline constexpr std::uint64_t kClusterVersion = 3;
 inline constexpr std::string_view kClusterVersionQuery =
     "SELECT coalesce(shobj_description('seshat_keys'::regrole, 'pg_authid'), '1')";
@@ -261,9 +268,10 @@ inline constexpr std::string_view kClusterVersionQuery =
          std::to_string(kSchemaVersion) + "';\n";
 }
 
-// Returns the last statements of a cluster upgrade, which restrict access and record the version.
-// The database `keys` only reserves its name; it is closed so that tools skip it. Users may create
-// nothing in the database `postgres`, because operators have their full rights there.
+// Returns the last SQL statements of an upgrade to kClusterVersion. They restrict access and
+// record the version. The database `keys` only reserves its name, and refuses connections so that
+// tools skip it. Users may create nothing in the database `postgres`, where operators have their
+// full rights.
 [[nodiscard]] inline std::string finish_cluster_upgrade_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
@@ -271,7 +279,7 @@ inline constexpr std::string_view kClusterVersionQuery =
          std::to_string(kClusterVersion) + "';\n";
 }
 
-// Script that creates the initial databases. Run it when a new template1 has Seshat's schema.
+// SQL script that creates the initial databases. Run it after adding Seshat's schema to template1.
 inline constexpr std::string_view kDatabases = R"sql(
 DROP DATABASE postgres;
 

@@ -84,7 +84,8 @@ class Server final : public sql::Postgres {
     return home_.write("copy", sql::encode(copy), Home::Sync::kYes);
   }
   [[nodiscard]] Result<void> write(const sql::Piece& piece) override { return files_.write(piece); }
-  // Returns whether standby.signal still exists. A promotion removes it before writing any WAL.
+  // Returns whether the stopped server is still a replica, that is, whether standby.signal exists.
+  // A promotion removes that file before writing any WAL.
   [[nodiscard]] bool is_still_replica() override {
     if (!home_.has("data/standby.signal")) return false;
     files_.remove_aborted_timelines();
@@ -100,7 +101,7 @@ class Server final : public sql::Postgres {
     activity_ = Activity::kCopying;
   }
   [[nodiscard]] Result<void> install_copy(const sql::Copy& copy) override {
-    (void)files_.sync();  // closes the open WAL file of the old copy
+    (void)files_.sync();  // closes the open WAL file in the old data directory
     const Result<void> decided = home_.write("next-copy", sql::encode(copy), Home::Sync::kYes);
     return decided ? finish_install() : decided;
   }
@@ -182,10 +183,10 @@ class Server final : public sql::Postgres {
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
-  // Major version of the data directory when this node started. It is used while the Raft log has
-  // no database yet, as after a restore.
+  // PostgreSQL's major version in the data directory when this node started. It selects the
+  // installation while the Raft log records no version yet, as after a restore.
   const std::uint32_t initial_major_ = detail::leading_number(home_.read("data/PG_VERSION"));
-  std::uint32_t searched_major_ = 0;
+  std::uint32_t searched_major_ = 0;  // version passed to the last find_installation()
   std::uint64_t search_at_ms_ = 0;
   WalFiles files_{home_};
 
@@ -200,7 +201,7 @@ class Server final : public sql::Postgres {
   // password.
   bool hides_message_ = false;
   std::atomic<Cause> cause_{Cause::kOther};
-  std::future<void> deletion_;  // background deletion of sql/old
+  std::future<void> deletion_;  // background deletion of a replaced data directory
   std::optional<Error> failure_;
   std::optional<CopyMaker> maker_;
   std::optional<Program> program_;
@@ -261,9 +262,9 @@ inline Server::Status Server::poll() {
   return {activity_};
 }
 
-// Starts PostgreSQL as a primary or a replica. It first removes the stale lock files, which a
-// zombie process would seem to hold. On a replica it also removes the replication slot, which would
-// retain WAL forever.
+// Starts PostgreSQL as a primary or a replica. It first removes stale lock files, because
+// PostgreSQL would take a zombie process for their live owner. On a replica it also removes the
+// replication slot, which would retain WAL forever.
 inline void Server::start(sql::Copy::Kind as) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"), Home::socket(Port::kServer) + ".lock",
@@ -310,8 +311,8 @@ inline void Server::handle_line(std::string_view line) {
   logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
-// Replaces the data directory with the new copy, if install_copy() has marked that as complete.
-// Each step can be repeated after a crash.
+// Replaces the data directory with the new one in sql/next, if install_copy() has marked the new
+// one as complete. The function can be repeated after a crash at any point.
 inline Result<void> Server::finish_install() {
   if (deletion_.valid() && !home_.has("next-copy")) return {};
   Result<void> done;
@@ -324,15 +325,15 @@ inline Result<void> Server::finish_install() {
   return done;
 }
 
-// Turns a stopped primary into a replica, if it has shut down cleanly and `log` has all its WAL. It
-// is enough to check for the shutdown checkpoint, which is the last record.
+// Turns a stopped primary into a replica, if it has shut down cleanly and `log` has all its WAL.
+// `log` has all the WAL if it has the shutdown checkpoint, which is the last record.
 inline void Server::demote(const sql::WalLog& log) {
   auto control = read_control_file();
   const Lsn last = lsn_of(control["Latest checkpoint location"]);
   if (control["Database cluster state"] != "shut down" || last >= log.end ||
       files_.is_incomplete(log.current().number, last, log.end))
     return;
-  // An error is harmless: without this file, the copy goes through pg_rewind.
+  // A failed write is harmless: without standby.signal, pg_rewind makes the server a replica.
   (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);
 }
 
@@ -352,7 +353,8 @@ inline std::map<std::string, std::string> Server::read_control_file() {
   return values;
 }
 
-// Returns the primary's limits from the control file. A replica's limits must be at least as high.
+// Returns the primary's limits, such as max_connections, from PostgreSQL's control file. A
+// replica's limits must be at least as high.
 inline MinimumSettings Server::replica_minimums() {
   auto control = read_control_file();
   return {{"max_connections", number_of(control["max_connections setting"])},
@@ -361,8 +363,8 @@ inline MinimumSettings Server::replica_minimums() {
           {"max_worker_processes", number_of(control["max_worker_processes setting"])}};
 }
 
-// Checks whether the starting server has reached `target_activity_`, and updates `activity_`. The last line of
-// postmaster.pid says when the server accepts connections.
+// Checks whether the starting server has reached `target_activity_`, and updates `activity_`. The
+// last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
   constexpr int kMaxWaits = 500;  // ten seconds, at one retry every 20 ms
   if (!control_ && wal_wait_count_ > kMaxWaits) {
@@ -388,9 +390,9 @@ inline void Server::stop() {
   control_.reset();
 }
 
-// Returns how far the replica has replayed the WAL. The replay is complete when at most a partial
-// record is left in `log`. Having the WAL in its files is not enough for a promotion, because a
-// promoted server does not look for more WAL.
+// Returns how far the PostgreSQL replica has replayed the WAL. The replay is complete when at
+// most a partial record is left in `log`. A promotion must wait for a complete replay, because a
+// promoted server does not look for more WAL in its files.
 inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
   const auto row = query_row(
       "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "

@@ -21,16 +21,18 @@
 
 namespace seshat::postgres {
 
-// Local clients get this role while no user has a password (sql/server/session.hpp).
+// The role of clients on the node's own machine while no SQL user has a password.
 inline constexpr std::string_view kLocalUser = "seshat_local";
-// The database that kLocalUser owns. `seshat sql user app` renames that role to "app", and gives it
-// a password.
+// The database that the role kLocalUser owns. `seshat sql user app` renames kLocalUser to "app",
+// and gives the role a password.
 inline constexpr std::string_view kFirstDatabase = "app";
+// The pseudo-database in which SQL clients send Redis commands.
 inline constexpr std::string_view kKeysDatabase = "keys";
 
-// Connections beyond sql.max_connections, for users who have fewer than two.
+// The number of extra connections beyond sql.max_connections. They are reserved for users who have
+// fewer than two connections.
 inline constexpr std::uint64_t kSpareConnections = 8;
-// Connections beyond sql.max_connections, for clients that are still logging in.
+// The number of extra connections beyond sql.max_connections for clients that are logging in.
 inline constexpr std::uint64_t kLoginConnections = 16;
 
 using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
@@ -71,7 +73,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(Port::kServer))},
-       // sql::Keeper restarts the server itself, and replicates its WAL first.
+       // After a crash, sql::Keeper restarts PostgreSQL, so that it can replicate the WAL first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},

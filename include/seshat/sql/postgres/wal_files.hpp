@@ -82,7 +82,7 @@ using Forks = std::map<std::uint32_t, Lsn>;
 
 class WalFiles {
  public:
-  // `folder` is the directory of the WAL files within `home`. It must end with a slash.
+  // Accesses the WAL files in `folder`, which is relative to `home` and must end with a slash.
   explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
       : home_(home), folder_(folder) {}
 
@@ -104,7 +104,8 @@ class WalFiles {
     return {};
   }
 
-  // Syncs the open WAL file. It also closes the file, which the server or a clone may remove.
+  // Syncs the open WAL file. It also closes the file, because PostgreSQL may remove it, or a new
+  // clone may replace the data directory.
   [[nodiscard]] Result<void> sync() {
     const FileHandle file = std::exchange(file_, FileHandle());
     const std::string name = std::exchange(name_, {});
@@ -112,15 +113,15 @@ class WalFiles {
     return system_error(home_.name_of(name) + " can't be synced");
   }
 
-  // Returns whether the record at `position` extends beyond `end`. Returns false if in doubt.
+  // Returns whether the WAL record at `position` extends beyond `end`. Returns false if in doubt.
   [[nodiscard]] bool is_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
     if (record_end(position, kRecordHeaderBytes) > end) return true;
     const std::string length =
         read(file_of(timeline, position), after_header(position) % kSegmentBytes, 4);
     if (length.size() != 4 || record_end(position, read_little_endian(length)) <= end) return false;
-    // After a crash, a primary gives up an incomplete record, and writes others where it would
-    // have continued. The header of that page then lacks the flag for a continued record.
+    // Check that each later page header has the flag for a continued record. The flag is missing if
+    // a primary has abandoned the record after a crash, and written new records in its place.
     for (Lsn page = position - position % kPageBytes + kPageBytes; after_header(page) <= end;
          page += kPageBytes) {
       const std::string flags = read(file_of(timeline, page), page % kSegmentBytes + 2, 2);
@@ -130,7 +131,7 @@ class WalFiles {
   }
 
   // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
-  // Where a segment contains a fork, the file of the latest timeline is enough.
+  // If the timeline changes within a segment, only the latest timeline's file must exist.
   [[nodiscard]] bool covers(std::uint32_t timeline, Lsn first, Lsn end) const {
     const Forks forks = forks_of(home_.read(folder_ + history_name(timeline)));
     for (Lsn position = first - first % kSegmentBytes; position < end; position += kSegmentBytes) {
@@ -181,8 +182,9 @@ class WalFiles {
   }
 
   // Creates the first WAL file and the history file of the timeline that `piece` begins. The
-  // history file comes last, because the server switches timelines as soon as it sees that file. If
-  // the parent's WAL file is gone, nothing is copied from it: the server passed the fork long ago.
+  // history file comes last, because PostgreSQL switches timelines as soon as it sees that file.
+  // The new WAL file begins with the parent timeline's WAL, unless PostgreSQL has already
+  // replayed and removed the parent's file.
   [[nodiscard]] Result<void> fork(const sql::Piece& piece) {
     const std::string name = file_of(piece.timeline, piece.offset);
     if (!home_.has(name)) {
@@ -201,7 +203,7 @@ class WalFiles {
   const Directory& home_;
   const std::string folder_;
   FileHandle file_;
-  std::string name_;  // name of `file_`
+  std::string name_;  // path of `file_`, relative to `home_`
 };
 
 }  // namespace seshat::postgres

@@ -27,7 +27,8 @@ namespace seshat::postgres {
 
 class WalStream {
  public:
-  // Starts streaming WAL from the replication `connection` into `feed`. Any error breaks the feed.
+  // Starts streaming WAL from the replication `connection` into `feed`. On any error, the stream
+  // ends and marks `feed` as broken.
   WalStream(std::unique_ptr<Connection> connection, std::shared_ptr<sql::WalFeed> feed)
       : connection_(std::move(connection)), feed_(std::move(feed)), thread_([this] {
           name_this_thread("seshat-wal");
@@ -48,7 +49,7 @@ class WalStream {
 
   [[nodiscard]] static std::string status_update(sql::Lsn logged, bool wants_reply) {
     pgwire::Body body;
-    // The three positions are the WAL that is written, flushed and applied.
+    // Report `logged` as the written, the flushed and the applied WAL position.
     body.bytes("r").number(logged, 8).number(logged, 8).number(logged, 8);
     return body.number(0, 8).number(wants_reply ? 1 : 0, 1).message('d');
   }

@@ -74,7 +74,8 @@ class Commands {
     return out;
   }
 
-  // Ends backups that nobody reads, because they retain WAL and may keep the outbox paused.
+  // Ends backups that no client has used for kIdleMs. An open backup retains WAL, and may keep the
+  // delivery of at_commit commands paused.
   void drop_idle_backups() {
     const std::lock_guard lock(mutex_);
     std::erase_if(backups_, [this](const auto& each) {
@@ -232,9 +233,10 @@ inline Result<std::string> Commands::change_extension(Words words, const Status&
   return "the database " + database + " has the extension " + name + ", version " + *version;
 }
 
-// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. Its error
-// is ignored if it has printed records, because the last record may be incomplete. The files are
-// named explicitly; otherwise pg_waldump opens any file first, and fails if that one is empty.
+// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. A
+// failure of pg_waldump is ignored if it has printed records, because the last record may be
+// incomplete. The WAL files are named explicitly; otherwise pg_waldump first opens an arbitrary
+// file, and fails if that file is empty.
 inline Result<std::string> Commands::explain_wal(const std::string& count,
                                                  const Status& now) const {
   constexpr sql::Lsn kLookBackBytes = 1 << 20;
@@ -245,7 +247,8 @@ inline Result<std::string> Commands::explain_wal(const std::string& count,
     return Error{"this node has no copy of the database: ask another one"};
   const sql::WalLog& log = now.view.log;
   const postgres::WalFiles files(environment_.home);
-  // Reading begins at the start of a WAL file, because a segment switch may leave its end unused.
+  // Start reading at the beginning of a WAL file, because the end of a file may hold no records
+  // after a segment switch.
   const auto file_before = [&](sql::Lsn distance) {
     const sql::Lsn position = log.end - std::min(log.end, distance);
     return std::max(log.current().begins_at, position - position % sql::kSegmentBytes);

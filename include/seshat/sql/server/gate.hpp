@@ -24,6 +24,7 @@
 
 namespace seshat::sql_server {
 
+// Holds back the replies of the PostgreSQL primary until they are safe to send to clients.
 class Gate {
  public:
   Gate(sql::Group& group, const postgres::Home& home, postgres::EarlyCommits& early_commits)
@@ -41,8 +42,9 @@ class Gate {
     return count && *count <= logged_early_commits_ && group_.has_lease(term);
   }
 
-  // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
-  // own connections need only this check, because a clone must continue while commits wait for it.
+  // Returns whether this node still leads in `term`; without a lease, it asks a majority.
+  // Seshat's own connections use this check instead of may_reply(), which can wait for a commit.
+  // Commits may in turn wait for a node that clones the database over such a connection.
   [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();
@@ -55,6 +57,8 @@ class Gate {
   }
 
  private:
+  // Waits until the Raft log has every commit that PostgreSQL has made visible without waiting for
+  // replication. Returns false on failure.
   [[nodiscard]] bool has_logged_all() {
     const std::optional<std::uint64_t> count = early_commits_.count();
     if (!count || *count <= logged_early_commits_) return count.has_value();
@@ -70,8 +74,9 @@ class Gate {
   const postgres::Home& home_;
   postgres::EarlyCommits& early_commits_;
   std::mutex mutex_;
+  // The highest value of `early_commits_.count()` whose commits are known to be in the Raft log.
   std::atomic<std::uint64_t> logged_early_commits_{
-      0};  // number of early commits known to be in the Raft log
+      0};
 };
 
 }  // namespace seshat::sql_server

@@ -66,7 +66,7 @@ class KeyQueries {
     // Registers an at_commit call. It is set if the client is an SQL function of
     // sql/postgres/schema.hpp, and null for a user who is connected to the database `keys`.
     Announce announce;
-    std::function<bool()> is_allowed = {};  // returns whether the user may still use keys
+    std::function<bool()> is_allowed = {};  // returns whether the user may still use Redis keys
   };
 
   explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
@@ -118,8 +118,8 @@ class KeyQueries {
     return environment_.announce ? answer_function_query(query) : answer_user_query(query);
   }
 
-  // Answers a READ or AT_COMMIT query of an SQL function. Any other query is acknowledged as a SET,
-  // which dblink sends if the encoding of its database is not UTF-8.
+  // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
+  // acknowledged as an SQL SET statement, which dblink sends if the database is not in UTF-8.
   [[nodiscard]] std::string answer_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
@@ -199,7 +199,7 @@ class KeyQueries {
     std::string text =
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
     if (!is_text(text)) text = as_bytea(text);
-    // An SQL function gets a bytea, which it converts to the encoding of its database.
+    // Seshat's SQL functions expect a bytea, which they convert to the encoding of their database.
     if (environment_.announce) text = as_bytea(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
     pgwire::Body row;

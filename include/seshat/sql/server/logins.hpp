@@ -37,17 +37,20 @@ class Logins {
     std::uint64_t database = 0;  // oid of the session's database
     bool may_connect = false;
     bool may_use_keys = false;
-    // Neither the role nor its creator is locked; see postgres::is_admitted().
+    // Whether the role may stay connected: neither the role nor its creator is locked out.
     bool is_admitted = false;
     bool is_managed = false;    // the role was created by `seshat sql`
-    std::string stand_in = {};  // the role that an operator's session must switch to; empty: none
+    // For an operator in a user's database: the role that the session must switch to, which has
+    // only the rights of the database's owner. Empty for all other sessions.
+    std::string stand_in = {};
     std::string owner = {};     // owner of the session's database
   };
 
   Logins(const postgres::Home& home, std::uint64_t max_connections)
       : home_(home), max_connections_(max_connections) {}
 
-  // Returns whether any SQL user has a password. A user who has deleted its own still counts.
+  // Returns whether any SQL user has a password. A user who has deleted its own password still
+  // counts as having one.
   [[nodiscard]] Result<bool> has_passwords(sql::Term term) {
     if (term_with_passwords_ == term.value) return true;
     Result<bool> has =
@@ -84,7 +87,8 @@ class Logins {
                   row->at(6)};
   }
 
-  // Creates the role `rights.stand_in` if it is missing, and waits until this node's server has it.
+  // Creates the role `rights.stand_in` on the primary if it is missing, and waits until the role
+  // is visible in this node's PostgreSQL.
   [[nodiscard]] Result<void> prepare_stand_in(const Rights& rights) {
     if (rights.owner.starts_with("seshat_") && rights.owner != postgres::kLocalUser)
       return Error{"the database belongs to " + rights.owner + ": give it to a user first"};
@@ -94,7 +98,7 @@ class Logins {
     for (int attempt = 0; attempt < 150; ++attempt) {
       const Result<bool> found = exists(rows);
       if (!found || *found) return found ? Result<void>() : found.error();
-      // This fails harmlessly if another session creates the role first.
+      // The creation fails harmlessly if another session creates the role first.
       if (attempt == 0) created = create_stand_in(rights);
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
     }
@@ -102,8 +106,9 @@ class Logins {
                    : created;
   }
 
-  // Counts a connection of `user`. Returns false if there are too many. The spare connections are
-  // only for managed users with fewer than two, so that one user can't take them all.
+  // Takes a connection slot for `user`. Returns false if none is free. A few spare slots are
+  // reserved for users with fewer than two connections, so that one user can't take all slots.
+  // Only users that `seshat sql` has created (`is_managed`) get a spare slot.
   [[nodiscard]] bool acquire_connection(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
@@ -152,12 +157,13 @@ class Logins {
 
   const postgres::Home& home_;
   const std::uint64_t max_connections_;
+  // The last Raft term in which has_passwords() returned true.
   std::atomic<std::uint64_t> term_with_passwords_{
-      0};  // last term in which has_passwords() was true
+      0};
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex users_mutex_;
-  std::multiset<std::string> users_;
+  std::multiset<std::string> users_;  // one entry for each connection
 };
 
 }  // namespace seshat::sql_server

@@ -46,14 +46,16 @@ class Primary {
   // A function that returns why the named locale can't be used, or "" if it can.
   using LocaleCheck = std::function<std::string(const std::string&)>;
 
-  // Returns whether clients may connect to a database. A new one must pass accept_new_databases() first.
+  // Returns whether clients may connect to the database `oid`. A new database must first pass the
+  // locale check of accept_new_databases().
   [[nodiscard]] bool is_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
     return accepted_.contains(oid);
   }
-  // Accepts the new databases that `condition` selects from pg_database. If another node lacks the
-  // locale of one, it drops that database and fails. The check comes after CREATE DATABASE, because
-  // PostgreSQL can't be configured to refuse a locale.
+  // Checks the locales of the new databases that `condition` selects from pg_database, and opens
+  // them to clients. If a node lacks a database's locale, the function drops that database and
+  // fails. The check follows CREATE DATABASE, because PostgreSQL can't be made to refuse a
+  // locale.
   [[nodiscard]] Result<void> accept_new_databases(const std::string& condition,
                                                   const LocaleCheck& why_locale_unusable) {
     const auto control = postgres::open_control_connection(home_);

@@ -51,7 +51,8 @@ class RelayLoops {
     }
 
     asio::io_context io{1};
-    // Makes asio open its internal file descriptors now, instead of on first use.
+    // An unused descriptor. Constructing it makes asio open its internal file descriptors now,
+    // instead of on first use.
     asio::posix::stream_descriptor unused{io};
     std::thread thread{[this] {
       name_this_thread("seshat-relay");
@@ -68,17 +69,18 @@ class RelayLoops {
 class Relay {
  public:
   using Pipe = postgres::Pipe;
-  // The size from which a read counts as part of a large result; PostgreSQL sends those in chunks
-  // of this size. After a slow check of such a read, the session's thread waits for the next chunk
-  // itself, so that the result does not occupy the event loop.
+  // A read of at least this size is taken as a chunk of a large query result; PostgreSQL sends
+  // results in chunks of this size. After the blocking check of such a chunk, the session's thread
+  // waits for the next chunk itself, so that the result does not occupy the shared event loop.
   static constexpr std::size_t kLargeBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.
   struct Check {
     // Returns true to forward the bytes at once, or false to let `slow` decide. It must not block.
     std::function<bool(std::string_view)> quick;
-    // Returns true to forward the bytes, or false to end this direction of the relay. It may block,
-    // and may replace the bytes with others that stay valid until its next call.
+    // Returns true to forward the bytes, or false to end this direction of the relay. The callback
+    // may block. It may also point the view at other bytes, which must stay valid until the
+    // callback runs again.
     std::function<bool(std::string_view&)> slow;
   };
 
@@ -108,8 +110,8 @@ class Relay {
   using PipeEvent = postgres::PipeEvent;
   using Descriptor = asio::posix::stream_descriptor;
 
-  // Copies bytes from one pipe to the other. The last call in each function may hand the object to
-  // another thread, so no member may be touched after that call.
+  // One direction of the relay: it copies bytes from one pipe to the other. The last call in each
+  // member function may hand the object to another thread, so no member may be touched afterwards.
   class Direction final : private postgres::PipeWatcher {
    public:
     Direction(Relay& relay, Pipe& from, Pipe& to, Check check)

@@ -83,7 +83,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
 
  private:
   static constexpr std::chrono::milliseconds kMinStepInterval{4};
-  // Pause between two steps of the keeper, so that WAL is written in batches.
+  // The pause between two calls of sql::Keeper::step(), so that WAL is written in batches.
   static constexpr std::chrono::milliseconds kStepInterval{10};
   static constexpr std::chrono::milliseconds kMaxStepInterval{100};
 
@@ -167,16 +167,17 @@ class Service final : public SqlServer, private sql::Group::Listener {
   Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
   WorkPool command_pool_;
 
-  // Only the keeper's thread uses the members of this block.
+  // Only the thread that runs the sql::Keeper uses the members from here to the next blank line.
   std::shared_ptr<Primary> primary_;
-  bool may_have_backup_ = true;  // the archive left by `seshat restore` may still need deleting
+  bool may_have_backup_ = true;  // the backup file left by `seshat restore` may still exist
   std::string extensions_;
   std::uint64_t extensions_at_ms_ = 0;
   std::string locales_;
   std::uint64_t locales_at_ms_ = 0;
 
   std::mutex publish_mutex_;  // guards the members of this block
-  Status last_step_status_;   // status after the keeper's last step, with only this node's report
+  // The status after the last sql::Keeper::step(). It contains only this node's report.
+  Status last_step_status_;
   std::atomic<std::uint64_t> last_step_ms_{0};
   sql::Report sent_report_;
   std::uint64_t report_at_ms_ = 0;
@@ -197,7 +198,8 @@ class Service final : public SqlServer, private sql::Group::Listener {
 // Bodies
 // =================================================================================================
 
-// Stops PostgreSQL first, which unblocks the sessions and commands that wait for it.
+// Shuts the service down. PostgreSQL is stopped first, which unblocks the sessions and commands
+// that wait for it.
 inline Service::~Service() {
   environment_.group.listen(nullptr);
   is_preparing_stop_ = true;
@@ -274,8 +276,9 @@ inline void Service::run() {
   if (primary_) primary_->outbox.stop();
 }
 
-// Runs one step of the keeper, starts or stops the Primary, and publishes the new status. A primary
-// serves only while its outbox runs, because the outbox must see every call of at_commit.
+// Calls `keeper.step()` once, creates or destroys `primary_` to match PostgreSQL's role, and
+// publishes the new status. The primary serves clients only while its Outbox runs, because the
+// Outbox must see every call of at_commit.
 inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (wants_clone_.exchange(false)) keeper.request_clone();
   if (wants_restart_.exchange(false) && primary_)
@@ -375,9 +378,9 @@ inline void Service::publish() {
   tunnels_.tick();
 }
 
-// Transfers leadership if this node's PostgreSQL hangs. A primary hangs if its probe keeps failing;
-// any other server hangs if it blocks the keeper's thread. A hung primary is also restarted, but
-// only after kRestartMs if no other node can take over.
+// Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
+// probe keeps failing; any other server, if it blocks sql::Keeper::step(). A hung primary is also
+// restarted: at once if another node can take over, otherwise after kRestartMs.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
                                          sql::Report& own) {
   constexpr std::uint64_t kRestartMs = 20'000;
@@ -426,7 +429,7 @@ inline sql::Metrics Service::metrics() const {
   metrics.not_serving = now->why_not_serving();
   metrics.is_primary = now->own().state == sql::State::kPrimary;
   metrics.primary = now->admits_clients() ? now->view.leader.value : 0;
-  // While SQL is being enabled node by node, the group has no term.
+  // The SQL group's term is 0 while SQL is being enabled node by node; that is not a problem.
   if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own().is_current)) {
     metrics.not_current_reason =
         "this node has no current copy of the SQL database; see seshat sql status";

@@ -57,15 +57,15 @@ class Session {
   enum class EndpointKind : std::uint8_t {
     kPort,         // the TCP port sql.addr
     kReplicaPort,  // the TCP port sql.replica_addr
-    kTunnel,
+    kTunnel,  // a connection that another node forwards to this node, the leader
     kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
-    kKeysSocket,     // the Unix socket by which SQL functions reach the keys
+    kKeysSocket,     // the Unix socket by which SQL functions reach the Redis keys
   };
   struct NewConnection {
     std::shared_ptr<Pipe> client;
     EndpointKind endpoint_kind = EndpointKind::kPort;
     Caller caller = Caller::kClient;
-    Term term = {};                                // for a tunnel: the term in which it was opened
+    Term term = {};                                // for a forwarded connection: its Raft term
     std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
     std::string host = {};                         // the client's host; empty for Seshat itself
     std::uint16_t port = 0;
@@ -105,7 +105,8 @@ class Session {
     if (counted_user_) environment_.logins.release_connection(*counted_user_);
   }
 
-  // Ends the session if its server has lost its role, or if the client has not logged in in time.
+  // Ends the session if its PostgreSQL server is no longer the primary (or replica) that the
+  // session connected to, or if the client's login has timed out.
   void check(const Status& now) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
@@ -136,7 +137,10 @@ class Session {
   }
 
  private:
+  // The server to which the session connects. kTunnel is the leader's server on another node.
+  // kCloneSource is this leader's PostgreSQL replica, which other nodes clone before its promotion.
   enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
+  // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class Reply : std::uint8_t {
     kOther,
     kReadOnlyError,
@@ -144,6 +148,7 @@ class Session {
     kCommit,
     kPreparedCommit
   };
+  // A FATAL error for the client: an SQLSTATE code and a message.
   struct Refusal {
     std::string_view code;
     std::string text;
@@ -201,7 +206,7 @@ class Session {
   [[nodiscard]] MaybeError authorize();
   [[nodiscard]] MaybeError change_to_stand_in(std::string& greeting);
   [[nodiscard]] MaybeError relay();
-  // These three functions decide whether bytes may be forwarded; see Relay::Check.
+  // The next three functions decide whether the Relay may forward bytes. Only the last may block.
   [[nodiscard]] bool may_pass_request_now(std::string_view bytes);
   [[nodiscard]] bool may_pass_replies_now(std::string_view bytes);
   [[nodiscard]] bool may_pass_replies(std::string_view& bytes);
@@ -213,23 +218,25 @@ class Session {
 
   const Environment& environment_;
   const NewConnection connection_;
-  std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if it has asked for TLS
+  std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if the client uses TLS
   Caller caller_;
   pgwire::FirstPacket packet_;
   bool is_for_keys_ = false;  // the client has connected to the database `keys`
-  postgres::Pid pid_ = 0;
-  postgres::Oid database_ = 0;  // the client's database; 0 unless authorized on the primary
+  postgres::Pid pid_ = 0;  // process id of the session's PostgreSQL backend
+  // The oid of the client's database. It is set only after a login at this node's primary.
+  postgres::Oid database_ = 0;
   std::string login_error_;     // why the login has failed, for the node's log
   Logins::Rights rights_;
   std::optional<std::string> counted_user_;
   std::string last_request_bytes_;
   std::optional<Refusal> final_error_;
-  // The client has logged in at a TCP port without a password.
+  // Whether the client has logged in at a TCP port without a password.
   std::atomic<bool> is_trusted_{false};
   std::string received_;  // bytes read from the client, but not processed yet
   pgwire::Scanner replies_{512};
+  // The bytes of the last read from PostgreSQL, with Seshat's own notices inserted.
   std::string
-      replies_with_notices_;  // the replies of the last read, with Seshat's notices inserted
+      replies_with_notices_;
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
   bool may_send_error_ = true;
@@ -240,7 +247,7 @@ class Session {
   std::atomic<bool> is_ended_{false};
   Route route_ = Route::kNone;
   Term term_;
-  std::shared_ptr<Primary> primary_;  // set only for Route::kPrimary
+  std::shared_ptr<Primary> primary_;  // null unless the session uses this node's primary
   std::shared_ptr<Pipe> server_;
   std::uint64_t deadline_ms_;  // when check() disconnects the client; 0: never
 };
@@ -278,8 +285,8 @@ inline Session::MaybeError Session::serve_node() {
   return relay();
 }
 
-// Pauses the outbox for a backup, which requests that by connecting to the database `keys`. The
-// pause lasts until the backup sends its first query.
+// Pauses the delivery of at_commit commands for a backup. A backup requests the pause by
+// connecting to the database `keys`, and ends the pause by sending its first query.
 inline Session::MaybeError Session::pause_outbox() {
   const bool is_paused = primary_->outbox.pause();
   if (is_paused && client_->write(KeyQueries::greeting()) && !client_->read().empty() &&
@@ -320,8 +327,9 @@ inline Session::MaybeError Session::serve_client() {
   return std::nullopt;
 }
 
-// Reads the startup or cancel packet into `packet_`. Before it, a client may ask for GSS and then
-// for TLS. Bytes that directly follow such a request are refused, because they are not encrypted.
+// Reads the startup or cancel packet into `packet_`. Before that packet, a client may request GSS
+// encryption and then TLS. Bytes that directly follow an encryption request are refused, because
+// they are not encrypted.
 inline Session::MaybeError Session::read_first_packet() {
   Refusal invalid{"08P01",
                   "this is not the first packet of a PostgreSQL client. This port is "
@@ -411,8 +419,8 @@ inline Session::MaybeError Session::connect() {
 }
 
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
-// may use any user name. Clients default to a database named after their user; if that does not
-// exist, such a local client gets kFirstDatabase.
+// may use any user name. If that client asks for the database named after its user (the default),
+// and no such database exists, it is connected to the database "app".
 inline Session::MaybeError Session::admit() {
   pgwire::Parameters& parameters = packet_.parameters;
   const std::string user = parameters["user"];
@@ -420,13 +428,14 @@ inline Session::MaybeError Session::admit() {
     return Refusal{
         "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
   }
-  // A replication client would take a slot that nodes need to clone the database.
+  // Refuse replication clients: they would take slots that nodes need to clone the database.
   if (parameters.contains("replication")) {
     return Refusal{"0A000",
                    "connections for replication are for Seshat itself; see `seshat backup`"};
   }
-  // Override post_auth_delay: a backend would hold its connection slot for that long, even after
-  // its client has left. The lower-case spelling is sent last, so it wins over any other.
+  // Override post_auth_delay: during that delay, a backend holds its connection slot even if its
+  // client has left. Parameters are sent in sorted order, so this lower-case name overrides any
+  // other capitalization that the client has used.
   parameters["post_auth_delay"] = "0";
   if (is_for_keys_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {
@@ -485,7 +494,7 @@ inline Session::MaybeError Session::log_in() {
       greeting_at = unsent.size();
     }
     if (replies.type() != 'R' || (number != 10 && number != 11))
-      continue;  // only the two steps of SCRAM (10 and 11) need a response
+      continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
     has_password = true;
     if (!client_->write(std::exchange(unsent, {})) || !answers.next()) return std::nullopt;
     (void)server_->write(answers.bytes());
@@ -506,8 +515,9 @@ inline Session::MaybeError Session::log_in() {
   return std::nullopt;
 }
 
-// Reconnects an operator's session as the role `rights_.stand_in`, and appends the server's startup
-// messages to `greeting`. See sql/server/logins.hpp for the reason.
+// Reconnects an operator's session as the role `rights_.stand_in`, which has only the rights of
+// the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
+// `greeting`.
 inline Session::MaybeError Session::change_to_stand_in(std::string& greeting) {
   const Result<void> prepared = environment_.logins.prepare_stand_in(rights_);
   const auto socket =
@@ -526,7 +536,8 @@ inline Session::MaybeError Session::change_to_stand_in(std::string& greeting) {
     const char type = replies.type();
     if (type == 'E') return Refusal{"28000", std::string(pgwire::field_of(replies.body(), 'M'))};
     if (type == 'K') pid_ = pgwire::Reader(replies.body()).number(4);
-    // The client gets the authentication and version messages of the first login instead.
+    // Skip the authentication ('R') and protocol version ('v') messages, because the client gets
+    // them from its original login.
     if (type != 'R' && type != 'v') greeting += replies.bytes();
     if (type == 'Z') return std::nullopt;
   }
@@ -544,7 +555,7 @@ inline Session::MaybeError Session::authorize() {
     return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
   counted_user_ = user;
   rights_ = *rights;
-  if (route_ == Route::kTunnel) return std::nullopt;  // the leader has done the other checks
+  if (route_ == Route::kTunnel) return std::nullopt;  // the leader has done the checks below
   if (!rights->is_admitted)
     return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};
   if (route_ == Route::kReplica && environment_.guard.is_banned(user))
@@ -566,9 +577,9 @@ inline Session::MaybeError Session::authorize() {
   return ready ? MaybeError() : cannot_connect_now(ready.error().text);
 }
 
-// Returns whether request bytes may be forwarded at once. Until the outbox has scanned all
-// databases, none may be dropped or copied, so requests with the word "database" must wait. Such
-// statements can't run inside a function, so their text always passes through here.
+// Returns whether request bytes may be forwarded at once. No database may be dropped or copied
+// until the Outbox has scanned all databases, so until then requests with the word "database" must
+// wait. DROP and CREATE DATABASE can't run inside a function, so their text is always in a request.
 inline bool Session::may_pass_request_now(std::string_view bytes) {
   has_sent_terminate_ = bytes.ends_with(pgwire::Body().message('X'));
   constexpr std::string_view kKeyword = "database";
@@ -595,7 +606,8 @@ inline Session::MaybeError Session::relay() {
   return std::nullopt;
 }
 
-// Classifies a message of the server. kCommit means that a transaction may have committed.
+// Classifies a message from PostgreSQL. Returns Reply::kCommit for any message after which a
+// transaction may have committed.
 inline Session::Reply Session::kind_of(const pgwire::Scanner& reply) {
   const char type = reply.type();
   if (type == 'E' && pgwire::field_of(reply.body(), 'C') == "25006") return Reply::kReadOnlyError;
@@ -606,8 +618,8 @@ inline Session::Reply Session::kind_of(const pgwire::Scanner& reply) {
                                                                            : Reply::kOther;
 }
 
-// Returns whether reply bytes may be forwarded without waiting. It returns false for a large read,
-// because scanning that would delay the other clients of the event loop.
+// Returns whether reply bytes may be forwarded without waiting. Returns false if `bytes` is
+// large, because scanning it would delay the other clients of the event loop.
 inline bool Session::may_pass_replies_now(std::string_view bytes) {
   if (bytes.size() >= Relay::kLargeBytes) return false;
   pgwire::Scanner replies = replies_;
@@ -623,9 +635,9 @@ inline bool Session::may_pass_replies_now(std::string_view bytes) {
   return true;
 }
 
-// Does the work that must precede the server's latest message, such as awaiting the at_commit
-// commands of a COMMIT. Returns a notice for the client, "" if there is none, or nullopt if the
-// message must not be sent.
+// Does the work that is due before PostgreSQL's latest message is forwarded, such as awaiting the
+// at_commit commands of a COMMIT. Returns a notice for the client, "" if there is none, or nullopt
+// if the message must not be sent.
 inline std::optional<std::string> Session::complete_reply() {
   const auto notice = [](std::string_view code, const std::string& text) {
     return text.empty() ? text : pgwire::error("WARNING", code, text);
@@ -649,8 +661,9 @@ inline std::optional<std::string> Session::complete_reply() {
   return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
 }
 
-// Waits until reply bytes may be forwarded, and inserts notices into them. Returns false if they
-// must never be sent. A notice goes before its message, or after it if a part was already sent.
+// Waits until the reply `bytes` may be forwarded, and inserts Seshat's warnings into them.
+// Returns false if the bytes must never be sent. A warning goes before the message that caused
+// it, or after that message if its beginning was already sent.
 inline bool Session::may_pass_replies(std::string_view& bytes) {
   replies_with_notices_.clear();
   std::size_t copied = 0;  // how much of `bytes` was copied to `replies_with_notices_`

@@ -79,7 +79,7 @@ class Sessions {
     const std::lock_guard lock(mutex_);
     tls_ = std::move(tls);
   }
-  // Returns the number of client connections at the TCP ports and in tunnels.
+  // Returns the number of client connections, including those that other nodes forward to this one.
   [[nodiscard]] std::size_t count() const { return external_count_; }
 
   [[nodiscard]] bool has_replica_clients() {
@@ -91,7 +91,7 @@ class Sessions {
  private:
   struct RunningSession {
     std::unique_ptr<Session> session;
-    bool is_external = false;
+    bool is_external = false;  // a client's connection, not one of Seshat's own
     std::atomic<bool> has_ended{false};
     std::thread thread;
   };
@@ -214,7 +214,8 @@ inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
 #endif
 }
 
-// Refusing a connection does not block, because the error fits in a new socket's send buffer.
+// Starts a session and its thread for a new connection, or refuses the connection. Refusing does
+// not block, because the error message fits in a new socket's send buffer.
 inline void Sessions::add(Session::NewConnection connection) {
   const std::string host = connection.host;
   const std::shared_ptr<postgres::Pipe> client = connection.client;

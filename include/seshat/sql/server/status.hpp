@@ -27,13 +27,13 @@ using sql::Term;
 
 class Primary;
 
-// The state of SQL in the cluster, as this node knew it after a step of its sql::Keeper.
+// A snapshot of what this node knows about the SQL group and the PostgreSQL servers of all nodes.
 struct Status {
   sql::View view;
   std::map<NodeId, sql::Report> reports;  // recent reports by node, including this node's
   std::string bin;                        // directory of PostgreSQL's programs; empty: not found
-  std::uint64_t failures = 0;
-  bool commits_wait = false;
+  std::uint64_t failures = 0;  // how often this node's PostgreSQL has failed
+  bool commits_wait = false;  // commits are blocked until a majority has the database
   std::shared_ptr<Primary> primary = {};  // null unless this node runs the primary
 
   [[nodiscard]] const sql::Report& report_of(NodeId node) const {
@@ -49,13 +49,13 @@ struct Status {
     return has_primary() && report_of(view.leader).admits_clients;
   }
 
-  // Returns whether the leader's server is a replica that other nodes may clone.
+  // Returns whether the Raft leader runs a PostgreSQL replica that other nodes may clone.
   [[nodiscard]] bool has_clone_source() const {
     return view.term != Term{} && report_of(view.leader).source_in == view.term;
   }
 
-  // Returns an error message if a node lacks `locale`, or "" if all nodes that report locales have
-  // it.
+  // Returns an error message if a node lacks `locale`, otherwise "". Nodes that have not reported
+  // their locales are ignored.
   [[nodiscard]] std::string why_locale_unusable(const std::string& locale) const {
     const std::string name = postgres::normalize_locale(locale);
     for (const auto& [node, report] : reports) {
@@ -95,6 +95,7 @@ class SharedStatus {
     now_ = std::move(next);
     changed_.notify_all();
   }
+  // Returns the most recently published status.
   [[nodiscard]] Snapshot now() const {
     const std::lock_guard lock(mutex_);
     return now_;

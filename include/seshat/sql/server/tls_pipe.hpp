@@ -69,7 +69,8 @@ class TlsPipe final : public postgres::Pipe {
     if (end == 0) return std::nullopt;
     return std::string_view(plain_.data(), end);
   }
-  // Encrypts and writes `bytes`. They are removed only when all their TLS records are written.
+  // Encrypts and writes `bytes` without blocking. The view `bytes` stays unchanged until all of
+  // its TLS records are written, and is then emptied.
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     if (unsent_.empty()) {
       const std::lock_guard lock(mutex_);

@@ -35,20 +35,23 @@ using sql::Term;
 // The kind of client on a connection. Nodes send each other these numbers: never change them.
 enum class Caller : std::uint8_t {
   kClient = 0,
-  kLocalClient = 1,  // a client on the machine of a node whose Redis clients need no password
+  kLocalClient = 1,  // a client on the node's own machine, if Redis clients need no password
   kNode = 2,         // Seshat itself, or a program that it runs
 };
 
-// A message between the two ends of a tunnel. The values of Kind are sent: never change them.
+// A message between the two ends of a tunnel. The values of Kind are part of the wire format: never
+// change them.
 struct Message {
+  // kFinish ends only the sender's direction, like a TCP half-close. kClose ends both directions.
   enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
 
   Kind kind = Kind::kData;
-  std::uint64_t tunnel = 0;
-  std::uint64_t number = 0;
+  std::uint64_t tunnel = 0;  // id of the tunnel
+  std::uint64_t number = 0;  // sequence number, counted per tunnel and direction
   std::uint64_t read_bytes = 0;  // total bytes that the sender has read, for flow control
-  std::string bytes = {};        // kData: the payload, possibly empty; kOpen: the client's host
-  Term term = {};                // kOpen: the term in which the receiver leads
+  // The payload, possibly empty; in a kOpen message, the client's host.
+  std::string bytes = {};
+  Term term = {};                // in a kOpen message, the term in which the receiver leads
   Caller caller = Caller::kClient;
 };
 
@@ -119,8 +122,9 @@ class Tunnel final : public postgres::Pipe {
     if (!can_accept(message) || message.kind == Message::Kind::kClose) return end();
     take(message);
   }
-  // Accepts `message` if it is the next in sequence and has data, and returns whether it did. The
-  // calling thread forwards a small message itself, which saves a thread wake-up.
+  // Handles `message` without the node's event loop, if it is the next in sequence and has a
+  // payload. Returns whether it was handled. The calling thread itself runs the tunnel's reader
+  // for a small payload, which saves a thread wake-up.
   [[nodiscard]] bool receive_early(const Message& message) {
     constexpr std::size_t kSmallBytes = 8 << 10;
     std::unique_lock lock(mutex_);
@@ -132,8 +136,8 @@ class Tunnel final : public postgres::Pipe {
     if (reader != nullptr) reader->pipe_is_ready(message.bytes.size() <= kSmallBytes);
     return true;
   }
-  // Closes the tunnel if the peer is silent, and pings it when idle, so that it notices a lost
-  // message. Returns false if the tunnel is closed.
+  // Closes the tunnel if the peer has timed out. On an idle tunnel it sends a ping, whose sequence
+  // number lets the peer detect a lost message. Returns false if the tunnel is closed.
   [[nodiscard]] bool tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
@@ -225,8 +229,8 @@ class Tunnels {
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const Message& message) {
     const std::lock_guard lock(mutex_);
     const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
-    // An unknown id creates a tunnel. Unless the message is a kOpen, its sequence number is wrong,
-    // so the new tunnel replies with kClose.
+    // Create a tunnel for an unknown id. If the message is not the tunnel's first (kOpen), the new
+    // tunnel sees a wrong sequence number, and tells the peer to close.
     if (is_new && message.kind != Message::Kind::kClose) {
       place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
     }
@@ -237,8 +241,9 @@ class Tunnels {
     place->second->receive(message);
     return is_new && message.kind == Message::Kind::kOpen ? place->second : nullptr;
   }
-  // Passes a message to its tunnel before the event loop has checked the sender. That is safe,
-  // because only a checked sender knows a tunnel's id. See sql::Group::Listener::received_early().
+  // Passes a message to its tunnel before the event loop has validated the sending node. That is
+  // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
+  // was handled. See sql::Group::Listener::received_early().
   [[nodiscard]] bool receive_early(NodeId from, const Message& message) {
     std::unique_lock lock(mutex_);
     const auto found = tunnels_.find({from, message.tunnel});

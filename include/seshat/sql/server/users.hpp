@@ -29,11 +29,13 @@ class Users {
   using Connection = postgres::Connection;
   using Open = std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
 
-  // `primary` is connected to the database `postgres`.
+  // Manages users through `primary`, a connection to the primary's database `postgres`. `open`
+  // connects to other databases. `major` is PostgreSQL's major version.
   Users(Connection& primary, Open open, std::uint32_t major)
       : primary_(primary), open_(std::move(open)), major_(major) {}
 
-  // These three functions create a user of their kind, or change the password of an existing one.
+  // The next three functions create a database owner, a read-only user and an operator,
+  // respectively. If the user exists, they change its password.
   [[nodiscard]] Result<std::string> set_owner(const std::string& name, const std::string& password);
   [[nodiscard]] Result<std::string> set_reader(const std::string& name, const std::string& database,
                                                const std::string& password);
@@ -44,8 +46,9 @@ class Users {
   // Adds `name` to `group`, or removes it. `group` may also be a user.
   [[nodiscard]] Result<std::string> set_member(const std::string& name, const std::string& group,
                                                bool is_member);
-  // These two functions lock or remove a user, together with the roles that it has created.
+  // Forbids or allows logins of the user `name`, and of the roles that this user has created.
   [[nodiscard]] Result<std::string> lock(const std::string& name, bool is_locked);
+  // Removes the user `name`, and the roles that this user has created.
   [[nodiscard]] Result<std::string> remove(const std::string& name, bool drops_data);
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
@@ -64,7 +67,8 @@ class Users {
   }
 
  private:
-  // SQL expression for the kind of the role `r`. The kind "other" means that a user has created it.
+  // SQL expression for the kind of the role in the pg_authid row `r`. The kind is "other" if a
+  // user has created the role.
   static constexpr std::string_view kKind = R"sql(coalesce((SELECT max(CASE roleid::regrole::text
       WHEN 'seshat_users' THEN 'user' WHEN 'seshat_readers' THEN 'reader' WHEN 'seshat_operator' THEN 'operator'
       WHEN 'seshat_groups' THEN 'group' END)
@@ -111,12 +115,14 @@ class Users {
                                 postgres::in_quotes(password))
                  : quiet;
   }
-  // Returns an SQL list such as "(1, 2)" with the oids of a user, of the roles that it has created,
-  // and of their stand-in roles.
+  // Returns an SQL list of role oids, such as "(1, 2)". It contains the user `name`, the roles
+  // that this user has created, and the operators' stand-in roles for them
+  // (sql/server/logins.hpp).
   [[nodiscard]] Result<std::string> dependent_roles_of(const std::string& name);
   // Revokes `role` from the user `name`, and ends that user's sessions.
   [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
-  // Returns a hint for the reply if the user is locked, as it is after an interrupted revoke().
+  // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
+  // interrupted revoke() leaves the user locked out.
   [[nodiscard]] std::string lock_note(const std::string& name) {
     const auto is_locked = value_of(
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
@@ -124,8 +130,8 @@ class Users {
   }
   [[nodiscard]] Result<void> reassign_keys_role_objects();
   [[nodiscard]] Result<void> lock_out(const std::string& name);
-  // Runs `statement` in the database `postgres`, and then in each one that the query `oids`
-  // selects.
+  // Runs `statement` in the database `postgres`, and then in each database whose oid the query
+  // `oids` returns.
   [[nodiscard]] Result<void> run_in_databases(const std::string& oids,
                                               const std::string& statement);
 
@@ -173,8 +179,8 @@ inline Result<bool> Users::check(const std::string& name, const std::string& pas
                "choose another name; nothing was done"};
 }
 
-// The user gets CREATEROLE only from PostgreSQL 16 on. Before that version, the right would let it
-// make itself a superuser.
+// Creates a user who owns a database of the same name, or changes that user's password. The user
+// gets CREATEROLE only from PostgreSQL 16 on; in older versions it could then become a superuser.
 inline Result<std::string> Users::set_owner(const std::string& name, const std::string& password) {
   const Result<bool> is_new = check(name, password, "user");
   if (!is_new) return is_new.error();
@@ -199,8 +205,8 @@ inline Result<std::string> Users::set_owner(const std::string& name, const std::
                     : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
 }
 
-// A reader gets a grant for each object, because the role pg_read_all_data would also expose the
-// password hashes of all users.
+// Creates or updates a user who may only read `database`. The user gets a grant for each object,
+// because the role pg_read_all_data would also expose the password hashes of all users.
 inline Result<std::string> Users::set_reader(const std::string& name, const std::string& database,
                                              const std::string& password) {
   const Result<bool> is_new = check(name, password, "reader");
@@ -233,8 +239,9 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
   return text_or_error(done, name + " may read the database " + database);
 }
 
-// An operator's search_path is set to pg_catalog for nodes of Seshat 1.0. They have no stand-in
-// roles (sql/server/logins.hpp), and rely on that path instead.
+// Creates an operator, who may act as the owner of any database, or changes its password. Its
+// search_path is set to pg_catalog, because nodes of Seshat 1.0 rely on that path to protect
+// operators from users' code. Newer nodes switch roles instead (sql/server/logins.hpp).
 inline Result<std::string> Users::set_operator(const std::string& name,
                                                const std::string& password) {
   const Result<bool> is_new = check(name, password, "operator");
@@ -246,8 +253,8 @@ inline Result<std::string> Users::set_operator(const std::string& name,
                        name + " may act as the owner of any database, and see and end any query");
 }
 
-// Grants or revokes the role seshat_keys. It gives access to all keys, regardless of the users and
-// passwords of Redis clients.
+// Grants or revokes the role seshat_keys. That role gives access to all Redis keys, regardless of
+// the users and passwords of Redis clients.
 inline Result<std::string> Users::allow_keys(const std::string& name, bool is_allowed) {
   Result<std::string> kind = kind_of(name);
   if (!kind) return kind;
@@ -300,9 +307,11 @@ inline Result<std::string> Users::set_member(const std::string& name, const std:
                        name + " has the rights of " + group);
 }
 
-// REVOKE alone is not enough: a session keeps a role after SET ROLE, and a function keeps the
-// rights of its owner. So this also ends the sessions, and reassigns what seshat_keys owns. The
-// user is locked during both steps, because a session or a function could recreate the other.
+// Revokes `role` from the user `name`. REVOKE alone is not enough: a session keeps a role after
+// SET ROLE, and a function keeps the rights of its owner. So the user's sessions are also ended,
+// and the objects that seshat_keys owns are reassigned. The user is locked out meanwhile, because
+// a session could create another such function, and a function could give a new session the
+// rights.
 inline Result<void> Users::revoke(const std::string& role, const std::string& name) {
   if (const Result<std::string> role_oids = dependent_roles_of(name); !role_oids)
     return role_oids.error();
@@ -370,8 +379,9 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
   return {};
 }
 
-// The query recognizes a role's creator by its ADMIN option from the superuser (oid 10). At first,
-// only the creator has that option.
+// Returns the oids of the user `name` and of the roles that depend on it, as an SQL list. The
+// query takes a role's creator to be the member that has the ADMIN option from the superuser (oid
+// 10). On a new role, only the creator has that option.
 inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
   Result<std::string> oids = value_of(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
@@ -399,8 +409,9 @@ inline Result<std::string> Users::lock(const std::string& name, bool is_locked) 
                        name + " may log in again");
 }
 
-// Forbids a user to log in, and ends its sessions. The sessions end first, because one could make
-// ALTER ROLE fail by changing its own password. On replicas, postgres::Guard ends the sessions.
+// Forbids a user to log in, and ends its sessions. The sessions are ended first, because a
+// session could make ALTER ROLE fail by changing the user's password. On PostgreSQL replicas,
+// `Guard` ends the sessions.
 inline Result<void> Users::lock_out(const std::string& name) {
   constexpr int kRounds = 30;
   Result<void> locked = Error{};
@@ -419,8 +430,8 @@ inline Result<void> Users::lock_out(const std::string& name) {
              : locked.error();
 }
 
-// The user's objects are dropped, not reassigned: its functions would run with the rights of their
-// new owner.
+// Removes a user and the roles that it has created. The user's objects are dropped, not reassigned,
+// because reassigned functions would run with the rights of their new owner.
 inline Result<std::string> Users::remove(const std::string& name, bool drops_data) {
   Result<std::string> role_oids = dependent_roles_of(name);
   if (!role_oids) return role_oids;
