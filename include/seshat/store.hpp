@@ -107,7 +107,7 @@
 
 namespace seshat {
 
-// The Storage of a real node. Functions that queue work report a disk error through
+// The RocksDB implementation of Storage. Functions that queue work report a disk error through
 // on_storage_failed, unless they have a `done` callback. A group must be open before it is used;
 // otherwise the process may abort. Sections (§) and figures are those of the Raft paper.
 class Store final : public Storage {
@@ -127,8 +127,7 @@ class Store final : public Storage {
 
   // Returns the ids of this node, its data directory and its cluster.
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
-  // Returns whether no group has a log, a vote or applied entries: the node is new or lost its
-  // data.
+  // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] bool is_new() const override { return is_new_.load(std::memory_order_relaxed); }
   // Records whether this node founds or joins a cluster. Call it before start(). Blocks until the
   // record is durable, and returns an Error if it can't be written.
@@ -137,25 +136,25 @@ class Store final : public Storage {
     identity_.origin = origin;
     return database_.record_origin(origin);
   }
-  // Records the cluster's founders and initial number of shards. Durable by the next log write.
+  // Queues a durable write of the cluster's founding members and initial number of shards.
   void set_founded(Origin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
     queue_.add(identity_);
   }
-  // Records the id of this node's cluster. Durable by the next log write.
+  // Queues a write of the cluster's id, which is durable no later than the next log write.
   void set_cluster_id(std::string cluster_id) override {
     identity_.cluster_id = std::move(cluster_id);
     queue_.add(identity_);
   }
-  // Records that this node was removed from its cluster. Durable by the next log write.
+  // Queues a durable record that this node was removed from its cluster.
   void set_removed() override {
     identity_.removed = true;
     database_.dir().mark_removed();
     queue_.add(identity_);
   }
-  // Records the shards that `seshat recover --shards` lets this node continue alone. Durable by the
-  // next log write.
+  // Queues a durable record of the shards that this node will take over as their only voter, after
+  // `seshat recover --shards`.
   void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
     queue_.add(identity_);
@@ -180,11 +179,11 @@ class Store final : public Storage {
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   // Any thread may call it.
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return find(group).data; }
-  // Runs `work` with the group's applied data, on a thread that may wait for the disk. If the view
-  // that `how` asks for can't be made, `work` gets a map whose lookups fail.
+  // Runs `work` with the group's applied data, on a thread that may wait for the disk. `how` says
+  // which consistency the read needs. If the store can't provide it, all lookups of `work` fail.
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override;
-  // Calls `done` on a pool thread with an immutable view of all that the group has applied, or with
+  // Calls `done` on a pool thread with an immutable view of the group's applied data, or with
   // nullptr if the store has failed. Destroy the view before the store.
   void freeze(GroupId group, const FreezeCallback& done) override;
   // Frees the disk space of all deleted data, then calls `done` on another thread. `done` gets an
@@ -210,7 +209,7 @@ class Store final : public Storage {
   void append(GroupId id, raft::Write write) override {
     queue_.add(LogWrite{&find(id), std::move(write)});
   }
-  // Keeps append() from starting a sync while `holds` is true, so that all groups share one.
+  // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
   void hold_appends(bool holds) override { queue_.hold_writes(holds); }
   // Queues a read of log entries that Raft no longer has in memory. on_fetched follows.
   void fetch(GroupId id, raft::Fetch fetch) override;
@@ -232,8 +231,8 @@ class Store final : public Storage {
 
   // ---- SnapshotStore (cluster/snapshot_io.hpp)
 
-  // Queues the deletion of the applied log entries up to and including `to` (§7). They are deleted
-  // once their changes are written. on_log_cut follows.
+  // Queues a log compaction (§7), which deletes the applied entries up to and including `to` once
+  // their changes are in RocksDB. on_log_cut reports the completion.
   void cut_log(GroupId id, Index to) override { queue_.add(Cut{&find(id), to}); }
   // Requests an early write of the group's applied changes, so that its log can be compacted.
   void write_soon(GroupId group) override { writer_.request_write(find(group)); }
@@ -251,8 +250,8 @@ class Store final : public Storage {
   [[nodiscard]] bool disk_low() const override { return database_.space().is_low(); }
   // Returns whether less than twice limits.min_free_disk_mb is free.
   [[nodiscard]] bool disk_nearly_low() const override { return database_.space().is_nearly_low(); }
-  // Builds a snapshot of the group's applied data and `membership` (§7), which replaces an older
-  // one. Calls `done` on another thread with its metadata, or with an Error.
+  // Builds a snapshot of the group's applied data and `membership` (§7), replacing the previous
+  // snapshot. Calls `done` on another thread with the snapshot's metadata, or with an Error.
   void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
   // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
@@ -296,7 +295,7 @@ class Store final : public Storage {
   // memory.
   static constexpr std::size_t kMaxApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
-  // The minimum time between updates of the durable mark, so that most syncs need no extra write.
+  // The minimum time between writes of the durable mark, a file that records how much was synced.
   static constexpr std::chrono::milliseconds kDurableMarkInterval{20};
 
   using Group = StoreGroup;
@@ -320,14 +319,14 @@ class Store final : public Storage {
   }
   void do_round(Round& round);
   [[nodiscard]] bool write_log(Round& round);
-  // Fails the store after a write error. It first waits for a running sync: if that sync failed and
-  // caused the error, it reports the original cause.
+  // Marks the store as failed after a write error. Waits for a running sync first, so that a sync
+  // failure that caused the write error is reported instead.
   void fail_write(const std::string& what) {
     const std::lock_guard after_the_sync(sync_call_mutex_);
     fail(what);
   }
-  // Adds the round's log compactions to `batch`. The applied state that they depend on was written
-  // earlier, so the same sync makes it durable.
+  // Adds the log compactions in `round` to `batch`. The changes of the deleted entries were written
+  // to RocksDB earlier, so the sync of `batch` makes those changes durable, too.
   [[nodiscard]] Result<void> add_cuts(Round& round, rocksdb::WriteBatch& batch) {
     for (Cut& cut : round.cuts) {
       Group& group = *cut.group;
@@ -350,8 +349,8 @@ class Store final : public Storage {
     round.cuts = take_ready_cuts({});
     if (write_log(round)) advance_durable_mark(sync(round));
   }
-  // Adds `new_cuts` to the waiting log compactions, and takes out those whose applied state is
-  // written.
+  // Adds `new_cuts` to the waiting log compactions. Removes and returns the compactions that may
+  // run now, because the changes of their entries are in RocksDB.
   [[nodiscard]] std::vector<Cut> take_ready_cuts(std::vector<Cut> new_cuts) {
     for (Cut& cut : new_cuts) {
       cut.to = std::min(cut.to, Index{cut.group->applied});
@@ -368,7 +367,7 @@ class Store final : public Storage {
   // The applier thread of a group
 
   // Applies entries and reports their outcomes. After the report, the event loop may apply the next
-  // entries at once, so this thread must no longer use the machine or the memory of its batch.
+  // entries at once, so this thread must no longer use the state machine or its write batch.
   void apply_to_machine(Group& group, std::vector<raft::Entry> entries,
                         const AwaitedEntries& awaited) {
     std::unique_lock apply_permit(apply_limit_, std::defer_lock);
@@ -377,13 +376,14 @@ class Store final : public Storage {
     Result<std::vector<Outcome>> outcomes =
         group.apply_from_disk(entries, awaited, readers_, [&] { return writer_.write_out(group); });
     apply_permit = {};
+    // The changes exist in 3 copies: in the batch, the write buffer and the row cache.
     caches_.make_room_for_write(group.changed_bytes,
-                                3);  // 3 copies: batch, write buffer and row cache
+                                3);
     const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);
     record_apply(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
-    entries.clear();  // frees their memory before the waits below
+    entries.clear();  // frees the entries' memory before this thread waits
     reports_.report(
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
     reports_.end_batch(false);
@@ -396,13 +396,13 @@ class Store final : public Storage {
     writer_.note_applied(group);
   }
 
-  // Syncing: the storage thread, and the housekeeping thread for data that the writer wrote
+  // Syncing, mainly on the storage thread (log writes) and the housekeeping thread (applied data)
 
-  // Syncs RocksDB's log and reports the round's work as durable. Returns the RocksDB sequence
+  // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
   [[nodiscard]] std::uint64_t sync(const Round& round);
-  // Records in the durable mark that RocksDB is synced up to `sequence`. This can wait until after
-  // on_synced, because the mark may be too low, but never too high.
+  // Records that RocksDB is synced up to `sequence` in the durable mark, a file that reveals lost
+  // data at the next start. on_synced need not wait for this, because a mark that lags is safe.
   void advance_durable_mark(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(sync_call_mutex_);
@@ -414,7 +414,7 @@ class Store final : public Storage {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     return sync_wal_locked();
   }
-  // Syncs RocksDB's log, and returns whether that succeeded. The caller holds sync_call_mutex_.
+  // Syncs RocksDB's WAL, and returns whether that succeeded. The caller holds sync_call_mutex_.
   [[nodiscard]] bool sync_wal_locked() {
     if (failed()) return false;  // a failed sync is never repeated
     const Stopwatch watch;
@@ -433,8 +433,8 @@ class Store final : public Storage {
     reports_.report([&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
     reclaim_later(*cut.group);
   }
-  // Queues a pass that frees the disk space of compacted log entries. At most one pass per group is
-  // queued, so that building a snapshot does not wait behind many.
+  // Queues a job that frees the disk space of compacted log entries. At most one job per group is
+  // queued, so that these jobs do not hold up snapshot builds on the same thread.
   void reclaim_later(Group& group) {
     if (group.reclaim_queued.exchange(true)) return;
     slow_pool_.post([this, &group] {
@@ -503,9 +503,9 @@ class Store final : public Storage {
   StoreQueue queue_;
 
   // Used by the storage thread
-  std::vector<Cut> waiting_cuts_;  // log compactions whose applied state is not written yet
+  std::vector<Cut> waiting_cuts_;  // these wait for applied changes to reach RocksDB
   SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
-  // The synced RocksDB sequence number that is not in the durable mark yet; 0: none.
+  // The synced RocksDB sequence number that is not yet recorded in the durable mark file, or 0.
   std::uint64_t unmarked_sequence_ = 0;
   SteadyClock::time_point mark_due_;
 
@@ -514,25 +514,25 @@ class Store final : public Storage {
                                     post_unless_stopping(std::move(work));
                                   }};
 
-  std::atomic<bool> has_unsynced_data_{false};  // data was written that no log write will sync
+  std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
 
-  // Held during a sync until it is reported; guards the durable mark.
+  // Held from the start of a WAL sync until it is reported. Also guards the durable mark file.
   std::mutex sync_call_mutex_;
 
-  StoreReports reports_;
+  StoreReports reports_;  // delivers events to the owner's StoreEvents
   std::atomic<bool> stopping_{false};  // long-running work should end early
 
   StoreCounters counters_;
   // When the oldest log write that is not durable yet began, by BootClock; 0: there is none.
   std::atomic<std::uint64_t> unsynced_since_ms_{0};
-  std::optional<StoreMeter> meter_;  // set by open()
+  std::optional<StoreMeter> meter_;  // measures disk and memory use; set by open()
   CacheLimits caches_{database_, groups_};
 
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
   StoreWriter writer_;
   StoreCompactor compactor_{database_, groups_, [this] { return snapshots_->has_checkpoint(); }};
-  WorkPool pool_;
+  WorkPool pool_;  // threads for log fetches, long reads and snapshot transfers
   WorkPool readers_;
   WorkLimit apply_limit_{kMaxApplyingShards};
   WorkPool slow_pool_;  // one thread for long work without a deadline
@@ -617,8 +617,8 @@ inline void Store::start(StoreEvents& events) {
   writer_.start(
       {database_.options().write_behind_ms},
       {[this] { queue_.wake_storage(); },
-       // What was written becomes durable with the next sync, which housekeeping starts if no log
-       // write does.
+       // Called when applied rows are in RocksDB. They become durable with the next sync, which a
+       // log write or the housekeeping thread starts.
        [this](std::size_t rows) {
          counters_.update([rows](StoreStats& stats) { stats.written_rows += rows; });
          has_unsynced_data_ = true;
@@ -659,7 +659,7 @@ inline void Store::stop() {
   writer_.stop();
   housekeeping_thread_.stop();
   compactor_.stop();
-  // A manual compaction could occupy slow_pool_ for minutes.
+  // Cancel manual compactions, which could keep slow_pool_ from stopping for minutes.
   if (database_.is_open()) db().DisableManualCompaction();
   slow_pool_.stop();
   readers_.stop();
@@ -668,7 +668,7 @@ inline void Store::stop() {
 
 // ---- Calls of the event loop --------------------------------------------------------------------
 
-// Applies entries in memory if possible. Those of the system group always go to its applier thread.
+// Applies entries on the calling thread, or returns nullopt if the applier thread must do it.
 inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const std::vector<raft::Entry>& entries,
                                                             const AwaitedEntries& awaited) {
@@ -738,7 +738,7 @@ inline void Store::do_round(Round& round) {
   }
 }
 
-// Writes the round to RocksDB as one atomic batch, without syncing. Returns false on failure.
+// Writes the queued work in `round` as one RocksDB batch, without a sync. Returns false on failure.
 inline bool Store::write_log(Round& round) {
   caches_.make_room_for_write(round.largest_entry_bytes(), kCopiesOfRequest);
   rocksdb::WriteBatch batch(round.size_bytes());
@@ -783,14 +783,14 @@ inline void Store::install(Install& work) {
   group.applied = group.applied_durable = state->applied_index.value;
   writer_.set_written(group, state->applied_index);
   is_new_ = false;
-  // Disk space is released when the last reader ends, or at the next start.
+  // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
   post_unless_stopping([this, old = group.data.switch_to(std::move(work.generation))] {
     database_.drop(old->family());
   });
   group.machine->committed();
   reclaim_later(group);
   counters_.count(&StoreStats::snapshots_installed);
-  has_unsynced_data_ = true;  // so that the durable mark advances
+  has_unsynced_data_ = true;  // makes housekeeping sync again and record the synced position
   reports_.report([&](StoreEvents& events) { events.on_installed(group.id, *state); });
 }
 
@@ -820,8 +820,8 @@ inline std::uint64_t Store::sync(const Round& round) {
 
 // ---- The pool -----------------------------------------------------------------------------------
 
-// Reads log entries on a pool thread. This is safe because they are already applied, so they
-// neither change nor wait to be written.
+// Reads log entries on a pool thread. This is safe because the entries are already applied, so they
+// are on disk and can't change.
 inline void Store::fetch(GroupId id, raft::Fetch fetch) {
   pool_.post_first([this, &group = find(id), fetch] {
     Result<StoreLog::Fetched> fetched = group.log.read(fetch);
@@ -863,8 +863,8 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
   raft::require(incoming != nullptr && incoming->is_finished() &&
                     incoming->metadata().group == id && find(id).machine != nullptr,
                 "a snapshot was to be installed that is not finished, or not the group's");
-  // Load the snapshot into a new generation; install() switches to it later. Sync RocksDB's log
-  // first, because RocksDB refuses to open a column family whose tables are newer than a torn log.
+  // Load the snapshot into a new column family, which replaces the group's data later. Sync the WAL
+  // first, because RocksDB refuses to open a column family whose tables are newer than a torn WAL.
   pool_.post([this, &group = find(id), incoming = std::move(incoming)] {
     if (failed()) return;
     counters_.count(&StoreStats::snapshots_received);
@@ -873,7 +873,7 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
     if (!sync_wal()) return;
     const rocksdb::Status status = incoming->ingest(db(), (*next)->family());
     if (!status.ok()) return fail("a snapshot could not be installed: " + status.ToString());
-    // Go through the applier's queue, so that install() runs after the entries being applied.
+    // Pass through the applier's queue, so that entries being applied finish before the switch.
     group.applier.post([this, work = Install{&group, std::move(*next)}] { queue_.add(work); });
   });
 }

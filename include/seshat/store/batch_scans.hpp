@@ -26,7 +26,8 @@ namespace seshat {
 
 class BatchScans final : private OrderedMap {
  public:
-  // While this object exists, `disk` must not change, and `changes` must not be cleared.
+  // Prepares scans of `disk` with a batch's `changes` laid over it. While this object exists,
+  // `disk` must not change, and `changes` must not be cleared.
   BatchScans(const OrderedMap& disk, const RowTable& changes) : disk_(disk), changes_(changes) {
     for (const RowTable::Row& row : changes) note_put(row);
   }
@@ -36,7 +37,8 @@ class BatchScans final : private OrderedMap {
     written_.insert(static_cast<std::size_t>(&row - changes_.begin()));
   }
 
-  // Visits the rows in a key range, including the batch's changes. See OrderedMap::scan_with_skips().
+  // Visits the rows in a key range, including the batch's changes. See
+  // OrderedMap::scan_with_skips().
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
     const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
       for (auto at = written_.lower_bound(key); at != written_.end(); at = written_.erase(at)) {
@@ -53,7 +55,7 @@ class BatchScans final : private OrderedMap {
   static constexpr std::chrono::microseconds kSlowSearchTime{20};
   static constexpr std::size_t kMaxGapsBytes = 16 << 20;
 
-  // Orders the positions of rows by their keys.
+  // Compares indexes into `rows` by the keys of the rows at those indexes.
   struct ByKey {
     using is_transparent = void;
     const RowTable* rows;
@@ -64,7 +66,7 @@ class BatchScans final : private OrderedMap {
     bool operator()(std::size_t a, std::string_view b) const { return key(a) < b; }
   };
 
-  // ---- OrderedMap: the unchanged rows
+  // ---- OrderedMap: the rows on disk that the batch has not changed
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return changes_.find(key) != nullptr ? Lookup::kAbsent : disk_.get(key, value);
   }
@@ -99,6 +101,7 @@ class BatchScans final : private OrderedMap {
     const auto gap = gaps_.upper_bound(key);
     if (gap != gaps_.end() && gap->second <= key) skip_to = gap->first;
   }
+  // Remembers that the key range [begin, end) is empty, if searching it since `began` was slow.
   void note_gap(std::string_view begin, std::string_view end, Clock::time_point began) const {
     if (Clock::now() - began < kSlowSearchTime || begin >= end) return;
     gaps_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
@@ -115,12 +118,13 @@ class BatchScans final : private OrderedMap {
 
   const OrderedMap& disk_;
   const RowTable& changes_;
-  // Positions in `changes_` of the written rows, in key order. Some may have been erased since.
+  // Indexes into `changes_` of the rows that the batch has written, in key order. The batch may
+  // have erased some of these rows since.
   std::set<std::size_t, ByKey> written_{ByKey{&changes_}};
-  // Key ranges known to have no unchanged row. Maps the exclusive end of each range to its first
-  // key.
+  // Key ranges that scans of `disk_` can skip, because they have no rows, or only rows that the
+  // batch has changed. Maps the exclusive end of each range to its first key.
   mutable std::map<std::string, std::string, std::less<>> gaps_;
-  mutable std::size_t gaps_bytes_ = 0;  // size of all gaps added since `gaps_` was last cleared
+  mutable std::size_t gaps_bytes_ = 0;  // size of all ranges added since `gaps_` was last cleared
 };
 
 }  // namespace seshat

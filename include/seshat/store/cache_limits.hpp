@@ -24,8 +24,8 @@ class CacheLimits {
   CacheLimits(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Shrinks the caches to make room for `copies` more copies of a write of `write_bytes`. Does
-  // nothing for a small write, which fits into the normal memory budgets.
+  // Shrinks the caches to make room for a client write of `write_bytes` that will be copied in
+  // memory `copies` more times. Does nothing for a small write, which fits the normal budgets.
   void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copies) {
     if (options_.memory_size_bytes == 0 || write_bytes < step_bytes_) return;
     const std::lock_guard lock(mutex_);
@@ -36,11 +36,12 @@ class CacheLimits {
     freed_bytes += shrink_block_cache(excess_bytes - freed_bytes);
     if (freed_bytes >= step_bytes_) give_back_free_memory();
   }
-  // Adapts the caches to the memory in use. Call it once a second.
+  // Shrinks or grows the caches according to the process's memory use. Call it once a second.
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    expected_bytes_ /= 2;  // assume that half of the expected memory is allocated by now
+    // Assume that large writes have by now allocated half of the memory that they announced.
+    expected_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_bytes_));
     if (used_bytes > options_.memory_size_bytes) give_back_free_memory();
@@ -59,8 +60,8 @@ class CacheLimits {
   }
 
  private:
-  // Returns how many bytes the caches must free so that `needed_bytes` is within the memory limit,
-  // plus a margin. Returns 0 if it is within the limit already.
+  // Returns how many bytes the caches must free if the process needs `needed_bytes`: the excess
+  // over the memory limit, plus a margin. Returns 0 if there is no excess.
   [[nodiscard]] std::uint64_t bytes_to_free(std::uint64_t needed_bytes) const {
     if (needed_bytes <= options_.memory_size_bytes) return 0;
     return needed_bytes - options_.memory_size_bytes + step_bytes_;
@@ -97,7 +98,9 @@ class CacheLimits {
   rocksdb::Cache& block_cache_ = database_.block_cache();
   const std::uint64_t step_bytes_ = options_.memory_size_bytes / 32;
   std::mutex mutex_;                                                // guards the members below
-  std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;  // total for all shards
+  // The current size limit of the row caches of all shards together.
+  std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;
+  // The memory that large writes are about to allocate; see make_room_for_write().
   std::uint64_t expected_bytes_ = 0;
 };
 

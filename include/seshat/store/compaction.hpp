@@ -55,8 +55,8 @@ namespace seshat {
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// The lowest RocksDB key of a Raft log that is still needed. Rows below it may be removed, so it is
-// raised only after a log compaction is durable.
+// The lowest RocksDB key of a Raft log that is still needed. Rows below this key may be removed, so
+// the key is raised only after a log compaction is durable.
 class LogFloor {
  public:
   [[nodiscard]] std::string key() const {
@@ -75,7 +75,8 @@ class LogFloor {
 
 namespace store_detail {
 
-// Creates a filter for each compaction by calling `make`, which returns null to keep all rows.
+// A factory that calls `make` to create the filter for each RocksDB compaction. If `make` returns
+// null, the compaction keeps all rows.
 class FilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
   using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
@@ -120,7 +121,8 @@ class BelowFloorFilter final : public rocksdb::CompactionFilter {
       [floor = std::move(floor)] { return std::make_unique<BelowFloorFilter>(floor->key()); });
 }
 
-// Estimates how many bytes of the tables of `log` are below `floor`. Returns 0 after an error.
+// Estimates how many bytes the rows below the key `floor` take in the table files of `log`. Returns
+// 0 after an error.
 [[nodiscard]] inline std::uint64_t table_bytes_below(rocksdb::DB& db,
                                                      rocksdb::ColumnFamilyHandle& log,
                                                      const std::string& floor) {
@@ -146,9 +148,9 @@ inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log
   if (!dead.empty()) db.CompactFiles(options, &log, dead, 0).PermitUncheckedError();
 }
 
-// Frees the disk space of the rows of `log` below `floor`. Less than `min_compaction_bytes` may
-// remain. What can't be deleted now is left to the next call. Disk errors are reported to the
-// database's listener.
+// Frees the disk space of the rows of `log` below the key `floor`. Up to `min_compaction_bytes` of
+// them may remain. Files that can't be deleted now are left to the next call. Disk errors are
+// reported to the RocksDB event listener.
 inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std::string& floor,
                     std::uint64_t min_compaction_bytes) {
   const rocksdb::Slice end(floor);
@@ -167,14 +169,16 @@ inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std
 
 // ---- Databases ----------------------------------------------------------------------------------
 
+// Tracks which Redis databases were emptied, so that compactions can drop their old rows.
 class DeadDatabases {
  public:
   // The internal numbers that identify the Redis databases in row keys, as of a durable state.
   // FLUSHDB gives a database a new number; its old number is then dead.
   struct Numbers {
-    std::uint32_t next = 0;
+    std::uint32_t next = 0;  // the number that the next emptied database will get
     std::vector<std::uint32_t> alive = {};
-    // Dead initial numbers of databases 16 and up. Unlike other dead numbers, they exceed `next`.
+    // The initial numbers of those Redis databases 16 and up that were emptied. They need their own
+    // list because, unlike other dead numbers, they exceed `next`.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
@@ -182,7 +186,7 @@ class DeadDatabases {
         return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
       return std::ranges::find(alive, number) == alive.end();
     }
-    // Returns whether any database number is dead.
+    // Returns whether any database number is dead, that is, abandoned by FLUSHDB or FLUSHALL.
     [[nodiscard]] bool has_dead_numbers() const {
       const auto below = [&](std::uint32_t number) { return number < next; };
       return std::ranges::count_if(alive, below) != next || !dead_initial_numbers.empty();
@@ -193,7 +197,7 @@ class DeadDatabases {
   // hold() exists.
   void note_durable(const MachineState& state) {
     const std::lock_guard lock(mutex_);
-    if (is_held()) return;  // a later call catches up
+    if (is_held()) return;  // a later note_durable() records the numbers
     numbers_.next = state.next_database_number;
     numbers_.alive.clear();
     numbers_.dead_initial_numbers.clear();
@@ -204,7 +208,7 @@ class DeadDatabases {
         numbers_.dead_initial_numbers.push_back(first);
     });
   }
-  // Returns a token that prevents further database numbers from becoming dead while it exists.
+  // Returns a token. While it exists, compactions keep the rows of databases emptied from now on.
   [[nodiscard]] std::shared_ptr<const void> hold() const {
     const std::lock_guard lock(mutex_);
     return hold_;
@@ -213,6 +217,7 @@ class DeadDatabases {
     const std::lock_guard lock(mutex_);
     return numbers_;
   }
+  // Returns whether a token from hold() exists.
   [[nodiscard]] bool is_held() const { return hold_.use_count() > 1; }
 
  private:
@@ -262,8 +267,8 @@ class DeadRowsFilter final : public rocksdb::CompactionFilter {
   DeadDatabases::Numbers numbers_;
 };
 
-// Returns a factory of compaction filters that drop the rows of emptied databases. It creates no
-// filter while no database number is dead.
+// Returns a factory of compaction filters that drop the rows of emptied databases. The factory
+// creates no filter if no database was emptied.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> dead_rows_factory(
     std::shared_ptr<const DeadDatabases> databases) {
   return std::make_shared<FilterFactory>(
@@ -281,7 +286,8 @@ class SplitKeys final : public rocksdb::SstPartitionerFactory {
  public:
   const char* Name() const override { return "seshat.SplitKeys"; }
 
-  // Sets the sorted keys for the next compaction. Call it on the thread that runs the compaction.
+  // Sets the sorted keys at which the next compaction starts a new output table. Call it on the
+  // thread that runs the compaction.
   void set(std::vector<std::string> keys) { keys_ = std::move(keys); }
 
   std::unique_ptr<rocksdb::SstPartitioner> CreatePartitioner(

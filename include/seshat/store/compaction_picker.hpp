@@ -31,7 +31,7 @@
 
 namespace seshat {
 
-// The arguments of one call of DB::CompactFiles.
+// One compaction of limited size: the arguments of one call of DB::CompactFiles.
 struct CompactionStep {
   std::vector<std::string> tables = {};
   std::uint64_t size_bytes = 0;  // total size of `tables`
@@ -46,20 +46,21 @@ struct CompactionStep {
   }
 };
 
-// A compaction of all rows that existed when it began. It takes many steps.
+// A compaction of all rows that existed when it began. It runs as a series of CompactionSteps.
 struct FullCompaction {
-  std::uint64_t last_sequence = 0;  // highest RocksDB sequence number at the start
+  std::uint64_t last_sequence = 0;  // highest RocksDB sequence number when the compaction began
   std::uint64_t last_file_number = 0;
 };
 
 class CompactionPicker {
  public:
-  // Level 0 is merged when it has this many tables. Four times RocksDB's default favors writes.
+  // Level 0 is merged into a lower level when it has this many tables. The value is four times
+  // RocksDB's default, which favors writes over reads.
   static constexpr std::size_t kLevel0Tables = 16;
   static constexpr std::uint64_t kLevelRatio = 8;
 
-  // Creates a picker for the tables of `family`. Its steps read at most `max_step_bytes`, except
-  // those that are already minimal (at most one table from each level).
+  // Creates a picker for the tables of `family`. A compaction that it picks reads at most
+  // `max_step_bytes`, unless that compaction is already minimal (one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
       : family_(std::move(family)),
         max_level_0_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
@@ -68,8 +69,8 @@ class CompactionPicker {
   [[nodiscard]] std::uint64_t size_bytes() const { return family_.size; }
   [[nodiscard]] std::size_t level_0_tables() const { return tables(0).size(); }
 
-  // Returns a step that shrinks an oversized level, or nullopt if there is none. Level 0 is checked
-  // last, so its size shows whether compactions keep up.
+  // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized.
+  // Level 0 is checked last, so its size shows whether compactions keep up with writes.
   [[nodiscard]] std::optional<CompactionStep> next_step() const {
     for (int level = level_below(0); level < bottom(); level = level_below(level)) {
       const int next = level_below(level);
@@ -80,8 +81,8 @@ class CompactionPicker {
     return std::nullopt;
   }
 
-  // Returns a step that merges the oldest level-0 tables into a lower level, or that first makes
-  // room for them in level 1. Level 0 must not be empty.
+  // Returns a compaction that merges the oldest level-0 tables into a lower level. If level 1 is
+  // too large for that, returns a compaction that shrinks level 1. Level 0 must not be empty.
   [[nodiscard]] CompactionStep merge_level_0() const {
     CompactionStep step;
     for (Tables left = tables(0); !left.empty(); left = left.first(left.size() - 1)) {
@@ -111,8 +112,9 @@ class CompactionPicker {
     return full;
   }
 
-  // Returns the next step of the full compaction `full`, or nullopt if it is complete. The steps
-  // first move all its rows to the bottom level, and then rewrite the remaining old tables there.
+  // Returns the next step of the full compaction `full`, or nullopt if `full` is complete. The
+  // steps first move all old rows to the bottom level, then rewrite that level's remaining old
+  // tables.
   [[nodiscard]] std::optional<CompactionStep> next_step(const FullCompaction& full) const {
     for (int level = 0; level < bottom(); ++level) {
       for (const Table& table : tables(level)) {
@@ -147,7 +149,7 @@ class CompactionPicker {
     for (const Table& table : table_list) size_bytes += table.size;
     return size_bytes;
   }
-  // Returns the next level that has tables, or else the bottom one.
+  // Returns the first level below `level` that has tables, or else the bottom level.
   [[nodiscard]] int level_below(int level) const {
     do ++level;
     while (level < bottom() && tables(level).empty());
@@ -158,8 +160,8 @@ class CompactionPicker {
             std::ranges::upper_bound(tables(level), table.largestkey, {}, &Table::smallestkey)};
   }
 
-  // Returns a step that merges one table of `level` into level `next`. It picks the table with the
-  // lowest write amplification.
+  // Returns a compaction that merges one table of `level` into level `next`. It picks the table
+  // with the lowest write amplification.
   [[nodiscard]] CompactionStep merge_down(int level, int next) const {
     const auto cost = [&](const Table& table) {
       return static_cast<double>(size_of(overlap(table, next))) / static_cast<double>(table.size);
@@ -186,8 +188,8 @@ class CompactionPicker {
   }
 
   const rocksdb::ColumnFamilyMetaData family_;
-  // Size limits of one step. They are capped even on a large disk, because a running step delays
-  // the compactions of all other groups.
+  // The input size limits of one compaction. They are capped even on a large disk, because a
+  // running compaction delays those of all other Raft groups.
   const std::uint64_t max_level_0_step_bytes_;
   const std::uint64_t max_step_bytes_;
 };

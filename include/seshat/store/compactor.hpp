@@ -49,7 +49,8 @@ class StoreCompactor {
  public:
   using Done = std::function<void(Result<void>)>;
 
-  // `has_checkpoint` returns whether a snapshot has hard links to tables.
+  // Creates a compactor for `groups`. `has_checkpoint` returns whether a snapshot has hard links to
+  // table files, so that deleting those files would free no space.
   StoreCompactor(StoreDatabase& database, const StoreGroups& groups,
                  std::function<bool()> has_checkpoint)
       : database_(database), groups_(groups), has_checkpoint_(std::move(has_checkpoint)) {}
@@ -70,7 +71,7 @@ class StoreCompactor {
     const std::lock_guard lock(mutex_);
     complete_requests(requests_.size(), Error{kStopping});
   }
-  // Cancels the running step and joins the thread. Call stop() first. RocksDB can't flush
+  // Cancels the running compaction and joins the thread. Call stop() first. RocksDB can't flush
   // afterwards.
   void join() {
     if (!thread_.joinable()) return;
@@ -124,29 +125,30 @@ class StoreCompactor {
   static constexpr const char* kStopping = "the node is stopping";
   static constexpr std::chrono::seconds kPollInterval{1};
   static constexpr std::uint64_t kTooManyTables = 2 * CompactionPicker::kLevel0Tables;
-  // Estimated costs of a Bloom filter miss and of skipping a tombstone, expressed as the number of
-  // bytes that could be compacted in the same time.
+  // The estimated cost of one Bloom filter miss, and of skipping one tombstone. The unit is the
+  // number of bytes that could be compacted in the same time.
   static constexpr std::uint64_t kBytesPerFilterMiss = 128;
   static constexpr std::uint64_t kBytesPerSkippedRow = 20;
 
   struct Progress {
     std::optional<FullCompaction> full;
     Clock::time_point full_started_at;
-    // End of the cooldown after a full compaction. It lasts four times as long as the compaction.
+    // End of the cooldown after a full compaction. The cooldown is four times as long as that
+    // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytes estimate;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool was_flushed = true;
-    // Baselines of RocksDB's counters. Only growth beyond them counts towards the next compaction.
+    // Earlier values of RocksDB's counters. Only growth since then can trigger a compaction.
     std::uint64_t filter_misses = 0;
     std::uint64_t skipped_rows = 0;
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
   [[nodiscard]] Progress& progress_of(const StoreGroup& group) { return progress_[group.id.value]; }
-  // Returns a RocksDB counter divided by the number of shards. This estimates one shard's part,
-  // because RocksDB counts for all column families together.
+  // Returns a RocksDB counter divided by the number of shards. This estimates one shard's share,
+  // because RocksDB has one counter for all column families.
   [[nodiscard]] std::uint64_t counter_per_shard(rocksdb::Tickers counter) const {
     return database_.ticker(counter) / database_.shard_count();
   }
@@ -158,9 +160,9 @@ class StoreCompactor {
 
   // ---- Steps
 
-  // Runs one step of leveled compaction if `group` needs it, and returns whether it did. Nearly
-  // every lookup probes all level-0 tables, so they are merged early if the data is small, or once
-  // lookups have wasted as much time as the merge takes.
+  // Runs one step of leveled compaction if `group` needs one, and returns whether a step ran.
+  // Nearly every lookup probes all level-0 tables. So level 0 is merged early if the data is small,
+  // or once lookups have wasted as much time as the merge would take.
   bool compact_levels(StoreGroup& group) {
     constexpr std::size_t kMinTablesToMerge = 4;
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
@@ -218,8 +220,8 @@ class StoreCompactor {
     }
     return false;
   }
-  // Returns the target size of output tables. Small tables allow small steps, but each needs a file
-  // descriptor.
+  // Returns the target size of a compaction's output tables. Small tables keep later compactions
+  // small, but each table needs a file descriptor.
   [[nodiscard]] std::uint64_t table_bytes() const {
     std::uint64_t size_bytes = 0;
     for (const StoreGroup& group : groups_) size_bytes += group.size_bytes;
@@ -235,10 +237,10 @@ class StoreCompactor {
     progress_of(group).estimate = found;
     group.dead_bytes = found.dead_bytes;
   }
-  // Estimates the dead bytes of all groups, and starts full compactions where needed. It schedules
-  // its next run so that estimating takes about 1 % of the time, or 10 % while disk space is low.
-  // Estimating continues for a while after the last write, because flushes and emptied databases
-  // take effect with a delay.
+  // Estimates the dead (deleted or overwritten) bytes of all groups, and starts full compactions
+  // where needed. It schedules its next run so that estimating takes about 1 % of the time, or 10 %
+  // while disk space is low. Estimating continues for a while after the last write, because
+  // memtable flushes and FLUSHDB take effect with a delay.
   void estimate_all() {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
     constexpr std::chrono::seconds kIdleDelay{5};
@@ -264,10 +266,10 @@ class StoreCompactor {
     }
   }
   // Returns whether `group` should start a full compaction. Unless disk space is short, a busy node
-  // waits until a quarter of the bytes are dead.
+  // waits until a quarter of the group's bytes on disk are deleted or overwritten data.
   [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinBytesToFree = 16 << 20;
-    // A busy node tolerates this many dead bytes, because more data may be deleted soon.
+    // A busy node leaves this much deleted data on disk, because more may be deleted soon.
     constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
     constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
     const Progress& progress = progress_of(group);
@@ -307,7 +309,7 @@ class StoreCompactor {
     complete_requests(std::exchange(running_requests_, 0),
                       is_complete ? Result<void>{} : Error{last_error_});
   }
-  // Completes the `count` oldest requests with `result`. The caller holds mutex_.
+  // Completes the `count` oldest compact_all() requests with `result`. The caller holds mutex_.
   void complete_requests(std::size_t count, const Result<void>& result) {
     for (; count != 0 && !requests_.empty(); --count) {
       requests_.front()(result);

@@ -63,7 +63,8 @@ class DataDir {
                             &DataDir::create_database_directory}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
-    // Restrict the subdirectories too: the top one may be a volume root that another user owns.
+    // Restrict access to the subdirectories too. The data directory itself may be the root of a
+    // volume that another user owns, so that its permissions can't be changed.
     for (const std::string& each : {dir->path(), dir->database(), dir->snapshots()}) {
       store_detail::restrict_to_owner(env, each);
     }
@@ -94,6 +95,7 @@ class DataDir {
   }
 
   [[nodiscard]] const std::string& path() const { return path_; }
+  // These return the paths of the files and subdirectories in the data directory.
   [[nodiscard]] std::string database() const { return path_ + "/rocksdb"; }
   [[nodiscard]] std::string durable_mark() const { return path_ + "/durable-mark"; }
   [[nodiscard]] std::string snapshots() const { return path_ + "/snapshots"; }
@@ -105,7 +107,8 @@ class DataDir {
     if (status.ok()) return {};
     return Error{file + " can't be written: " + status.ToString()};
   }
-  // Creates the file `removed`. It only tells scripts that they may delete the directory.
+  // Creates the marker file `removed`, which says that the node was removed from its cluster. The
+  // file only tells the operator's scripts that they may delete the directory.
   void mark_removed() const {
     rocksdb::WriteStringToFile(env_, "this node was removed from its cluster\n", path_ + "/removed")
         .PermitUncheckedError();

@@ -63,19 +63,19 @@ class StoreDatabase {
   static constexpr std::array<store_detail::Family, 3> kSharedFamilies{
       store_detail::kDefault, store_detail::kSystemState, store_detail::kDataState};
 
-  // The column families of one Raft group, their options, and the state of their filters.
+  // The column families of one Raft group, with their options and compaction filter inputs.
   struct GroupFamilies {
     rocksdb::ColumnFamilyHandle* log = nullptr;
-    // State machine data; null after take_generation().
+    // The column family with the state machine's data; null once take_generation() has taken it.
     rocksdb::ColumnFamilyHandle* rows = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
     rocksdb::ColumnFamilyOptions rows_options;
-    // The inputs of the compaction filters. Any thread may use them.
+    // These tell the compaction filters which rows to drop. Any thread may use them.
     std::shared_ptr<LogFloor> floor = std::make_shared<LogFloor>();
     std::shared_ptr<DeadDatabases> dead_databases = std::make_shared<DeadDatabases>();
   };
 
-  // Called when RocksDB's own threads (flush, compaction) fail.
+  // A callback for errors in RocksDB's background threads (flush, compaction).
   using OnFailure = std::function<void(const std::string&)>;
 
   explicit StoreDatabase(StoreOptions options) : options_(std::move(options)) {
@@ -102,6 +102,7 @@ class StoreDatabase {
   [[nodiscard]] const DataDir& dir() const { return *dir_; }
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
+  // Returns the durable mark, a file that records how much of RocksDB's WAL was synced.
   [[nodiscard]] DurableMark& mark() { return *mark_; }
   [[nodiscard]] DiskSpace& space() const { return *space_; }
   // Returns one of RocksDB's counters.
@@ -109,7 +110,8 @@ class StoreDatabase {
     return db_options_.statistics->getTickerCount(counter);
   }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
-  // Durably stores `origin` in the node's identity. Call it before other threads write.
+  // Durably stores `origin` (how the node entered its cluster) in the node's identity. Call it
+  // before other threads write to the database.
   [[nodiscard]] Result<void> record_origin(Origin origin) {
     identity_.origin = std::move(origin);
     return write_identity();
@@ -130,7 +132,8 @@ class StoreDatabase {
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
     return *shared_families_[family];
   }
-  // Returns all column families except those with state machine data, which snapshots replace.
+  // Returns the column families that installing a snapshot never replaces: all except those with
+  // state machine data.
   [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> fixed_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
     families.reserve(kSharedFamilies.size() + groups_.size());
@@ -150,8 +153,8 @@ class StoreDatabase {
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_generation(GroupId group) {
     return std::exchange(groups_.at(group.value)->rows, nullptr);
   }
-  // Creates an empty column family for a new generation of the data of `group`, without making it
-  // current. Blocks on the disk. Any thread may call it.
+  // Creates an empty column family that can later replace the current data of `group` (a new
+  // generation). Blocks on the disk. Any thread may call it.
   [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> make_generation(GroupId group);
   // Writes `batch` to RocksDB. Any thread may call it. It waits while a column family is created or
   // dropped, because with unordered_write RocksDB looks up a batch's families without a lock.
@@ -182,8 +185,8 @@ class StoreDatabase {
     ++compaction_steps_;
     return status;
   }
-  // Flushes the memtables of `families` and waits for that. Returns false, without flushing, if the
-  // flush could fill the disk. The listener reports errors. Any thread may call it.
+  // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
+  // if the flush could fill the disk. Errors go to the OnFailure callback. Any thread may call it.
   bool flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
     if (space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage()) return false;
     db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
@@ -282,7 +285,7 @@ class StoreDatabase {
     unassigned_handles_.erase(found);
     return handle;
   }
-  // Drops the generations that a crash left behind, either not yet in use or not yet deleted.
+  // Drops the unused data column families that a crash during a snapshot installation left behind.
   [[nodiscard]] Result<void> drop_orphans() {
     if (options_.read_only) return {};
     for (rocksdb::ColumnFamilyHandle* handle : unassigned_handles_) {
@@ -293,8 +296,8 @@ class StoreDatabase {
     return {};
   }
   [[nodiscard]] Result<void> open_identity();
-  // Creates and stores the node's identity in a new database. Its random incarnation distinguishes
-  // this data directory from any other one with the same node id.
+  // Creates and stores the node's identity in a new database. The identity includes a random number
+  // (the incarnation) that distinguishes this data directory from others with the same node id.
   [[nodiscard]] Result<void> make_identity() {
     if (db_->GetLatestSequenceNumber() != 0)
       return unusable_error("it contains data, but no node id");
@@ -349,7 +352,8 @@ class StoreDatabase {
       0};  // bit i is set once any thread may use groups_[i]
   std::atomic<std::size_t> shard_count_{1};
   std::vector<rocksdb::ColumnFamilyHandle*> unassigned_handles_;
-  std::atomic<std::uint64_t> next_generation_{1};  // one counter for all groups
+  // The number in the name of the next data column family. All groups share this counter.
+  std::atomic<std::uint64_t> next_generation_{1};
   NodeIdentity identity_;
 };
 
@@ -366,7 +370,7 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
   listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
   db_options_.listeners.push_back(listener_);
-  if (options_.read_only) db_options_.sst_file_manager.reset();  // the manager deletes files
+  if (options_.read_only) db_options_.sst_file_manager.reset();  // the SstFileManager deletes files
   if (Result<void> checked = check_synced_data(); !checked) return checked;
   const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
@@ -399,7 +403,8 @@ inline Result<void> StoreDatabase::open_dir() {
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
   dir_.emplace(std::move(*dir));
-  // The durable mark is created before the database, so a database without it has lost a file.
+  // The durable-mark file is created before the database. If only the database exists, the file was
+  // lost.
   if (dir_->has_database() && options_.env->FileExists(dir_->durable_mark()).IsNotFound()) {
     return Error{dir_->durable_mark() + " is missing, so lost data in " + dir_->path() +
                  " could not be detected. " + rebuild_advice(dir_->path())};
@@ -451,7 +456,8 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
 }
 
 // Returns the entry of groups_ for `id`, and creates it if needed. Each group has its own
-// compaction filters, because a database number may be dead in one group and in use in another.
+// compaction filters, because a Redis database number may be abandoned in one group and still in
+// use in another.
 inline StoreDatabase::GroupFamilies& StoreDatabase::add_group(GroupId id) {
   std::unique_ptr<GroupFamilies>& entry = groups_.at(id.value);
   if (entry) return *entry;

@@ -54,7 +54,8 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  public:
   const char* Name() const override { return "seshat.RowSampler"; }
 
-  // Considers a row as the sample of its block. `file_bytes` is the offset of that block.
+  // Randomly decides whether this row becomes the sample of its data block. `file_bytes` is the
+  // offset of that block in the table file.
   rocksdb::Status AddUserKey(const rocksdb::Slice& key, const rocksdb::Slice& value,
                              rocksdb::EntryType type, rocksdb::SequenceNumber,
                              std::uint64_t file_bytes) override {
@@ -106,8 +107,8 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   }
 };
 
-// Returns whether a sampled row is dead. `position`, in [0, 1), selects one of the samples in the
-// table property `property`. An unreadable row counts as live.
+// Returns whether a sampled row is dead (deleted or overwritten). `position`, in [0, 1), selects
+// one of the samples in the table property `property`. An unreadable row counts as live.
 [[nodiscard]] inline bool is_sample_dead(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                                          const DeadDatabases::Numbers& numbers,
                                          std::string_view property, double position) {
@@ -127,15 +128,16 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 
 }  // namespace store_detail
 
+// An estimate of how much of a column family's disk space holds deleted or overwritten data.
 struct DeadBytes {
-  std::uint64_t table_bytes = 0;  // total size of all tables, including dead bytes
+  std::uint64_t table_bytes = 0;  // total size of all table files, including `dead_bytes`
   std::uint64_t dead_bytes = 0;
   std::uint64_t unsampled_bytes = 0;  // size of tables without samples, written by Seshat 1.0
-  std::uint64_t tombstones = 0;       // exact count, including the active memtable
+  std::uint64_t tombstones = 0;       // exact number in all tables and the active memtable
 };
 
-// Estimates the dead bytes of `family` by looking up at most 128 sampled rows. Returns zeros if the
-// tables can't be read.
+// Estimates how many bytes of `family` are deleted or overwritten data, by looking up at most 128
+// sampled rows. Returns zeros if the tables can't be read.
 [[nodiscard]] inline DeadBytes estimate_dead_bytes(rocksdb::DB& db,
                                                    rocksdb::ColumnFamilyHandle& family,
                                                    const DeadDatabases::Numbers& numbers) {

@@ -28,7 +28,7 @@ class DiskSpace {
   DiskSpace(rocksdb::Env& env, std::string path, std::uint64_t reserve_bytes)
       : env_(env), path_(std::move(path)), reserve_bytes_(reserve_bytes) {}
 
-  // Asks the file system for the free space. If that fails, the last result stays.
+  // Asks the file system for the free space. Keeps the previous value if the call fails.
   void measure() {
     const std::lock_guard lock(mutex_);
     std::uint64_t free_bytes = 0;
@@ -37,8 +37,8 @@ class DiskSpace {
     const std::uint64_t borrowed_bytes = input_bytes_ - std::min(input_bytes_, reserve_bytes_ / 3);
     is_low_ = free_bytes + std::min(output_bytes_, input_bytes_) < reserve_bytes_ + borrowed_bytes;
   }
-  // Counts written bytes, and measures the free space after every 4 MB, because a fast disk can
-  // fill the reserve within a second.
+  // Counts written bytes, and measures the free space after every 4 MB. Measuring once a second is
+  // not enough, because a fast disk can use up the reserved free space in that time.
   void note_written(std::uint64_t size_bytes) {
     constexpr std::uint64_t kIntervalBytes = 4 << 20;
     if ((unmeasured_bytes_ += size_bytes) < kIntervalBytes) return;
@@ -48,9 +48,9 @@ class DiskSpace {
 
   [[nodiscard]] std::uint64_t free_bytes() const { return free_bytes_; }
   [[nodiscard]] std::uint64_t reserve_bytes() const { return reserve_bytes_; }
-  // Returns whether client writes have used up their disk space, so that only the reserve is left.
+  // Returns whether the free space has fallen below the reserve (limits.min_free_disk_mb).
   [[nodiscard]] bool is_low() const { return is_low_.load(std::memory_order_relaxed); }
-  // Returns whether less than twice the reserve is free.
+  // Returns whether the free space is less than twice reserve_bytes().
   [[nodiscard]] bool is_nearly_low() const { return free_bytes_ / 2 < reserve_bytes_; }
 
   // Returns how many bytes the next compaction should write at most.
@@ -59,7 +59,7 @@ class DiskSpace {
     const std::uint64_t reserved_bytes = std::min(free_bytes, reserve_bytes_);
     return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;
   }
-  // Records the input size of the compaction that starts now. Call it with 0 when that ends.
+  // Records the input size of the compaction that starts now. Pass 0 when the compaction ends.
   void set_compaction(std::uint64_t input_bytes) {
     {
       const std::lock_guard lock(mutex_);
@@ -68,7 +68,7 @@ class DiskSpace {
     }
     measure();
   }
-  // Counts a table that the compaction has written.
+  // Records that the running compaction has written a table file of `size_bytes`.
   void add_compaction_output(std::uint64_t size_bytes) {
     const std::lock_guard lock(mutex_);
     output_bytes_ += size_bytes;

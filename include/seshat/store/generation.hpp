@@ -36,10 +36,12 @@
 
 namespace seshat {
 
+// One version of a group's data: a column family, with its write-behind buffer and row cache.
 class StoreGeneration {
  public:
-  // Takes ownership of the handle `family`. The row kDataStateKey is pinned in the row cache,
-  // because INFO reads it and can't wait for the disk.
+  // Wraps the column family `family` and takes ownership of its handle. The state machine's
+  // metadata row (kDataStateKey) is pinned in the row cache, because INFO reads it and can't wait
+  // for the disk.
   StoreGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                   std::size_t row_cache_size_bytes, ReadFrom nonblocking_read_mode,
                   StoreMap::OnDamage on_damage)
@@ -57,10 +59,10 @@ class StoreGeneration {
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family() const { return family_; }
   // Returns the buffer of applied changes that are not in RocksDB yet.
   [[nodiscard]] StoreBuffer& buffer() const { return buffer_; }
-  // Returns the row cache of this generation.
   [[nodiscard]] RowCache& cache() const { return cache_; }
-  // These return views of the data that read process memory only, also the OS file cache, or also
-  // the disk (see ReadFrom). Every view includes the write-behind buffer and the row cache.
+  // These return views of the data. in_memory() reads only process memory, cached() also reads the
+  // OS file cache, and on_disk() also reads the disk. Every view includes the write-behind buffer
+  // and the row cache.
   [[nodiscard]] const BufferedMap& in_memory() const { return in_memory_; }
   [[nodiscard]] const BufferedMap& cached() const { return cached_; }
   [[nodiscard]] const BufferedMap& on_disk() const { return on_disk_; }
@@ -75,8 +77,8 @@ class StoreGeneration {
   BufferedMap on_disk_;
 };
 
-// The current generation as a map that never waits for the disk. Each get() uses one generation;
-// two calls may use different ones.
+// A map that reads a group's current data and never waits for the disk. A snapshot may replace the
+// data between two calls of get(), but each call reads a single version (generation) of it.
 class GenerationMap final : public OrderedMap {
  public:
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
@@ -89,11 +91,12 @@ class GenerationMap final : public OrderedMap {
     const bool has_few_keys = keys.size() <= kMaxFileCacheKeys;
     return (has_few_keys ? generation->cached() : generation->in_memory()).get_all(keys, visit);
   }
+  // Returns the current generation (version) of the group's data.
   [[nodiscard]] std::shared_ptr<const StoreGeneration> now() const {
     const std::lock_guard lock(mutex_);
     return generation_;
   }
-  // Makes `next` the current generation, and returns the previous one.
+  // Replaces the group's current data by `next`, and returns the previous data.
   std::shared_ptr<const StoreGeneration> switch_to(std::shared_ptr<const StoreGeneration> next) {
     const std::lock_guard lock(mutex_);
     return std::exchange(generation_, std::move(next));
@@ -104,10 +107,10 @@ class GenerationMap final : public OrderedMap {
   std::shared_ptr<const StoreGeneration> generation_;
 };
 
-// Returns a point-in-time view of `generation`, without the changes that are not in RocksDB yet;
-// see Store::freeze(). RocksDB keeps overwritten rows while the view exists. Destroying the view
-// may delete files, so do that on a thread that may block. `hold` keeps the rows of databases that
-// are emptied later (store/compaction.hpp).
+// Returns a point-in-time view of the data in `generation`, without the changes that are not in
+// RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
+// Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
+// from DeadDatabases::hold(); it keeps the rows of Redis databases that are emptied later.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> frozen_map(
     rocksdb::DB& db, std::shared_ptr<const StoreGeneration> generation,
     std::shared_ptr<const void> hold) {
@@ -138,8 +141,8 @@ namespace store_detail {
   return generation == 0 ? first : first + "." + std::to_string(generation);
 }
 
-// Returns the generation number in the column family name `name`; the first generation is 0.
-// Returns nullopt if `name` is not a generation of `group`.
+// Returns the generation number in a column family name: 2 for "data_kv.2", and 0 for "data_kv".
+// Returns nullopt if `name` is not a data column family of `group`.
 [[nodiscard]] inline std::optional<std::uint64_t> generation_of(std::string_view name,
                                                                 GroupId group) {
   const std::string first = rows_family_name(group);

@@ -38,8 +38,8 @@ namespace seshat {
 
 class StoreGroup {
  public:
-  // Takes the current generation from `database`. `on_damage` is called when a read finds damaged
-  // data.
+  // Creates the group, which takes ownership of its data column family from `database`. `on_damage`
+  // is called when a read finds corrupt data.
   StoreGroup(const GroupInfo& group, StoreDatabase& database, StoreMap::OnDamage on_damage);
 
   [[nodiscard]] Result<void> load() {
@@ -71,7 +71,7 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
   // Applies committed entries on the applier thread, reading from disk as needed. It applies only a
   // prefix of `entries` if their output would be too large. After an error, the store can't
-  // continue. For `write_out`, see StoreBatch::allow_scans().
+  // continue. Scans call `write_out` to wait until all earlier changes are in RocksDB.
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers,
       std::function<bool()> write_out);
@@ -88,14 +88,14 @@ class StoreGroup {
     generation->cache().set_limit_bytes(cache_bytes());
   }
 
-  // Creates an empty generation, without making it current.
+  // Creates an empty column family (a generation) that can later replace the group's current data.
   [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
     const auto family = database_.make_generation(id);
     if (!family) return family.error();
     return wrap_generation(**family);
   }
-  // Adds the writes that install a snapshot to `batch`: `generation` becomes current, and the log
-  // restarts empty after the last entry that `state` has applied.
+  // Adds the writes that install a snapshot to `batch`. They make `generation` the group's current
+  // data, and empty the log so that it continues after `state.applied_index`.
   [[nodiscard]] rocksdb::Status install(const StoreGeneration& generation,
                                         const MachineState& state, rocksdb::WriteBatch& batch) {
     rocksdb::Status status =
@@ -112,10 +112,11 @@ class StoreGroup {
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
   RowTable changes;                 // changes of the batch being applied; otherwise empty
-  std::uint64_t changed_bytes = 0;  // size of the changes of the last apply_from_disk()
+  std::uint64_t changed_bytes = 0;  // bytes that the last apply_from_disk() changed
 
-  std::atomic<std::uint64_t> applied{0};
+  std::atomic<std::uint64_t> applied{0};  // index of the last applied entry
   std::atomic<std::uint64_t> written{0};  // index of the last entry whose changes are in RocksDB
+  // The index of the last entry whose changes are in RocksDB and synced to disk.
   std::atomic<std::uint64_t> applied_durable{0};
   std::atomic<bool> reclaim_queued{false};  // a call of reclaim_log() is queued
   // The latest measurements of the group's state machine data.
@@ -123,15 +124,17 @@ class StoreGroup {
   std::atomic<std::uint64_t> dead_bytes{0};
   std::atomic<std::uint64_t> level_0_tables{0};
 
-  // Used by StoreWriter
-  // Steady-clock time of the oldest change that waits to be written; 0 if there is none.
+  // StoreWriter uses the next five members. The first is the steady-clock time of the oldest
+  // applied change that waits to be written to RocksDB, or 0 if there is none.
   std::atomic<std::int64_t> unwritten_since_ns{0};
   std::atomic<bool> is_write_requested{false};
   bool writing = false;
-  bool is_sweeping = false;
-  PageSweeper sweeper;  // used only on the writer's thread
+  bool is_sweeping = false;  // whether `sweeper` is removing pages of deleted collections
+  // Removes the pages of deleted collections. Only StoreWriter's thread uses it.
+  PageSweeper sweeper;
 
-  WorkPool applier;  // one thread, for the entries that the event loop does not apply
+  // A single thread that applies the entries that would block the event loop.
+  WorkPool applier;
 
  private:
   [[nodiscard]] static store_detail::Family state_family(GroupId group) {
@@ -160,7 +163,8 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void commit(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied` before committed(), so that a scan sees the rows that the machine reports.
+    // Set `applied` first. A scan waits until RocksDB has the changes up to `applied`, and must see
+    // every row that the state machine reports after committed().
     applied = last.value;
     machine->committed();
   }
@@ -276,7 +280,7 @@ inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::read_ahead(
   return rows;
 }
 
-// The open groups. One thread may add one while others use them.
+// The set of open Raft groups. One thread may add a group while other threads use the set.
 class StoreGroups {
  public:
   struct Iterator {
@@ -303,8 +307,8 @@ class StoreGroups {
   std::array<std::atomic<StoreGroup*>, kMaxGroups> by_id_{};
 };
 
-// Returns all column families of the database. It appends each group's current generation to
-// `generations`, which keeps the returned handles valid.
+// Returns all column families of the database. It appends the owners of the data families to
+// `generations`; the returned handles stay valid while the caller keeps that vector.
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_families(
     const StoreDatabase& database, const StoreGroups& groups,
     std::vector<std::shared_ptr<const StoreGeneration>>& generations) {

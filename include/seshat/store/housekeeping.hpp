@@ -29,7 +29,7 @@ namespace seshat {
 
 class StoreHousekeeping {
  public:
-  // Queues long work, which is dropped if the store ends or fails first.
+  // A function that queues slow background work. The work is dropped if the store stops or fails.
   using Post = std::function<void(std::function<void()>)>;
 
   StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, Post post)
@@ -58,8 +58,8 @@ class StoreHousekeeping {
     give_back_free_memory();
   }
 
-  // Frees memory and disk space after five calls without a log write in between. Otherwise
-  // memtables and malloc would keep their memory forever after a burst of writes.
+  // Frees memory and disk space once five consecutive calls of this function have seen no log
+  // write. Otherwise memtables and malloc would keep their memory forever after a burst of writes.
   void free_when_idle(const StoreStats& stats) {
     constexpr int kIdleRounds = 5;
     constexpr std::uint64_t kMinBytesToFree = 8 << 20;

@@ -42,7 +42,7 @@ namespace seshat {
 }
 
 // Merges small tables that are next to each other in a level. Large tables are not rewritten, so
-// this is quick. If RocksDB is compacting these tables right now, the next start merges them.
+// this is quick. Tables that RocksDB is compacting right now are left until the next node start.
 inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family) {
   constexpr std::uint64_t kSmallBytes = 1 << 20;
   constexpr std::size_t kMinTablesToMerge = 4;

@@ -84,7 +84,7 @@ struct LogKey {
   return "log entry " + std::to_string(entry.value);
 }
 
-// Returns entries one by one, and reads only the rows that it needs.
+// A cursor that reads log entries in order, and loads only the RocksDB rows that it needs.
 class LogReader {
  public:
   LogReader(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, Index from)
@@ -97,7 +97,8 @@ class LogReader {
 
  private:
   [[nodiscard]] Result<void> read_row();
-  // Moves the iterator to the next row, and drops the entries of `row_` that this row replaces.
+  // Moves the iterator to the next row. If that row starts inside `row_`, it has overwritten the
+  // later entries of `row_`, so those entries are dropped.
   [[nodiscard]] Result<void> trim_row() {
     rows_->Next();
     if (!rows_->status().ok()) return unreadable();
@@ -112,14 +113,16 @@ class LogReader {
     return Error{name_of(next_) + " can't be read: " + rows_->status().ToString()};
   }
 
-  std::unique_ptr<rocksdb::Iterator> rows_;  // at `row_`, or at the next row after trim_row()
+  // The iterator points at the row decoded into `row_`, or at the next row after trim_row().
+  std::unique_ptr<rocksdb::Iterator> rows_;
   Index next_;
   std::vector<raft::Entry> row_;
   std::size_t position_ = 0;  // position of the next entry in `row_`
   bool is_row_trimmed_ = true;
 };
 
-// Pads the index with zeros to a fixed width, so that keys sort by index.
+// Returns the key of the row that starts with the entry `first`. The index is padded with zeros to
+// a fixed width, so that keys sort by index.
 inline LogKey log_key(Index first) {
   LogKey key;
   std::copy(kLogPrefix.begin(), kLogPrefix.end(), key.bytes.begin());
@@ -214,11 +217,11 @@ inline Result<void> LogReader::read_row() {
 
 namespace seshat {
 
-// Estimates the size of a log, and where to cut it, without disk access. Takes 16 bytes for each
-// 256 KB of log.
+// Estimates the size of a Raft log, and how far to compact it, without disk access. It divides the
+// log into segments of about 256 KB, and takes 16 bytes of memory for each.
 //
-//   base │ step │ step │ step │ ... │      a step: the total size up to some entry. Entries
-//        └ start_bytes_          end ┘      within a step count as equally large.
+//   base │ segment │ segment │ ... │    Each segment records the total size up to its last entry.
+//        └ start_bytes_        end ┘    Entries within a segment count as equally large.
 class LogSize {
  public:
   LogSize() = default;
@@ -226,8 +229,8 @@ class LogSize {
   explicit LogSize(Index base) : base_(base) {}
 
   [[nodiscard]] std::uint64_t size_bytes() const { return end_bytes() - start_bytes_; }
-  // Returns the last entry to delete so that `keep_size_bytes` or slightly more remain. Returns the
-  // base if the log is already that small.
+  // Returns the last entry to delete so that `keep_size_bytes` or slightly more remain. If the log
+  // is already that small, returns the index before its first entry.
   [[nodiscard]] Index cut_point(std::uint64_t keep_size_bytes) const {
     if (size_bytes() <= keep_size_bytes) return base_;
     const std::uint64_t until_bytes = end_bytes() - keep_size_bytes;
@@ -270,14 +273,14 @@ class LogSize {
   static constexpr std::uint64_t kStepSizeBytes = 256 << 10;
 
   struct Step {
-    Index last;
+    Index last;  // last entry of the segment
     std::uint64_t end_bytes;
   };
 
   [[nodiscard]] std::uint64_t end_bytes() const {
     return steps_.empty() ? start_bytes_ : steps_.back().end_bytes;
   }
-  // Returns the step before step `i`; for the first step, the start of the log.
+  // Returns the segment before segment `i`. For i == 0, returns an empty one at the log's start.
   [[nodiscard]] Step step_before(std::size_t i) const {
     return i == 0 ? Step{base_, start_bytes_} : steps_[i - 1];
   }
@@ -344,8 +347,8 @@ class StoreLog {
     return size_.size_until(last);
   }
 
-  // Adds `write` to `batch`, and deletes the entries that it replaces. last_index() changes at
-  // once, so the batch must be written.
+  // Adds the entries and hard state of `write` to `batch`, with deletions of the conflicting
+  // entries that they replace. last_index() changes at once, so the caller must write the batch.
   [[nodiscard]] rocksdb::Status add(const raft::Write& write, rocksdb::WriteBatch& batch);
   // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
   // first_index() changes at once; disk space is freed after on_cut_durable(). Returns false if
@@ -353,16 +356,16 @@ class StoreLog {
   [[nodiscard]] Result<bool> cut(Index to, rocksdb::WriteBatch& batch);
   // Adds writes to `batch` that empty the log and make it continue after `base`.
   [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
-  // Allows reclaim() to remove the entries below `first` from disk.
+  // Allows reclaim() to remove the entries below `first` from disk. Call it once cut() is durable.
   void on_cut_durable(Index first) { durable_base_ = first.value - 1; }
   // Allows the rows below `first` to be removed from disk. Call it once restart() is durable.
   void on_restart_durable(Index first) {
     floor_->raise(store_detail::log_key(first).slice().ToString());
   }
-  // Removes the deleted entries from disk. Blocks.
+  // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim(std::uint64_t min_compaction_bytes) {
-    // Keep the row with the base entry. The row with the first live entry is no safe boundary,
-    // because it may come from a write that is not durable yet.
+    // Keep the row that contains the last deleted entry. The row with the first live entry is not a
+    // safe boundary, because it may come from a write that is not durable yet.
     raise_floor_to_row_of(Index{durable_base_});
     store_detail::reclaim(db_, log_, floor_->key(), min_compaction_bytes);
   }
@@ -417,8 +420,9 @@ class StoreLog {
   }
   [[nodiscard]] rocksdb::Status add(std::span<const raft::Entry> entries,
                                     rocksdb::WriteBatch& batch);
-  // Adds the record of the log's base to `batch`. The record has a newer format version, because
-  // the base may be in the middle of a row, which older releases would report as missing entries.
+  // Adds the record of `base`, the last deleted entry, to `batch`. The record has a format version
+  // that older releases refuse: `base` may be in the middle of a row, and they would report that as
+  // missing entries.
   [[nodiscard]] rocksdb::Status put_base(Base base, rocksdb::WriteBatch& batch) {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
@@ -464,7 +468,7 @@ inline Result<void> StoreLog::load() {
     if (Result<raft::Entry> first = reader(base_.index + 1).next(); !first) return first.error();
   }
   load_size();
-  raise_floor_to_row_of(base_.index + 1);  // the base came from disk, so it is durable
+  raise_floor_to_row_of(base_.index + 1);  // safe: base_ was read from disk, so it is durable
   return {};
 }
 
@@ -502,8 +506,8 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
   const Index from = entries.front().index;
   raft::require(from > base_.index && from <= last_index_ + 1,
                 "a write would leave a gap in the log");
-  // Conflicts are rare and short, and a range tombstone would slow down all later reads of the log.
-  // So each row that may exist is deleted individually.
+  // Delete each row that may hold conflicting entries individually. Conflicts are rare and short,
+  // and a range tombstone would slow down all later reads of the log.
   for (Index old = from + 1; old <= last_index_; ++old) {
     rocksdb::Status status = batch.Delete(&log_, store_detail::log_key(old).slice());
     if (!status.ok()) return status;
@@ -545,17 +549,17 @@ inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
   return true;
 }
 
-// Allows the removal of all rows before the one that contains entry `index`. This reads that row,
-// which is slow if the row is large.
+// Allows the removal of all rows before the row that contains entry `index`. Finding that row reads
+// it from disk, which is slow if the row is large.
 inline void StoreLog::raise_floor_to_row_of(Index index) {
   const auto at = store_detail::log_rows(db_, log_);
   at->SeekForPrev(store_detail::log_key(index).slice());
   if (at->Valid()) floor_->raise(at->key().ToString());
 }
 
-// Empties the log. This happens only once for each installed snapshot, so a range tombstone does no
-// harm. The tombstone covers all rows, because a row that starts before the base may extend beyond
-// it.
+// Adds writes to `batch` that empty the log. This happens only once for each installed snapshot, so
+// a range tombstone does no harm. The tombstone covers all rows, because a row that starts before
+// `base` may contain later entries.
 inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) {
   rocksdb::Status status = put_base(base, batch);
   if (status.ok() && last_index_ > base.index) {
@@ -580,7 +584,8 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   return std::optional<raft::HardState>{*state};
 }
 
-// Returns the index from which the entries up to `applied` take about `size_bytes`.
+// Returns the first index of a range of entries that ends at `applied` and takes about
+// `size_bytes`.
 inline Result<Index> StoreLog::tail_start_index(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;

@@ -35,8 +35,8 @@
 
 namespace seshat {
 
-// Where a lookup may read. kMemory and kFileCache return kNotInMemory instead of waiting for the
-// disk.
+// The storage layers that a lookup may read. Unless the disk is allowed, a lookup that needs the
+// disk returns Lookup::kNotInMemory instead of waiting.
 enum class ReadFrom : std::uint8_t {
   kMemory,     // only the memory of this process
   kFileCache,  // process memory and the OS file cache; needs env_with_file_cache()
@@ -46,7 +46,7 @@ enum class ReadFrom : std::uint8_t {
 class StoreMap final : public OrderedMap {
  public:
   StoreMap() = default;
-  // Called on the reading thread if a get() finds damaged data.
+  // A callback that runs on the reading thread when a read finds corrupt data.
   using OnDamage = std::function<void(const rocksdb::Status&)>;
 
   StoreMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadFrom from,
@@ -64,8 +64,8 @@ class StoreMap final : public OrderedMap {
   // Looks up `key`, and stores RocksDB's status in `status`.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    // With kMemory, RocksDB 7.8.3 returns OK with an unchanged value instead of Incomplete if a
-    // table that may contain the key is not open. So an empty value is always read again from disk.
+    // Work around a bug in RocksDB 7.8.3: if a memory-only read needs a table that is not open, it
+    // returns OK and leaves `value` unchanged. So an empty value is treated as not in memory.
     value.clear();
     const OnlyFileCache scope(from_ == ReadFrom::kFileCache);
     status = db_->Get(options_, family_, slice(key), &value);
@@ -79,9 +79,9 @@ class StoreMap final : public OrderedMap {
     return {db_->GetSnapshot(),
             [db = db_](const rocksdb::Snapshot* taken) { db->ReleaseSnapshot(taken); }};
   }
-  // multi_get() reads up to kMaxMultiGetKeys keys from `snapshot`. `lookups` and `values` need one element
-  // for each key. After 4 MB of values, the remaining keys get kNotInMemory.
   static constexpr std::size_t kMaxMultiGetKeys = 32;
+  // Reads up to kMaxMultiGetKeys keys from `snapshot`. `lookups` and `values` need one element for
+  // each key. After 4 MB of values, the remaining keys are skipped with Lookup::kNotInMemory.
   void multi_get(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
                  Lookup* lookups, rocksdb::PinnableSlice* values) const {
     std::array<rocksdb::Slice, kMaxMultiGetKeys> slices;
@@ -236,8 +236,8 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
   return Lookup::kNotInMemory;
 }
 
-// Reads `keys` at one point in time: from the buffer, or else from a matching RocksDB snapshot. A
-// key that occurs several times is copied from the buffer only once.
+// Reads `keys` at one point in time: from the write-behind buffer, or else from a RocksDB snapshot
+// of the same moment. A key that occurs several times is copied from the buffer only once.
 inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
                                              const VisitRow& visit) const {
   std::vector<std::string_view> unique_keys(keys.begin(), keys.end());
@@ -294,8 +294,9 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
 // batch see its own changes.
 class StoreBatch final : public Batch {
  public:
-  // Starts a batch on top of the state `base_state`, whose top layer is `buffer`. `changes` must be
-  // empty; its memory is reused. After `max_read_bytes` were read, lookups return kNotInMemory.
+  // Starts a batch that reads from `base_state` and commits to `buffer`, the write-behind buffer of
+  // that state. It collects its changes in `changes`, which must be empty. After `max_read_bytes`
+  // were read, further lookups fail with Lookup::kNotInMemory.
   StoreBatch(StoreBuffer& buffer, const BufferedMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : buffer_(buffer),
@@ -306,19 +307,19 @@ class StoreBatch final : public Batch {
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
 
-  // Makes lookups read from `disk` if `base_state` does not have a row in memory. `on_first_disk_read` is called
-  // before the first such read.
+  // Makes lookups read from `disk` if a row is not in memory. `on_first_disk_read` is called before
+  // the first read from `disk`.
   void fall_back_to(const BufferedMap& disk, std::function<void()> on_first_disk_read) {
     disk_ = &disk;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
-  // Allows scans after fall_back_to(). `write_out` waits until RocksDB has all earlier batches, and
-  // returns false if it never will.
+  // Enables range scans; call fall_back_to() first. Each scan calls `write_out`, which must wait
+  // until RocksDB has the changes of all earlier batches, or return false if that can't happen.
   void allow_scans(std::function<bool()> write_out) { write_out_ = std::move(write_out); }
 
-  // Returns the status of the last lookup that returned kFailed, or OK if there was none.
+  // Returns the RocksDB status of the last failed lookup, or OK if no lookup has failed.
   [[nodiscard]] const rocksdb::Status& failure() const { return failure_; }
-  // Returns whether a lookup returned kNotInMemory, because it needed the disk or exceeded the read
+  // Returns whether a lookup was not answered because it needed the disk or exceeded the read
   // limit. The caller must then discard the batch.
   [[nodiscard]] bool has_missed_read() const { return has_missed_read_; }
   // Makes the changes visible as the state after entry `last`.

@@ -49,16 +49,16 @@
 namespace seshat {
 
 struct StoreOptions {
-  std::string data_dir;  // created if absent; for one node only
+  std::string data_dir;  // the node's own data directory; created if absent
   NodeId node_id;
-  // Opens an existing directory without changing any file. `node_id` is not checked.
+  // Whether to open an existing directory without changing any file. `node_id` is then not checked.
   bool read_only = false;
   std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
   Origin origin;                // how the node entered its cluster; stored in a new directory
   std::uint32_t shards = 0;     // initial number of shards; stored in a new directory
-  // Memory of the whole process above which the caches shrink. 0: no limit.
+  // The caches shrink when the whole process uses more memory than this. 0: no limit.
   std::size_t memory_size_bytes = 0;
-  std::size_t row_cache_size_bytes = 16u << 20;  // divided among the shards
+  std::size_t row_cache_size_bytes = 16u << 20;  // total size of the row caches of all shards
   std::size_t block_cache_size_bytes = 256u << 20;
   std::uint64_t min_free_disk_mb = 512;  // with less free space, disk_low() is true
   // The store's budget of file descriptors. Half is for tables that stay open, and the rest for
@@ -68,8 +68,8 @@ struct StoreOptions {
   // data.
   bool ends_on_damage = true;
 
-  // How long applied changes are collected before they are written (store/writer.hpp). After a
-  // crash, the changes of that time are applied again.
+  // How long applied changes are collected before they are written to RocksDB (store/writer.hpp).
+  // After a crash, the unwritten changes are applied again from the Raft log.
   std::uint64_t write_behind_ms = 3000;
 
   // The memtable size of one column family. All families together may use 1.5 times as much.
@@ -78,7 +78,8 @@ struct StoreOptions {
   // is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
-  // While the data is at most this large, level-0 tables are merged early, even without reads.
+  // While the data is at most this large, level-0 tables are merged early. With more data, they are
+  // merged early only if they slow down reads.
   std::uint64_t small_data_size_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
@@ -90,6 +91,7 @@ struct StoreOptions {
 
 namespace store_detail {
 
+// The column families that every data directory has, as indexes into kFamilyNames.
 enum Family : std::size_t {
   kDefault,
   kSystemLog,
@@ -110,24 +112,25 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_log";
   return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
-// Returns the name of the column family with the first generation of the data of `group`.
+// Returns the name of the column family that holds the data of `group` until a snapshot replaces
+// it.
 [[nodiscard]] inline std::string rows_family_name(GroupId group) {
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_rows";
   return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
 }
 
-// Disables RocksDB's own log file. Some of its lines are written while holding a lock that reads
-// need, so a disk that is stuck would block the event loop. And in RocksDB 7.8.3 as Debian builds
-// it, an assertion fails after a line did not fit on a full disk. Important errors are also
-// returned as a Status.
+// A logger that discards RocksDB's info log. RocksDB writes some lines while holding a lock that
+// reads need, so a stuck disk would block the event loop. Also, Debian's RocksDB 7.8.3 fails an
+// assertion after a line did not fit on a full disk. Important errors are still returned as a
+// Status.
 class NullLogger final : public rocksdb::Logger {
  public:
   using rocksdb::Logger::Logv;
   void Logv(const char*, std::va_list) override {}
 };
 
-// The format of tables. Newer versions of RocksDB have newer defaults, which 7.8 (Debian 12) can't
-// read. With this one, a data directory can move between all builds, in both directions.
+// The format version of table files. Newer versions of RocksDB default to formats that 7.8 (Debian
+// 12) can't read. With version 5, every build can open the data of every other build.
 inline constexpr std::uint32_t kTableFormatVersion = 5;
 
 // Calls `open` with the output parameter that DB::Open expects: a unique_ptr<DB>* since RocksDB 10,
@@ -185,15 +188,16 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   std::uint64_t free_bytes = 0;
   const bool known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
   db.allow_fallocate = !known || free_bytes >= kMinFreeForFallocateBytes;
-  // Recovery stops at the first damaged record. The durable mark tells whether synced data came
-  // after it.
+  // Stop WAL recovery at the first damaged record. DurableMark (store/wal.hpp) detects whether that
+  // loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
   // Flushes the recovered data before the database opens, because Raft treats its initial state as
   // durable.
   db.avoid_flush_during_recovery = false;
 
-  // A total of 96 MB of write buffers by default. The WAL can't be deleted until every family is
-  // flushed, so all are flushed at 48 MB. This limits disk space and recovery time.
+  // Limit the total size of all memtables (96 MB by default). The WAL can't be deleted until every
+  // column family is flushed, so all families are flushed when the WAL reaches about 48 MB. This
+  // limits disk space and recovery time.
   db.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
       options.write_buffer_size_bytes + options.write_buffer_size_bytes / 2);
   // The WAL limit depends on the node id, so that nodes flush at different times. A flush delays
@@ -207,7 +211,7 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   db.unordered_write = true;
   db.max_manifest_file_size = 16 << 20;  // each flush grows the manifest; the default is 1 GB
   db.compaction_readahead_size = 256 << 10;
-  // Flushes write continuously, so that their final fsync does not delay SyncWAL.
+  // Write table files to disk gradually, so that their final fsync does not delay WAL syncs.
   db.bytes_per_sync = 1 << 20;
   // Limit the open tables, because running out of file descriptors would make writes fail. The
   // default suffices for 32 GB of data. Each shard of the table cache keeps at least one file open.
@@ -216,8 +220,8 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   // Obsolete files are deleted in the background, not by a reading thread.
   db.avoid_unnecessary_blocking_io = true;
 
-  // The node ends after a failed write, flush or sync. RocksDB would otherwise resume after "no
-  // space left".
+  // Never resume after a failed write, flush or sync, because the node shuts down. By default,
+  // RocksDB would resume after "no space left".
   db.max_bgerror_resume_count = 0;
   db.paranoid_checks = true;
 
@@ -257,18 +261,17 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   table.cache_index_and_filter_blocks_with_high_priority = true;
   table.pin_l0_filter_and_index_blocks_in_cache = true;
   if (family == kDataKv) {
-    cf.disable_auto_compactions = true;  // store/compactor.hpp starts them
+    cf.disable_auto_compactions = true;  // StoreCompactor runs the compactions instead
     // Level 0 is rewritten soon, so compressing it does not pay.
     cf.compression_per_level = {rocksdb::kNoCompression, cf.compression};
     // A Bloom filter speeds up lookups of absent keys: a SET checks whether its key exists.
     table.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
     table.whole_key_filtering = true;
-    // Partitioned indexes and filters, so that a small cache can keep the parts in use.
-    // Unpartitioned, they take several MB for each table, more than one shard of the cache can
-    // hold.
+    // Partition indexes and filters, so that a small block cache can keep the partitions in use.
+    // Unpartitioned, they take several MB for each table, more than one cache shard can hold.
     table.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
     table.partition_filters = true;
-    // Prefix compression of the index, so that more of it fits into the cache.
+    // Use prefix compression in the index, so that more of the index fits into the block cache.
     table.index_block_restart_interval = 8;
     // The memtable's Bloom filter gets about 8 bits for each row of 100 bytes. A larger filter
     // would take longer to clear whenever a WAL is full, and writes wait for that.
@@ -279,9 +282,9 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   return cf;
 }
 
-// Returns the column family options for the log (kDataLog) or the rows (kDataKv) of an additional
-// shard. Its memtables allocate small blocks, because RocksDB counts whole blocks against the limit
-// for all families.
+// Returns the options for the log or data column family of any shard except the first. These
+// memtables allocate small arena blocks, because RocksDB counts whole blocks against the memory
+// limit that all families share.
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions shard_family_options(
     Family family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
   options.write_buffer_size_bytes /= 4;
@@ -325,10 +328,10 @@ class NoOptionsFile final : public rocksdb::FileSystemWrapper {
   }
 };
 
-// Keeps RocksDB from writing its options to a file, which Seshat never reads. It would write and
-// parse those of all column families whenever one is created or dropped, and stop all writes for
-// that time. RocksDB 10 and later need the file.
-// This replaces `options.env`. The result must outlive the database.
+// Replaces `options.env` by an Env that keeps RocksDB from writing its OPTIONS file, and returns
+// that Env, which must outlive the database. Seshat never reads the file. RocksDB would rewrite it
+// whenever a column family is created or dropped, and block all writes during that time. Does
+// nothing with RocksDB 10 and later, which need the file.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> omit_options_file(
     [[maybe_unused]] rocksdb::DBOptions& options) {
   std::unique_ptr<rocksdb::Env> env;

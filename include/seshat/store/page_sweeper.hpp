@@ -69,7 +69,7 @@ class PageSweeper {
     if (!ok) return rocksdb::Status::Corruption("pages can't be swept");
     if (batch.Count() == 0) return {};
     rocksdb::WriteOptions options;
-    options.ignore_missing_column_families = true;  // a snapshot may have replaced this generation
+    options.ignore_missing_column_families = true;  // installing a snapshot may drop the family
     return database.write(options, batch);
   }
 
@@ -91,7 +91,8 @@ class PageSweeper {
     auto& [row, swept_until] = *garbage_.begin();
     std::string unused;
     found = {{}, true};
-    Lookup lookup = map.get(row, unused);  // a move to another shard may have erased the row
+    // Check that the marker row still exists: moving keys to another shard may have erased it.
+    Lookup lookup = map.get(row, unused);
     if (lookup == Lookup::kFound)
       lookup = collections::sweep(map, row, max_rows, found, swept_until);
     if (!found.rows.empty()) swept_until = found.rows.back();
@@ -100,8 +101,9 @@ class PageSweeper {
   }
 
   std::optional<std::uint32_t> family_;
-  std::map<std::string, std::string> garbage_;  // key of a garbage row -> last page removed
-  // The key at which the search for garbage rows continues; empty if all of them are known.
+  // Maps each garbage row (the marker of a deleted collection) to the last page removed so far.
+  std::map<std::string, std::string> garbage_;
+  // The key at which find_garbage_rows() continues its scan; empty if it has found all rows.
   std::string search_from_;
 };
 

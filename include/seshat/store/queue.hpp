@@ -39,13 +39,15 @@ class StoreQueue {
     StoreGroup* group;
     raft::Write write;
   };
+  // A request to replace a group's data by a received snapshot.
   struct Install {
     StoreGroup* group;
     std::shared_ptr<const StoreGeneration> generation;  // the data of the received snapshot
   };
+  // A request to compact a group's Raft log.
   struct Cut {
     StoreGroup* group;
-    Index to;
+    Index to;  // last entry to delete
   };
   // The work that the storage thread takes from the queue at once.
   struct Round {
@@ -62,14 +64,14 @@ class StoreQueue {
       }
       return largest;
     }
-    // Returns the size of the round's RocksDB batch, with some room for keys and hard states.
+    // Estimates the size of the RocksDB batch for `writes`, including keys and hard states.
     [[nodiscard]] std::size_t size_bytes() const {
       std::size_t total = 256;
       for (const LogWrite& work : writes) total += work.write.size_bytes();
       return total;
     }
-    // Returns the id of each group's last write in this round. Acknowledging it covers the earlier
-    // writes too.
+    // Returns the id of each group's last write in `writes`. Acknowledging that id also
+    // acknowledges the group's earlier writes.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_writes() const {
       std::map<GroupId, std::uint64_t> last;
       for (const LogWrite& work : writes) last[work.group->id] = work.write.id;
@@ -82,7 +84,7 @@ class StoreQueue {
     writes_.push_back(std::move(write));
     wake_for_writes(lock);
   }
-  // Sets whether log writes are held back. Held writes do not wake the storage thread.
+  // Sets whether log writes are held back: queued without waking the storage thread.
   void hold_writes(bool holds) {
     std::unique_lock lock(mutex_);
     holds_writes_ = holds;
@@ -123,7 +125,7 @@ class StoreQueue {
     take_writes(round);
     round.identity = std::exchange(identity_, std::nullopt);
     round.cuts.swap(cuts_);
-    // A snapshot is installed only after everything that was appended before it.
+    // Install a snapshot only after all queued log writes of its group have been taken.
     const auto is_earlier = [this](const LogWrite& write) {
       return write.group == installs_.front().group;
     };
@@ -140,7 +142,8 @@ class StoreQueue {
   }
 
  private:
-  static constexpr std::size_t kMaxWritesBytes = 8 << 20;  // limit for the log writes of one round
+  // take() stops collecting log writes once they reach this total size.
+  static constexpr std::size_t kMaxWritesBytes = 8 << 20;
 
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>

@@ -41,8 +41,8 @@ class Recovery {
   // Describes a stopped node's data directory without changing it. `options` needs only `data_dir`,
   // and `env` in tests.
   [[nodiscard]] static Result<StoppedNode> examine(StoreOptions options);
-  // Works like examine(), and also computes what a recovery would lose (StoppedNode::losses). With
-  // many shards, it applies their logs in memory.
+  // Describes a stopped node's data directory, including what a recovery would lose
+  // (StoppedNode::losses). With several shards, it applies their logs in memory to find that out.
   [[nodiscard]] static Result<StoppedNode> plan(StoreOptions options);
   [[nodiscard]] static Result<StoppedNode> recover(const StoreOptions& options);
   [[nodiscard]] static Result<StoppedNode> recover_shards(StoreOptions options);
@@ -54,8 +54,8 @@ class Recovery {
     return options;
   }
 
-  // Opens the database and loads all groups. With `loads_applied_tail` and several shards, it also loads
-  // their recently applied entries, which show their multi-shard transactions.
+  // Opens the database and loads all groups. If `loads_applied_tail` is set and there are several
+  // shards, it also loads their recently applied entries, to find multi-shard transactions.
   [[nodiscard]] Result<void> load(bool loads_applied_tail = false) {
     constexpr std::size_t kTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
@@ -117,8 +117,9 @@ class Recovery {
   NodeIdentity& identity_ = survivor_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
-  // The directory `sql`, and the names of the record and of PostgreSQL's data directory in it. The
-  // names differ from these defaults if the node stopped while it installed a new copy.
+  // The subdirectory `sql`, and two names in it: the file with Seshat's metadata about PostgreSQL's
+  // files, and PostgreSQL's data directory. The names differ from these defaults if the node
+  // stopped while it was replacing PostgreSQL's files.
   std::optional<postgres::Directory> sql_;
   std::string sql_record_ = "copy";
   std::string sql_files_ = "data";
@@ -131,7 +132,7 @@ class Recovery {
 namespace recovery_detail {
 
 // Returns the newest configuration in the log, committed or not, as Raft does. The result is empty
-// if none was recorded; the founders are then the voters.
+// if none was recorded; the cluster's initial members are then the voters.
 [[nodiscard]] inline raft::Configuration newest_configuration(const raft::Restored& restored) {
   for (std::size_t i = restored.entries.size(); i-- > 0;) {
     if (restored.entries[i].configuration) return *restored.entries[i].configuration;
@@ -210,7 +211,8 @@ inline StoppedNode Recovery::contents() const {
     if (data.has_replica() && (info.has_keys() || info.kind == GroupKind::kSql))
       node.groups.push_back({info.id, info.kind, data.last_term(), data.last_index(), written_ms});
     node.last_term = std::max(node.last_term, data.last_term());
-    // The SQL group has no keys, but its log counts in the sums by which survivors are compared.
+    // The SQL group has no keys, but add its log length too: the sums are used to find the most
+    // up-to-date surviving node.
     if (info.kind != GroupKind::kData) {
       for (Index* sum : {&node.last, &node.applied, &node.committed})
         sum->value += data.last_index().value;
@@ -233,9 +235,9 @@ inline StoppedNode Recovery::contents() const {
   return node;
 }
 
-// Returns whether this node is the only survivor of a group with these `members`: it is a voter,
-// and all others, including at least one voter, were asked to leave. Learners must be gone too,
-// because they may have applied entries that this node lacks.
+// Returns whether this node is the only survivor of a group with these `members`. That requires
+// that this node is a voter, that another voter exists, and that all other members were asked to
+// leave. Learners must be gone too, because they may have applied entries that this node lacks.
 inline bool Recovery::is_sole_survivor(const raft::Configuration& members) const {
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
@@ -288,13 +290,13 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Makes this node the only member of a new cluster. Snapshots are removed before the plan is
-// written, because they contain the old members. They can be built again, so a crash in between
-// does no harm.
+// Makes this node the only member of a new cluster. It first deletes all snapshots, because they
+// list the old members. Snapshots can be built again, so a crash after deleting them does no harm.
 inline Result<void> Recovery::bootstrap_cluster() {
   const Result<RecoveryPlan> plan = make_plan();
   if (!plan) return plan.error();
-  // This step is safe to repeat: after a crash, the next recovery overwrites the record again.
+  // Update the metadata of PostgreSQL's files. After a crash, the next recovery safely repeats
+  // this.
   if (!plan->sql_copy.empty()) {
     if (Result<void> saved =
             sql_->write(sql_record_, plan->sql_copy, postgres::Directory::Sync::kYes);

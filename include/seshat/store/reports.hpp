@@ -91,7 +91,7 @@ class StoreCounters {
 // Measures disk and memory once a second.
 class StoreMeter {
  public:
-  // `database` must be open.
+  // Creates a meter for `database`, which must be open.
   StoreMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
       : database_(database), groups_(groups), counters_(counters) {}
 

@@ -34,8 +34,8 @@
 
 namespace seshat {
 
-// A hash table with little memory for each row: one pointer, one byte of its hash, and one
-// allocation. RowTable needs 60 bytes more, because it keeps an order and reuses memory.
+// A hash table of rows with little overhead. Each row costs one pointer, one byte of its hash, and
+// one allocation. RowTable needs 60 bytes more per row, to keep insertion order and reuse memory.
 //
 //   row:  key size (4 bytes) | value size (4 bytes) | key | value
 class CachedRows {
@@ -86,7 +86,7 @@ class CachedRows {
     std::uint32_t key;
     std::uint32_t value;
   };
-  // Memory for each row besides its key and value: Sizes, two slots, and malloc's overhead.
+  // The memory overhead of each row: its Sizes header, two hash table slots, and malloc's header.
   static constexpr std::size_t kOverheadBytes = 44;
 
   [[nodiscard]] static std::size_t allocated_bytes(std::string_view key, std::string_view value) {
@@ -107,7 +107,7 @@ class CachedRows {
     return static_cast<std::uint8_t>(hash >> 56);
   }
   [[nodiscard]] std::size_t next(std::size_t slot) const { return (slot + 1) & (rows_.size() - 1); }
-  // Returns the slot of `key`, or the empty slot where it belongs.
+  // Returns the hash table slot that holds `key`, or the empty slot where `key` belongs.
   [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
     std::size_t at = hash & (rows_.size() - 1);
     while (rows_[at] != nullptr && (tags_[at] != tag_of(hash) || key_of(rows_[at].get()) != key)) {
@@ -163,8 +163,8 @@ class RowCache {
     return true;
   }
 
-  // Returns whether to cache a row that was read without disk access. Once the cache is full, it
-  // admits one in eight at random: a hot row still gets in, and random reads evict less.
+  // Returns whether to cache a row that RocksDB has read without disk access. A full cache admits
+  // one in eight of these rows at random: a hot row still gets in, and random reads evict less.
   [[nodiscard]] bool admits_cheap_row() const {
     thread_local std::minstd_rand random;
     return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
@@ -178,14 +178,14 @@ class RowCache {
     Shard& shard = shard_of(hash);
     CachedRows evicted;
     const std::lock_guard lock(shard.mutex);
-    // Check the size again under the lock: the limit may have dropped to 0, and then on_rows_written() would
-    // not keep this row up to date.
+    // Check the size again under the lock. The cache limit may have dropped to 0, and
+    // on_rows_written() would then not keep this row up to date.
     const bool still_fits = fits(key.size() + value.size());
     if (still_fits && version_ == version) put(shard, hash, key, value, evicted);
   }
-  // Updates the cache after `rows` were written to RocksDB. Until it returns, readers must find
-  // them in the write-behind buffer. A concurrent read can't leave a stale row: either add_read_row() sees
-  // the new version, or this call replaces the row.
+  // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
+  // buffer until this call returns. A concurrent read can't leave a stale row: either
+  // add_read_row() sees the new version, or this call replaces the row.
   void on_rows_written(const RowTable& rows) {
     ++version_;
     if (shard_limit_bytes_ == 0) return;
@@ -209,8 +209,8 @@ class RowCache {
 
   // Sets the memory limit, and evicts rows if the limit has dropped.
   void set_limit_bytes(std::size_t limit_bytes) {
-    // Serialize resizes: at limit 0, on_rows_written() skips its updates, so all rows must be evicted before
-    // the limit rises again.
+    // Allow only one resize at a time. With a limit of 0, on_rows_written() skips its updates, so
+    // all rows must be evicted before the limit rises again.
     const std::lock_guard lock(resize_mutex_);
     if (shard_limit_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards)
       shrink(shard_limit_bytes_);
@@ -226,18 +226,18 @@ class RowCache {
   }
 
  private:
-  // The cache has many shards, so that growing or dropping one table never blocks for long.
+  // The number of cache shards. With many small hash tables, growing or dropping one is quick.
   static constexpr std::size_t kShards = 256;
-  // Rows above this size enter the cache only by a read, not by a write: they evict many others.
+  // Rows above this size are cached when read, but not when written, because they evict many rows.
   static constexpr std::size_t kMaxCachedOnWriteBytes = 16 << 10;
 
   struct Shard {
     mutable std::mutex mutex;  // guards the members below
-    CachedRows young;
-    CachedRows old;
+    CachedRows young;  // recently added or used rows
+    CachedRows old;  // the rows that are evicted next
   };
 
-  // Returns the cache shard for `hash`. It uses other bits of the hash than the slot and the tag.
+  // Returns the cache shard for `hash`. It uses hash bits that CachedRows does not use.
   [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShards]; }
   [[nodiscard]] bool fits(std::size_t size_bytes) const {
     return size_bytes <= shard_limit_bytes_ / 8;
@@ -260,7 +260,7 @@ class RowCache {
     }
     shard.young.put(hash, key, value);
   }
-  // Evicts whole tables until no shard uses more than `shard_limit_bytes`.
+  // Evicts rows, a whole hash table at a time, until no cache shard exceeds `shard_limit_bytes`.
   void shrink(std::size_t shard_limit_bytes) {
     for (Shard& shard : shards_) {
       CachedRows young, old;  // freed after unlocking

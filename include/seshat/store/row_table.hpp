@@ -52,8 +52,8 @@ class RowTable {
 
    private:
     friend class RowTable;
-    // Frees the spare capacity left by a much larger old value. The memory limit of a write counts
-    // only the current size of its rows.
+    // Frees the spare capacity left by a much larger old value. Memory limits count only the
+    // current size of a row, so they would miss that capacity.
     void free_old_value() {
       if (!erased_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
     }
@@ -90,14 +90,14 @@ class RowTable {
     if (!row->erased()) value.assign(row->value());
     return !row->erased();
   }
-  // Returns how much memory to allocate for a row. Large sizes are rounded up, because glibc's
-  // malloc searches its free blocks above 1 KB size by size, and the pages of collections would
-  // otherwise have a thousand different sizes.
+  // Returns how much memory to allocate for a row. Large sizes are rounded up, so that there are
+  // few distinct sizes: above 1 KB, glibc's malloc searches its free blocks one size at a time, and
+  // the rows of collections would otherwise have a thousand different sizes.
   [[nodiscard]] static constexpr std::size_t rounded_size(std::size_t size_bytes) {
     return size_bytes < 1000 ? size_bytes : size_bytes | 255;
   }
 
-  // Approximate memory of a row in addition to its bytes.
+  // The approximate memory that a row needs in addition to its key and value.
   static constexpr std::size_t kRowOverheadBytes = 96;
   // Returns the row for `key`. If there is none, creates one that is marked as deleted.
   [[nodiscard]] Row& at(std::string_view key) { return at(hash_of(key), key); }
@@ -155,8 +155,8 @@ class RowTable {
   static constexpr std::size_t kKeptRowBytes = 1024;
   static constexpr std::uint64_t kRowMask = 0xffff'ffff;
 
-  // Returns the row for `key`, and adds one if needed. For a new row it sets `was_inserted`; the caller
-  // must then call set_key(), because the reused memory contains an older row.
+  // Returns the row for `key`, and adds one if needed. For a new row it sets `was_inserted`; the
+  // caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
     if (2 * (size_ + 1) > slots_.size()) grow();
     std::uint64_t& slot = slots_[slot_of(hash, key)];
@@ -167,7 +167,8 @@ class RowTable {
     slot = (hash & ~kRowMask) | size_;
     return rows_[size_ - 1];
   }
-  // Returns the slot of `key`, or the empty slot where it belongs. The table is never full.
+  // Returns the slot that holds `key`, or the empty slot where `key` belongs. The probing ends
+  // because the table is never full.
   [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
     const std::size_t mask = slots_.size() - 1;
     for (std::size_t at = hash & mask;; at = (at + 1) & mask) {
@@ -188,7 +189,7 @@ class RowTable {
     }
   }
 
-  std::vector<Row> rows_;  // only the first size_ are in use
+  std::vector<Row> rows_;  // only the first `size_` rows are in use
   // Each slot holds the upper 32 bits of the hash, then the row's position + 1. An empty slot is 0.
   std::vector<std::uint64_t> slots_;
   std::size_t size_ = 0;

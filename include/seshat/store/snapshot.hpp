@@ -99,7 +99,7 @@ class RowChecksum {
 // Deletes a file, or a directory with its contents.
 rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path);
 
-// A checkpoint that is open for reading one of its column families.
+// A RocksDB checkpoint, opened read-only to read one of its column families.
 class OpenCheckpoint {
  public:
   [[nodiscard]] static Result<std::unique_ptr<OpenCheckpoint>> open(rocksdb::Env& env,
@@ -125,8 +125,8 @@ class OpenCheckpoint {
  private:
   OpenCheckpoint() = default;
 
-  // Stops the replay at a gap in the WAL, which RocksDB would skip. A checkpoint's WAL may have a
-  // gap if it was copied during a write.
+  // A filter that stops WAL replay at missing records, which RocksDB would silently skip. A
+  // checkpoint's WAL may lack records if it was copied during a write.
   WalContinuity continuity_{WalContinuity::Mode::kReplay};
   std::unique_ptr<rocksdb::DB> db_;
   std::vector<rocksdb::ColumnFamilyHandle*> handles_;
@@ -182,7 +182,7 @@ class CheckpointReader final : public SnapshotReader {
   std::unique_ptr<OpenCheckpoint> checkpoint_;
   std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_key_
   std::string last_key_;
-  // Checksum of all rows up to last_checksummed_key_. It is valid only if the reader has skipped no rows.
+  // The checksum of all rows up to last_checksummed_key_; valid only if no rows were skipped.
   RowChecksum sum_;
   std::string last_checksummed_key_;
   bool can_verify_checksum_ = true;
@@ -199,8 +199,8 @@ class SnapshotDirectory {
 
   // A function that syncs RocksDB's WAL, and returns false if that fails.
   using Sync = std::function<bool()>;
-  // Builds a snapshot of `generation`, the current state of `group` in `db`. If the newest snapshot
-  // is at the same entry, returns that one. Ends early with an Error when `stop` becomes true.
+  // Builds a snapshot of `generation`, the current data of `group` in `db`. Reuses the newest
+  // snapshot if no entry was applied since. Ends early with an Error when `stop` becomes true.
   [[nodiscard]] Result<SnapshotMetadata> build(rocksdb::DB& db, GroupId group,
                                                const StoreGeneration& generation,
                                                const ClusterMembership& membership,
@@ -213,17 +213,18 @@ class SnapshotDirectory {
     return std::prev(next_group)->second->metadata;
   }
   [[nodiscard]] Result<std::shared_ptr<SnapshotReader>> read(GroupId group, Index index);
-  // Removes the snapshot from the list. Its files are deleted when the result and all readers are
-  // destroyed.
+  // Unregisters and returns the snapshot of `group` at `index`, or null if there is none. Its files
+  // are deleted when the returned pointer and all readers are destroyed.
   [[nodiscard]] std::shared_ptr<const store_detail::SnapshotOnDisk> take(GroupId group,
                                                                          Index index);
 
-  // Begins to receive a snapshot. Returns an error if it can't be written, or if the last attempt
-  // has shown that the disk is too small.
+  // Returns a writer for an incoming snapshot. Returns an error if its directory can't be created,
+  // or if an earlier transfer has shown that the disk is too small.
   [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> receive(
       const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
       DiskSpace& space);
-  // Returns whether a snapshot keeps tables of the database from being deleted.
+  // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
+  // table files, which keep their disk space from being freed.
   [[nodiscard]] bool has_checkpoint() const {
     const std::lock_guard lock(mutex_);
     return is_building_ || !snapshots_.empty();
@@ -258,8 +259,8 @@ class SnapshotDirectory {
     }
     return path;
   }
-  // Loads the metadata of the snapshot at `path`. Returns null if it is unreadable or not a
-  // snapshot; the caller then deletes it, because a new one can be built.
+  // Loads the metadata of the snapshot at `path`. Returns null if `path` is unreadable or not a
+  // snapshot. The caller then deletes `path`, because a snapshot can be built again.
   [[nodiscard]] SnapshotPtr load(const std::string& path) const {
     auto stored = std::make_shared<store_detail::SnapshotOnDisk>(env_, path);
     std::string record;
@@ -299,8 +300,8 @@ class SnapshotDirectory {
   const std::string path_;
   std::atomic<std::uint64_t> next_number_{1};
   std::atomic<bool> is_building_{false};
-  // For each group, the disk bytes per KB of rows, measured when a received snapshot last ran out
-  // of disk space; 0 if that has not happened.
+  // For each group, how many bytes of disk 1 KB of snapshot rows needs. The ratio is measured when
+  // an incoming snapshot runs out of disk space, and is 0 until then.
   std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_kb_{};
   mutable std::mutex mutex_;  // guards the members below
   std::map<Id, SnapshotPtr> snapshots_;
@@ -308,7 +309,7 @@ class SnapshotDirectory {
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
-// Writes the rows of a snapshot to table files, then adds these to a new generation.
+// Writes the rows of a received snapshot to table files, then moves the files into RocksDB.
 //
 //   rows ──> snapshots/incoming-7/1.sst, 2.sst, ... ── finish(): checked, synced
 //                          │
@@ -321,7 +322,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   // each write, with the size of the rows so far and their size on disk.
   using CheckRoom = std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
 
-  // Prepares to receive into `directory`, which must be empty. The destructor deletes it.
+  // Prepares to receive a snapshot into the empty `directory`, which the destructor deletes.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
                    const rocksdb::ColumnFamilyOptions& family, CheckRoom check_room)
       : env_(env),
@@ -537,7 +538,7 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
   return metadata;
 }
 
-// Creates the checkpoint, and reads all rows once to compute its metadata.
+// Creates a RocksDB checkpoint in `directory`, and reads the group's rows to fill in `metadata`.
 inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksdb::DB& db,
                                             GroupId group, const std::string& family,
                                             const Sync& sync, const std::atomic<bool>& stop,
@@ -613,9 +614,9 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::ta
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
-// Begins to receive a snapshot, which must leave part of the disk reserve free so that the node
-// keeps running. Its compressed size is unknown in advance, so the first attempt is never refused
-// for lack of space.
+// Returns a writer for an incoming snapshot. The writer fails before the disk is full, so that the
+// node keeps running. The snapshot's compressed size is unknown in advance, so the first transfer
+// is always allowed to start.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
@@ -669,8 +670,8 @@ inline Result<void> IncomingSnapshot::finish() {
   return {};
 }
 
-// Moves the table files into `family`. The family is empty, so the rows need no new sequence
-// numbers, and those of the WAL continue without a gap. The durable mark relies on that.
+// Moves the table files into `family`. The family is empty, so the rows consume no RocksDB sequence
+// numbers. That matters because store/wal.hpp treats a gap in these numbers as lost data.
 inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
                                                 rocksdb::ColumnFamilyHandle& family) {
   rocksdb::IngestExternalFileOptions options;

@@ -15,10 +15,10 @@ namespace seshat {
 struct StoreMeasurements {
   std::uint64_t size_bytes = 0;       // total size of RocksDB's tables and memtables
   std::uint64_t free_disk_bytes = 0;  // free space of the file system
-  // Estimated live and dead bytes of the state machines' data (store/dead_bytes.hpp)
+  // The state machines' estimated bytes of live data, and of deleted or overwritten data on disk.
   std::uint64_t live_bytes = 0;
   std::uint64_t dead_bytes = 0;
-  // Memory in use
+  // The memory that each cache and buffer uses.
   std::uint64_t row_cache_bytes = 0;
   std::uint64_t block_cache_bytes = 0;
   std::uint64_t write_buffers_bytes = 0;
@@ -33,11 +33,11 @@ struct StoreMeasurements {
 
 struct StoreStats : StoreMeasurements {
   std::uint64_t unsynced_age_ms = 0;  // age of the oldest write that is not durable
-  std::uint64_t batches = 0;          // batches of log writes
-  std::uint64_t syncs = 0;            // syncs of RocksDB's WAL
-  std::uint64_t written_rows = 0;     // changed rows written to RocksDB
-  std::uint64_t delayed_us = 0;       // how long applying had to wait for compactions
-  std::uint64_t log_cuts = 0;
+  std::uint64_t batches = 0;          // number of RocksDB batches with Raft log writes
+  std::uint64_t syncs = 0;            // number of syncs of RocksDB's WAL
+  std::uint64_t written_rows = 0;     // number of changed rows written to RocksDB
+  std::uint64_t delayed_us = 0;       // total time that applying entries waited for compactions
+  std::uint64_t log_cuts = 0;  // number of Raft log compactions
   std::uint64_t reclaims = 0;  // passes that removed deleted log entries from disk
   std::uint64_t snapshots_built = 0;
   std::uint64_t snapshots_received = 0;  // counts only complete transfers

@@ -30,7 +30,7 @@ namespace seshat {
 struct StoppedNode {
   std::string data_dir;  // an absolute path
   NodeIdentity identity;
-  // The members, as far as this node has learned of them.
+  // The cluster's members, as last known to this node.
   ClusterMembership membership;
   // Whether the node can serve without any other node, so that there is nothing to recover.
   bool is_only_voter = false;
@@ -39,30 +39,33 @@ struct StoppedNode {
 
   // The shards whose other members were all asked to leave the cluster.
   std::vector<GroupId> stuck_shards = {};
-  bool has_lost_nodes = false;  // some members were asked to leave, and still have replicas
+  bool has_lost_nodes = false;  // whether members that were asked to leave still host shards
 
   // Positions in the data group's log. With many shards, each index is the sum over all shards, and
   // the term is the highest one.
   Index applied;    // last entry whose effects are in the data on disk
   Index committed;  // last entry that is known to be committed
-  Index last;
+  Index last;  // last entry in the log
   Term last_term;
   std::uint64_t key_count = 0;      // number of keys in the data on disk
-  std::uint64_t last_write_ms = 0;  // milliseconds since 1970, by a leader's clock; 0: unknown
+  // The time of the last write to a key, in Unix milliseconds by the leader's clock; 0 if unknown.
+  std::uint64_t last_write_ms = 0;
 
   // The end of one group's log, for comparison with other surviving nodes.
   struct Group {
     GroupId id;
     GroupKind kind = GroupKind::kData;
     Term term;
-    Index last;
+    Index last;  // index of the last entry in the group's log
     std::uint64_t last_write_ms = 0;  // time of the last write to a key; 0: unknown
   };
   std::vector<Group> groups = {};
 
-  // What a recovery would lose. Only RecoveryMode::kPlan sets this field and the next one.
+  // The data that a recovery would lose. Only a dry run (RecoveryMode::kPlan) fills `losses` and
+  // `lagging_shards`.
   RecoveryLosses losses = {};
-  std::vector<GroupId> lagging_shards = {};  // those `stuck_shards` that missed the end of a move
+  // The shards in `stuck_shards` whose local log lacks the end of a key move between shards.
+  std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
   [[nodiscard]] bool has_data() const {
@@ -77,10 +80,10 @@ template <class = void>
 [[nodiscard]] Result<StoppedNode> examine_stopped_node(const std::string& data_dir);
 
 enum class RecoveryMode : std::uint8_t {
-  kPlan,     // changes nothing, and finds out what would be lost
-  kCluster,  // founds a new cluster, even if data is lost
-  // The node stays in its cluster, and only records NodeIdentity::recovers. The running cluster
-  // does the rest (cluster/placement.hpp).
+  kPlan,     // a dry run: changes nothing, and reports what a recovery would lose
+  kCluster,  // makes this node the only member of a new cluster, even if data is lost
+  // Keeps the node in its cluster, and only records the shards that it may take over
+  // (NodeIdentity::recovers). The running cluster then recovers them (cluster/placement.hpp).
   kShards,
 };
 
@@ -95,7 +98,7 @@ inline constexpr std::string_view kNothingToRecover =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";
 
-#ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp compiles them
+#ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp instantiates these templates
 extern template Result<StoppedNode> examine_stopped_node<>(const std::string&);
 extern template Result<StoppedNode> recover_stopped_node<>(const std::string&, RecoveryMode);
 #endif

@@ -27,30 +27,31 @@
 
 namespace seshat {
 
-// What a storage reports to its owner. These functions are called on threads of the storage, one
-// call at a time except on_batch_end. Pass the event to another thread and return.
+// The events that a Storage reports to its owner. The storage's threads call these functions, one
+// at a time except for on_batch_end. An implementation should only pass the event to another
+// thread.
 class StoreEvents {
  public:
   virtual ~StoreEvents() = default;
   // Reports that all writes of `group` up to and including `write_id` are on disk.
   virtual void on_synced(GroupId group, std::uint64_t write_id) = 0;
-  // Reports that all entries up to `last` are applied, with one Outcome for each. They may be only
-  // a prefix of the entries given to apply().
+  // Reports that all entries up to `last` are applied, with one Outcome for each. The applied
+  // entries may be only a prefix of those given to apply().
   virtual void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) = 0;
   // Delivers the log entries that fetch() has read for `peer`, and the term of the entry before
   // them.
   virtual void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
                           std::vector<raft::Entry> entries) = 0;
-  // Reports that a cut_log() is durable. The log now begins at `first_index`.
+  // Reports that a log compaction (cut_log()) is durable. The log now begins at `first_index`.
   virtual void on_log_cut(GroupId /*group*/, Index /*first_index*/) {}
   // Reports that a snapshot is installed and durable, and the log is empty. Applying continues from
   // `state`.
   virtual void on_installed(GroupId /*group*/, const MachineState& /*state*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string what) = 0;
-  // Marks the end of a series of on_synced and on_applied calls. It runs on their thread without
-  // locks, so the implementation may process these events here and call the store. It may take a
-  // few milliseconds if `has_time`; otherwise log writes are waiting.
+  // Marks the end of a series of on_synced and on_applied calls. It is called on the same thread,
+  // without locks, so the implementation may process those events here and call the store. If
+  // `has_time`, the call may take a few milliseconds; otherwise it must return at once.
   virtual void on_batch_end(bool /*has_time*/) {}
 };
 
@@ -58,21 +59,22 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
  public:
   // ---- identity
   [[nodiscard]] virtual const NodeIdentity& identity() const = 0;
-  // Returns whether no group has a log, a vote or applied entries: the node is new or lost its
-  // data.
+  // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] virtual bool is_new() const = 0;
   // Records durably whether this node founds or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const Origin& origin) = 0;
-  // The next four functions change fields of identity(). Call them after start(). The change is
-  // durable no later than the next log write.
+  // Records the cluster's founding members and initial number of shards in identity(). Call this
+  // and the next three setters after start(). Each change is durable by the next log write.
   virtual void set_founded(Origin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
+  // Records that this node was removed from its cluster.
   virtual void set_removed() = 0;
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
-  // Sets whether damaged data stops the node. That is useful if other nodes have a copy.
+  // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
+  // Stopping is useful if other nodes have a replica of the data.
   virtual void set_ends_on_damage(bool ends) = 0;
-  // Marks the data as unusable, so that all later starts with it fail. The mark is durable on
-  // return. Returns the reason `why`, followed by advice for the operator.
+  // Marks the data directory as unusable, so that the node can't start from it again. The mark is
+  // durable on return. Returns the reason `why`, followed by advice for the operator.
   [[nodiscard]] virtual std::string reject_data(const std::string& why) = 0;
 
   // ---- starting and stopping
@@ -86,7 +88,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Completes and reports all queued work. No callback follows.
   virtual void stop() = 0;
 
-  // Keeps append() from starting a sync while `holds` is true, so that all groups share one.
+  // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
   virtual void hold_appends(bool /*holds*/) {}
 
   // ---- reading applied data
@@ -96,9 +98,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void read_from_disk(GroupId group, DiskRead how,
                               std::function<void(const OrderedMap&)> work) = 0;
   using FreezeCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
-  // Calls `done`, on any thread, with an immutable view of all that the group has applied. Passes
-  // nullptr if the storage has failed or has no such views. Use and destroy the view on a thread
-  // that may wait for the disk, and before the storage is destroyed.
+  // Calls `done`, on any thread, with an immutable view of the group's applied data. Passes nullptr
+  // if the storage has failed or does not support views. Use and destroy the view on a thread that
+  // may wait for the disk, and before the storage is destroyed.
   virtual void freeze(GroupId /*group*/, const FreezeCallback& done) { done(nullptr); }
 
   using CompactCallback = std::function<void(Result<void>)>;

@@ -55,8 +55,8 @@ class WalContinuity final : public rocksdb::WalFilter {
   enum class Mode : std::uint8_t { kReplay, kCheckOnly };
 
   explicit WalContinuity(Mode mode) : mode_(mode) {}
-  // Requires that there is no gap between `flushed_sequence`, the last sequence number in the tables, and
-  // the first WAL record.
+  // Makes the filter also stop if records are missing before the first WAL record.
+  // `flushed_sequence` is the last sequence number in the table files.
   void expect_start_after(std::uint64_t flushed_sequence) {
     max_first_sequence_ = flushed_sequence + 1;
   }
@@ -66,7 +66,8 @@ class WalContinuity final : public rocksdb::WalFilter {
                                      const rocksdb::WriteBatch& batch, rocksdb::WriteBatch*,
                                      bool*) override;
 
-  // These return the first sequence number seen and the one after the last; 0 without any record.
+  // These return the first sequence number in the WAL, and the number that follows the last good
+  // record. Both return 0 if the filter has seen no record.
   [[nodiscard]] std::uint64_t first_sequence() const { return first_sequence_; }
   [[nodiscard]] std::uint64_t next_sequence() const { return next_sequence_; }
   // Returns the WAL file that contains the last good record.
@@ -85,7 +86,7 @@ class WalContinuity final : public rocksdb::WalFilter {
 struct WalCheckResult {
   std::uint64_t sequence = 0;          // sequence number up to which no change is missing
   std::uint64_t flushed_sequence = 0;  // last sequence number that is contained in tables
-  std::string file;  // the log file where the complete part ends; empty if there is no log
+  std::string file;  // the WAL file with the last good record; empty if there is none
 };
 
 // =================================================================================================
@@ -111,7 +112,8 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
                                    : WalProcessingOption::kContinueProcessing;
 }
 
-// Finds out how far the WAL of the database at `path` is complete, without changing anything.
+// Returns the sequence number up to which the database at `path` and its WAL lack no change. It
+// modifies no file.
 [[nodiscard]] inline Result<WalCheckResult> examine_wal(
     const rocksdb::DBOptions& options, const std::string& path,
     const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
@@ -130,7 +132,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
   for (rocksdb::ColumnFamilyHandle* handle : handles) {
     db->DestroyColumnFamilyHandle(handle).PermitUncheckedError();
   }
-  // No record was replayed, so this is the last change in the tables.
+  // No WAL record was replayed, so the latest sequence number is the last one in the table files.
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
   const bool is_contiguous = continuity.first_sequence() <= flushed_sequence + 1;
   WalCheckResult finding{flushed_sequence, flushed_sequence, continuity.file()};
@@ -156,12 +158,13 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // Format:  RocksDB's records are unchanged and in the same places. Recovery skips zeros up to the
 //          next block of 32 KB, and so to the end; WalContinuity detects missing records in
 //          between.
-// Cost:    everything is written twice. So it makes no room for an append above kMaxZeroFilledAppendBytes,
-//          or while the mean of recent appends is above kBulkSizeBytes.
+// Cost:    everything is written twice. So no zeros are written for a large append, or while the
+//          mean size of recent appends is above kBulkSizeBytes.
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
-// How far the WAL is zero-filled ahead. A record that combines hundreds of log writes must fit.
+// How many bytes of zeros are written ahead of the WAL's end. A WAL record that combines hundreds
+// of Raft log writes must fit into them.
 inline constexpr std::size_t kZeroFillBytes = 256 * 1024;
 inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
 inline constexpr std::size_t kBulkSizeBytes = 48 * 1024;
@@ -189,7 +192,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     return track_failure(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
   // Limits preallocation to kReservedSizeBytes. RocksDB would reserve 70 MB for each WAL file, so a
-  // full disk would seem to have room whenever it switched files.
+  // full disk would seem to have room again whenever RocksDB switched to a new file.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(std::min(size_bytes, kReservedSizeBytes));
   }
@@ -223,7 +226,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     }
     return Status::OK();
   }
-  // Returns the status `written`. After a failed write, it keeps Close() from truncating the file.
+  // Returns `written` unchanged. If it is an error, Close() will not truncate the file.
   Status track_failure(Status written) {
     if (!written.ok()) zeros_end_ = 0;
     return written;
@@ -266,9 +269,9 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 
 // ---- The durable mark: up to where the log is known to be on disk -------------------------------
 
-// If a log ends with damage, two causes look the same: a power failure interrupted writes that were
-// never synced, or synced data was damaged later. The mark distinguishes them. Soon after each
-// sync of the log, it is set to the last sequence number that the sync made durable.
+// A small file that records the last RocksDB sequence number known to be synced (the mark). It is
+// updated soon after each sync of the WAL. If the WAL ends with damage, the mark tells two causes
+// apart: a power failure interrupted unsynced writes, or synced data was damaged later.
 //
 //   complete up to >= mark    what follows counts as never synced
 //   complete up to <  mark    synced data is missing: refuse to start
@@ -293,7 +296,7 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 // Threads:  one owner. All functions except sequence() may block on the disk.
 class DurableMark {
  public:
-  // Opens the mark at `path`, or durably creates it with the value 0.
+  // Opens the durable-mark file at `path`, or durably creates it with sequence number 0.
   [[nodiscard]] static Result<DurableMark> open(rocksdb::Env& env, const std::string& path) {
     rocksdb::Status status = env.FileExists(path);
     if (status.IsNotFound()) status = make(env, path);
@@ -308,14 +311,14 @@ class DurableMark {
   // Returns the mark: the last RocksDB sequence number that is known to be durable.
   [[nodiscard]] std::uint64_t sequence() const { return sequence_; }
 
-  // Records that everything up to `sequence` is durable. The new mark survives a process kill at
-  // once, and a power failure after the next sync(). Lower values are ignored.
+  // Records that all changes up to `sequence` are durable. The record survives a process kill
+  // immediately, but survives a power failure only after the next sync(). Lower values are ignored.
   [[nodiscard]] Result<void> advance(std::uint64_t sequence) {
     if (sequence <= sequence_) return {};
     return write(sequence);
   }
   // Raises the file's format version, so that releases without sharding refuse this directory.
-  // Every release reads the mark first, and reports an unknown version with a clear error.
+  // Every release reads this file first, and reports an unknown version with a clear error.
   [[nodiscard]] Result<void> exclude_releases_without_shards() {
     version_ = kVersion;
     if (Result<void> written = write(sequence_); !written) return written;
@@ -336,6 +339,7 @@ class DurableMark {
   static constexpr std::string_view kMagic = "SESHMARK";
   static constexpr std::uint32_t kVersion = 2;
 
+  // One of the two copies of the mark in the file.
   struct Slot {
     bool valid = false;
     std::uint32_t version = 0;
@@ -360,8 +364,8 @@ class DurableMark {
     append_little_endian(bytes, fnv1a(bytes), 8);
     return bytes;
   }
-  // Creates the file with the mark 0. It writes a temporary file and renames it, so that `path` is
-  // never incomplete.
+  // Creates the file with sequence number 0. It writes a temporary file and renames it, so that
+  // `path` is never incomplete.
   [[nodiscard]] static rocksdb::Status make(rocksdb::Env& env, const std::string& path) {
     const std::string new_path = path + ".new";
     std::string content = encode(0);
@@ -395,7 +399,7 @@ class DurableMark {
         !slots[0].valid || (slots[1].valid && slots[1].sequence > slots[0].sequence);
     sequence_ = slots[uses_second_slot ? 1 : 0].sequence;
     next_slot_ = uses_second_slot ? 0 : 1;
-    // Sync the mark: it may be only in the page cache if the last process was killed before sync().
+    // Sync the file: it may be only in the page cache if the last process was killed before sync().
     if (const rocksdb::Status status = file_->Sync(); !status.ok()) return io_error("sync", status);
     return {};
   }
@@ -421,7 +425,8 @@ class DurableMark {
   std::unique_ptr<rocksdb::RandomRWFile> file_;
   std::uint64_t sequence_ = 0;
   std::uint32_t version_ = 1;
-  std::size_t next_slot_ = 0;  // the slot to write; a power failure can damage only this slot
+  // Which of the file's two records is written next. A power failure can damage only that record.
+  std::size_t next_slot_ = 0;
   bool dirty_ = false;
 };
 

@@ -44,8 +44,8 @@ class StoreBuffer {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. Returns false if write_count() differs from the given count.
-  // The caller's RocksDB snapshot may then be too old, so it must try again.
+  // Looks up all `keys` atomically. Returns false if write_count() is not `expected_write_count`.
+  // The caller's RocksDB snapshot may then be too old, so the caller must retry with a new one.
   [[nodiscard]] bool get_all(std::span<const std::string_view> keys,
                              std::uint64_t expected_write_count, std::vector<Found>& found) const {
     found.resize(keys.size());
@@ -54,18 +54,19 @@ class StoreBuffer {
     for (std::size_t i = 0; i < keys.size(); ++i) found[i].lookup = find(keys[i], found[i].value);
     return true;
   }
-  // These return how often release_frozen() and merge() have been called.
+  // write_count() returns how many batches have left the buffer for RocksDB. merge_count() returns
+  // how many batches of applied changes have entered the buffer.
   [[nodiscard]] std::uint64_t write_count() const { return write_count_; }
   [[nodiscard]] std::uint64_t merge_count() const { return merge_count_; }
 
-  // The changes between two freezes, up to the entry `last`.
+  // The changes that freeze() has set aside to be written to RocksDB.
   struct Frozen {
     const RowTable* rows;  // valid until release_frozen()
-    Index last;
+    Index last;  // last log entry whose changes are in `rows`
   };
 
-  // Makes `changes`, the effects of the entries up to `last`, visible atomically, and empties
-  // `changes`. Only the thread that applies entries may call it.
+  // Atomically moves `changes`, the effects of the log entries up to `last`, into the buffer.
+  // `changes` is empty afterwards. Only the thread that applies entries may call it.
   void merge(RowTable& changes, Index last) {
     const std::lock_guard lock(mutex_);
     ++merge_count_;
@@ -76,18 +77,18 @@ class StoreBuffer {
       const RowTable::Row& stored = active_.replace(row, &was_inserted);
       size_bytes += RowTable::rounded_size(stored.size_bytes()) +
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
-      // After the swap, `row` has the old contents.
+      // replace() has swapped the rows, so `row` now holds the replaced contents.
       if (!was_inserted) size_bytes -= RowTable::rounded_size(row.size_bytes());
     }
     active_bytes_ = size_bytes;
     changes.clear();
   }
-  // Returns the approximate size of the changes since the last freeze. Any thread may call it.
+  // Returns the approximate size of the changes not yet being written. Any thread may call it.
   [[nodiscard]] std::size_t size_bytes() const { return active_bytes_; }
   // Returns size_bytes() plus the size of the changes being written. Any thread may call it.
   [[nodiscard]] std::size_t memory_bytes() const { return active_bytes_ + frozen_bytes_; }
-  // Returns the changes since the last freeze, to be written to RocksDB. Returns nullopt if there
-  // are none, or if the previous ones are still being written. Any thread may call it.
+  // Sets the buffered changes aside to be written to RocksDB, and returns them. Returns nullopt if
+  // there are none, or if the previous batch is still being written. Any thread may call it.
   [[nodiscard]] std::optional<Frozen> freeze() {
     const std::lock_guard lock(mutex_);
     if (writing_ || active_.empty()) return std::nullopt;
@@ -97,8 +98,8 @@ class StoreBuffer {
     return Frozen{&frozen_, last_};
   }
   // Drops the changes that freeze() returned. Call it, on any thread, once they are readable in
-  // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. It
-  // is freed when writes stop or become few.
+  // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. The
+  // memory is freed when the write rate drops.
   void release_frozen() {
     RowTable done, spare;  // freed after unlocking
     {
@@ -115,7 +116,7 @@ class StoreBuffer {
   }
 
  private:
-  // Looks up `key` in the active table, then in the frozen one. The caller holds mutex_.
+  // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.
   [[nodiscard]] std::optional<Lookup> find(std::string_view key, std::string& value) const {
     const std::uint64_t hash = RowTable::hash_of(key);
     std::optional<bool> found = active_.get(hash, key, value);
@@ -131,7 +132,8 @@ class StoreBuffer {
   bool writing_ = false;  // frozen_ is not in RocksDB yet
   std::atomic<std::size_t> active_bytes_{0};
   std::atomic<std::size_t> frozen_bytes_{0};
-  // These counters change under the lock, so a reader that sees a change also sees its count.
+  // These counters are incremented under the lock, so a reader that sees changed rows also sees the
+  // new count.
   std::atomic<std::uint64_t> write_count_{0};
   std::atomic<std::uint64_t> merge_count_{0};
 };

@@ -48,7 +48,7 @@ class StoreWriter {
  public:
   using Clock = std::chrono::steady_clock;
   struct Options {
-    std::uint64_t interval_ms = 0;  // how long changes are collected, on average
+    std::uint64_t interval_ms = 0;  // average time for which changes are buffered before a write
   };
   struct Callbacks {
     std::function<void()> wake;  // makes the storage thread call start_due_writes()
@@ -63,7 +63,8 @@ class StoreWriter {
   // Returns the value for set_limit_bytes() that keeps unwritten changes within `size_bytes` of
   // memory, including the batch that is being written.
   [[nodiscard]] static constexpr std::size_t limit_for_memory(std::size_t size_bytes) {
-    return size_bytes / (3 * kMaxFillFactor);  // 3 copies: active table, frozen table, WriteBatch
+    // The changes can fill three places at once: both tables of the StoreBuffer, and a WriteBatch.
+    return size_bytes / (3 * kMaxFillFactor);
   }
 
   void start(Options options, Callbacks callbacks) {
@@ -78,7 +79,8 @@ class StoreWriter {
   void note_applied(StoreGroup& group) {
     if (group.unwritten_since_ns == 0) {
       group.unwritten_since_ns = now_ns();
-      callbacks_.wake();  // start_due_writes() then returns the new due time
+      // Wake the storage thread, so that it computes when these changes must be written.
+      callbacks_.wake();
     }
     if (group.data.now()->buffer().size_bytes() >= limit_bytes_) request_write(group);
   }
@@ -101,7 +103,7 @@ class StoreWriter {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [&] { return !is_full(group) || is_cancelled_; });
   }
-  // Starts to write the changes that are due. Returns the time at which to call it again.
+  // Starts writing the buffered changes that are due. Returns when to call this function again.
   [[nodiscard]] Clock::time_point start_due_writes(StoreDatabase& database, StoreGroups& groups);
   // Waits until no write of `group` is in progress.
   void finish(const StoreGroup& group) {
@@ -111,10 +113,12 @@ class StoreWriter {
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
   [[nodiscard]] bool write_out(StoreGroup& group);
-  // Works like write_out(group), and then calls `callback` while no batch of `group` is being written.
-  // A RocksDB snapshot taken at any other time may contain part of a batch (unordered_write).
+  // Waits until all applied changes of `group` are in RocksDB, and then calls `callback` while no
+  // batch of `group` is being written. A RocksDB snapshot taken at any other time may contain part
+  // of a batch (unordered_write). Returns false if cancel_waits() ended the wait.
   [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& callback);
-  // Waits until the pages of the group's deleted collections are removed, after write_out().
+  // Waits up to 10 seconds until the rows of the group's deleted collections are removed. Call it
+  // after write_out().
   void wait_for_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
     constexpr std::chrono::seconds kTimeout{10};  // sweeping may never end if clients keep deleting
@@ -122,7 +126,7 @@ class StoreWriter {
   }
   // Records that the state of `group` up to `index` is in RocksDB, as after installing a snapshot.
   void set_written(StoreGroup& group, Index index);
-  // Ends all waits, because the store has failed or is stopping.
+  // Wakes all threads that wait in this class. Call it when the store has failed or is stopping.
   void cancel_waits() {
     {
       const std::lock_guard lock(mutex_);
@@ -130,7 +134,7 @@ class StoreWriter {
     }
     changed_.notify_all();
   }
-  // Writes on this thread everything that `group` has applied.
+  // Writes all applied changes of `group` to RocksDB on the calling thread.
   [[nodiscard]] rocksdb::Status write_now(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time until changes of age `waited` must be written; negative if they are overdue.
@@ -150,7 +154,8 @@ class StoreWriter {
  private:
   // The buffer may grow to this many times limit_bytes while the previous batch is written.
   static constexpr std::size_t kMaxFillFactor = 4;
-  static constexpr std::size_t kRowOverheadBytes = 16;  // maximum for one row in a WriteBatch
+  // The most bytes that a WriteBatch needs for a row besides its key and value.
+  static constexpr std::size_t kRowOverheadBytes = 16;
 
   [[nodiscard]] static std::int64_t now_ns() {
     return std::chrono::nanoseconds(Clock::now().time_since_epoch()).count();
@@ -159,10 +164,10 @@ class StoreWriter {
   void write(StoreDatabase& database, StoreGroup& group,
              const std::shared_ptr<const StoreGeneration>& generation,
              const StoreBuffer::Frozen& frozen);
-  // Removes pages of deleted collections, a few at a time, between the writes.
+  // Removes the rows (pages) of deleted collections in small batches on the writer thread.
   void sweep(StoreDatabase& database, StoreGroup& group);
-  // Returns the first 8 bytes of `key` as a number that sorts like the key. They include the slot
-  // and the hash (kv/state_machine.hpp), so they nearly always decide the order.
+  // Returns the first 8 bytes of `key` as a number that sorts like the key. These bytes include the
+  // Redis key's slot and hash (kv/state_machine.hpp), so they nearly always decide the order.
   [[nodiscard]] static std::uint64_t sort_prefix(std::string_view key) {
     if (key.size() >= 8) return read_big_endian(key.substr(0, 8));
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
@@ -178,7 +183,8 @@ class StoreWriter {
   std::mutex mutex_;  // guards the members below, and `writing` and `is_sweeping` of each group
   std::condition_variable changed_;
   bool is_cancelled_ = false;
-  // The number of write_out() calls that wait to run their callback. No batch starts until it is 0.
+  // The number of write_out() calls that wait to run their callback. No batch starts while any
+  // wait.
   std::size_t waiting_callbacks_ = 0;
   WorkPool pool_;
 };
@@ -187,8 +193,8 @@ class StoreWriter {
 // Bodies
 // =================================================================================================
 
-// Starts the writes that are due. Changes of the system group are due at once, because they are
-// rare, and its state is read before a log is replayed.
+// Starts writing the buffered changes that are due. The system group's changes are due at once,
+// because they are rare, and because startup reads that group's data before replaying any log.
 inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabase& database,
                                                                     StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
@@ -212,8 +218,8 @@ inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabas
   return next;
 }
 
-// Freezes the buffer of `group` and posts its write to the writer thread. Does nothing while the
-// previous batch is being written or a callback of write_out() is waiting; the storage thread calls
+// Hands the buffered changes of `group` to the writer thread. Does nothing while the previous batch
+// is being written or a callback of write_out() is waiting; the storage thread calls
 // start_due_writes() again afterwards.
 inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   {
@@ -227,7 +233,7 @@ inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   const auto frozen = generation->buffer().freeze();
   {
     const std::lock_guard lock(mutex_);
-    group.writing = frozen.has_value();  // an earlier freeze may have taken these changes
+    group.writing = frozen.has_value();  // an earlier batch may have emptied the buffer
   }
   changed_.notify_all();
   if (!frozen) return;
@@ -268,7 +274,8 @@ inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
   });
 }
 
-// Writes the rows in key order, which is faster: RocksDB inserts each key next to the previous one.
+// Writes `frozen` to RocksDB in one batch. The rows are sorted by key, which is faster because
+// RocksDB then inserts each key next to the previous one.
 inline rocksdb::Status StoreWriter::put(StoreDatabase& database, const StoreGeneration& generation,
                                         const StoreBuffer::Frozen& frozen) {
   const RowTable& rows = *frozen.rows;
