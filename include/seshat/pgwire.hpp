@@ -23,7 +23,7 @@
 
 namespace seshat::pgwire {
 
-inline constexpr std::size_t kHeadBytes = 5;
+inline constexpr std::size_t kHeadBytes = 5;  // a message's type byte and length
 inline constexpr std::size_t kMaxFirstPacketBytes = 10'000;  // as in PostgreSQL
 inline constexpr std::uint32_t kVersion3 = 3U << 16;
 inline constexpr std::uint32_t kCancelCode = 80877102;
@@ -34,6 +34,7 @@ using Parameters = std::map<std::string, std::string>;
 
 // ---- Writing ------------------------------------------------------------------------------------
 
+// Builds the body of a message, field by field.
 class Body {
  public:
   // Appends `value` as a big-endian integer of `size_bytes` bytes.
@@ -125,9 +126,10 @@ struct FirstPacket {
 
   Kind kind = Kind::kIncomplete;
   std::size_t size_bytes = 0;
-  std::uint32_t version = 0;    // the protocol version of a kStartup
-  Parameters parameters = {};   // the parameters of a kStartup; the last duplicate wins
-  std::string cancel_key = {};  // the body of the BackendKeyData of a session
+  std::uint32_t version = 0;    // the protocol version of a StartupMessage
+  // The parameters of a StartupMessage. If a name occurs twice, the last value wins.
+  Parameters parameters = {};
+  std::string cancel_key = {};  // the BackendKeyData in a CancelRequest
 };
 
 [[nodiscard]] inline FirstPacket first_packet(std::string_view input) {
@@ -153,7 +155,7 @@ struct FirstPacket {
 // Finds the messages in a stream that arrives in parts of any size.
 class Scanner {
  public:
-  // The scanner keeps only the first `kept_bytes` of each message body.
+  // Creates a scanner that keeps only the first `kept_bytes` of each message body.
   explicit Scanner(std::size_t kept_bytes) : kept_bytes_(kept_bytes) {}
 
   // Consumes `input` up to the end of the next message. Returns whether the message is complete.

@@ -71,7 +71,7 @@
 
 namespace seshat::raft {
 
-#ifndef SESHAT_RAFT_TYPES  // Seshat's own build also includes this part alone
+#ifndef SESHAT_RAFT_TYPES  // Seshat's build also uses these types as a separate header
 #define SESHAT_RAFT_TYPES
 
 // ---- The paper's numbers, as types that cannot be mixed up --------------------------------------
@@ -91,16 +91,16 @@ struct Number {
   }
 };
 
-using Term = Number<struct TermTag>;    // 0: before the first election
-using Index = Number<struct IndexTag>;  // 0: before the first entry
-using NodeId = Number<struct NodeTag>;  // 0: nobody
+using Term = Number<struct TermTag>;    // an election term; 0: before the first election
+using Index = Number<struct IndexTag>;  // a position in the log; 0: before the first entry
+using NodeId = Number<struct NodeTag>;  // the id of a node; 0: no node
 // The id of a Raft group, for programs that run several. Class Raft does not use it.
 using GroupId = Number<struct GroupTag>;
 
 // ---- What is stored and sent --------------------------------------------------------------------
 
-// Bytes that Raft carries and never reads. The disk, the peers and the state machine share one
-// copy.
+// The bytes of a log entry, which Raft never reads. The disk, the peers and the state machine share
+// one copy.
 using Payload = std::shared_ptr<const std::string>;
 
 enum class EntryType : std::uint8_t { kNormal = 0, kConfigChange = 1, kNoOp = 2 };
@@ -110,7 +110,7 @@ enum class EntryType : std::uint8_t { kNormal = 0, kConfigChange = 1, kNoOp = 2 
 // paper): every decision needs a majority of `voters` (C_new) and a majority of `outgoing` (C_old).
 struct Configuration {
   std::vector<NodeId> voters;
-  std::vector<NodeId> outgoing;
+  std::vector<NodeId> outgoing;  // the old voters during a membership change; otherwise empty
   std::vector<NodeId> learners;
 
   // Returns whether a change of voters is in progress (C_old,new, §6).
@@ -148,13 +148,14 @@ struct Snapshot {
   Index last_included_index;
   Term last_included_term;
   Configuration configuration;  // the members at last_included_index
-  // The index of the entry that set `configuration`. 0: there is none, and Config::voters applies.
+  // The index of the entry that set `configuration`. If 0, no entry did, and the members are
+  // Config::voters.
   Index configuration_index;
 
   friend bool operator==(const Snapshot&, const Snapshot&) = default;
 };
 
-// The end of a log. A greater position is more up to date (§5.4.1).
+// The term and index of a log's last entry. A greater position is more up to date (§5.4.1).
 struct Position {
   Term term;
   Index index;
@@ -162,14 +163,14 @@ struct Position {
   friend constexpr auto operator<=>(const Position&, const Position&) = default;
 };
 
-// Figure 2, "persistent state": on disk before any message that depends on it is sent. The commit
-// index may be lost; it only makes a restart faster.
+// The persistent state of Figure 2, without the log. It must be on disk before any message that
+// depends on it is sent. The commit index may be lost; it only makes a restart faster.
 struct HardState {
   Term term;
   NodeId vote;
   Index commit;
-  // The log position that a node that lost entries must reach before it votes again. Zero on other
-  // nodes. See Raft::has_forgotten().
+  // If this node has lost acknowledged entries, the position that its log must reach before the
+  // node votes again. Otherwise zero. See Raft::has_forgotten().
   Position catch_up_to = {};
 
   friend bool operator==(const HardState&, const HardState&) = default;
@@ -196,7 +197,8 @@ struct AppendEntries {
   Term prev_log_term;
   Index commit_index;
   std::uint64_t round = 0;  // number of the leader's heartbeat round, for leases and ReadIndex
-  // Followers may delete their log up to here: no member that the leader can reach needs it.
+  // The index up to which followers may delete their log. No member that the leader can reach needs
+  // these entries.
   Index compactable_index;
   std::vector<Entry> entries;
   bool asks_for_times = false;  // requests FollowerTimes in the reply; Raft itself ignores it
@@ -204,8 +206,7 @@ struct AppendEntries {
   Index catch_up_index = {};
 };
 
-// The time that a follower took to process an AppendEntries, by its own clock. Only tracing uses
-// it.
+// The time that a follower took to process an AppendEntries, by its own clock. Used for tracing.
 struct FollowerTimes {
   std::uint32_t held_us = 0;  // time from receiving the entries until the reply; 0: unknown
   std::uint32_t sync_us = 0;  // time from receiving the entries until they were on disk
@@ -219,8 +220,8 @@ struct AppendEntriesReply {
   Index rejected_index;           // on refusal: the prev_log_index that did not match
   Index conflict_index;           // on refusal: the first index of conflict_term, or last index + 1
   Term conflict_term;             // on refusal: the term at rejected_index; 0: the log is too short
-  FollowerTimes times = {};       // set if the request had `asks_for_times`
-  bool is_empty = false;          // on refusal: this replica needs a snapshot
+  FollowerTimes times = {};       // the follower's timings, if the request had `asks_for_times`
+  bool is_empty = false;          // on refusal: the follower has no data and needs a snapshot
 };
 
 // Leadership transfer (thesis 3.10): the receiver starts an election at once.
@@ -244,16 +245,16 @@ struct Message {
 
 struct Config {
   NodeId id;
-  // The founding members. What the log or a snapshot says about membership takes precedence. Empty
-  // on a node that joins later.
+  // The founding members of the group. A membership in the log or in a snapshot overrides this
+  // list. Leave it empty on a node that joins later.
   std::vector<NodeId> voters;
   std::uint64_t seed = 1;   // random seed for election timeouts; must differ between nodes
   bool lease_reads = true;  // false: each read asks a majority (ReadIndex, thesis 6.4)
 
   std::uint64_t tick_interval_ms = 25;
   std::uint64_t heartbeat_interval_ms = 100;
-  // After a second without writes, send heartbeats less often, so that an idle machine can sleep.
-  // It also aligns the heartbeats of all groups of a node; see heartbeat_due_ms().
+  // Whether to send heartbeats less often after a second without writes, so that an idle machine
+  // can sleep. If true, all groups of a node also align their heartbeats; see heartbeat_due_ms().
   bool slow_idle_heartbeats = false;
   // Whether one of two simultaneous pre-candidates yields to the other. If false, only random
   // timeouts avoid split votes, as in the paper (§5.2).
@@ -262,15 +263,17 @@ struct Config {
   std::uint64_t election_timeout_max_ms = 1000;  // at least two ticks above the minimum
   // How long a node refuses to vote after it has heard from a leader (thesis 4.2.3).
   std::uint64_t vote_withhold_ms = 300;
-  std::uint64_t lease_ms = 250;  // at most 0.85 of vote_withhold_ms, to allow for clock drift
+  // The duration of the leader's read lease. At most 85% of vote_withhold_ms is used, to allow for
+  // clock drift.
+  std::uint64_t lease_ms = 250;
 
   std::size_t max_append_size_bytes = 512 * 1024;      // limit for entries in one AppendEntries
   std::size_t max_inflight_size_bytes = 4 << 20;       // limit for unacknowledged entries per peer
   std::size_t max_apply_size_bytes = 4 << 20;          // limit for one batch of committed entries
   std::size_t applied_tail_size_bytes = 16 << 20;      // applied entries kept for slow followers
-  std::size_t max_log_memory_size_bytes = 512u << 20;  // proposals are refused above this
-  // Keep the log for members that were heard from within this time, so that a node that restarts
-  // does not need a snapshot.
+  std::size_t max_log_memory_size_bytes = 512u << 20;  // a larger log in memory refuses proposals
+  // How long the leader keeps log entries for a member that has stopped answering, so that a node
+  // that restarts does not need a snapshot.
   std::uint64_t keep_log_for_ms = 10'000;
 };
 
@@ -279,12 +282,12 @@ struct Config {
 struct Restored {
   HardState hard_state;
   Index first_index{1};  // first index of the log on disk; earlier entries were deleted
-  Index base_index;
-  Term base_term;
+  Index base_index;  // the index before the first of `entries`
+  Term base_term;  // the term of the entry at base_index
   std::vector<Entry> entries;  // the log from base_index + 1 on
   Index applied_index;         // the last applied entry; between base_index and the log's end
-  // The configuration that the state machine has applied last. Index 0: none was recorded, and
-  // Config::voters applies.
+  // The membership that the state machine has applied last. If configuration_index is 0, no
+  // membership was applied, and the members are Config::voters.
   Configuration configuration;
   Index configuration_index;
   bool is_empty = false;  // the replica's data was deleted; see Raft::is_empty()
@@ -312,7 +315,7 @@ struct ReadResult {
   std::uint64_t id = 0;
   bool ok = false;          // false: leadership was lost first, and nothing was read
   Index index;              // answer the read when the state machine has applied this index
-  std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0: a lease did
+  std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0 for a lease read
 };
 
 // A request for log entries that a follower needs and that are no longer in memory. Read them from
@@ -354,11 +357,11 @@ enum class Role : std::uint8_t { kFollower, kPreCandidate, kCandidate, kLeader }
 }
 
 enum class ProposeStatus : std::uint8_t {
-  kAccepted,      // in this leader's log; it may still fail to commit
-  kNotLeader,     // not appended
+  kAccepted,      // appended to this leader's log; the entry may still fail to commit
+  kNotLeader,     // not appended: this node is not the leader
   kTransferring,  // not appended: leadership is being transferred
   kChanging,   // not appended: another membership change, or this term's no-op, must commit first
-  kUnchanged,  // not appended: these already are the members
+  kUnchanged,  // not appended: the proposed members equal the current ones
   kLogFull,    // not appended: the log in memory exceeds max_log_memory_size_bytes
 };
 
@@ -479,10 +482,10 @@ class Log {
 class Raft {
   static constexpr std::size_t kMaxHeldMessages = 256;
   static constexpr std::uint64_t kIdleAfterMs = 1000;
-  // The owner may combine writes up to this size; a single write can be larger.
+  // The size up to which several Writes may share one disk write. A single Write can be larger.
   static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
-  // The longest delay that a series of small writes may add before the disk counts as stalled.
+  // The most time that a series of small writes may add to the timeout of disk_stalled().
   static constexpr std::uint64_t kMaxBacklogMs = 3000;
 
  public:
@@ -539,11 +542,11 @@ class Raft {
 
   // ---- Advanced: membership (§6) ----------------------------------------------------------------
 
-  // Proposes new members (§6): in one step if the voters stay the same, else through a joint
-  // configuration. The change is complete when configuration() is not joint and
+  // Proposes a new membership (§6). That takes one entry if the voters stay the same, and otherwise
+  // a joint configuration. The change is complete when configuration() is not joint and
   // configuration_index() has committed. Passing the founding members records them in the log, if
-  // it has no configuration yet. Fails as propose() does, with kChanging, or with kUnchanged (also
-  // if `voters` is empty).
+  // the log has no configuration yet. Fails as propose() does. Also fails with kChanging during
+  // another change, and with kUnchanged if the members are the same or `voters` is empty.
   [[nodiscard]] Proposed change_members(std::uint64_t now_ms, std::vector<NodeId> voters,
                                         std::vector<NodeId> learners);
   // Returns the newest membership in the log. It is in effect even before it commits (§6).
@@ -611,9 +614,9 @@ class Raft {
   // ---- Advanced: leadership transfer and failure detection --------------------------------------
 
   // Starts to transfer leadership to `to`, by default to the most advanced voter (thesis 3.10).
-  // Gives up after election_timeout_max_ms. If `waits_for_apply`, the leader waits up to half of that
-  // time for its entries to be applied, so that their clients get replies. Does nothing if this
-  // node does not lead, if a transfer is in progress, or if `to` is not another voter.
+  // Gives up after election_timeout_max_ms. If `waits_for_apply`, the leader waits up to half of
+  // that time for its entries to be applied, so that their clients get replies. Does nothing if
+  // this node does not lead, if a transfer is in progress, or if `to` is not another voter.
   void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool waits_for_apply = false);
   // Returns whether a leadership transfer is in progress. Proposals are refused during it.
   [[nodiscard]] bool transferring() const { return transfer_.has_value(); }
@@ -670,8 +673,8 @@ class Raft {
   // Holds back a leader's new entries while `hold` is true, so that more of them share a message
   // and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
   void hold_proposals(bool hold) { holds_proposals_ = hold; }
-  // Sends `peer` the commit index now instead of with the next heartbeat, for a client that waits
-  // there. Does nothing if this node does not lead, or has already sent that index.
+  // Sends `peer` the commit index now instead of with the next heartbeat, because a client of
+  // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
   // Makes Ready::committed repeat the entries after last_applied(). Call it after dropping
   // committed entries without applying them.
@@ -740,6 +743,7 @@ class Raft {
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
 
  private:
+  // An AppendEntries that was sent to a peer and is not acknowledged yet.
   struct Inflight {
     Index last_index;
     std::size_t size_bytes;
@@ -749,14 +753,14 @@ class Raft {
     Index next_index;          // the next entry to send
     Index match_index;         // the last entry known to be on the peer's disk
     Term prev_term;            // term at next_index - 1, in case that is not in memory; 0: unknown
-    bool replicating = false;  // true: pipelined; false: probing, one AppendEntries at a time
-    bool probe_pending = false;     // a probe with entries is unanswered
-    std::uint64_t probe_round = 0;  // the first heartbeat round after probing began
-    Index fetch_from;               // first index of the Fetch in flight; 0: none
-    Index fetch_to;
+    bool replicating = false;  // true: messages are pipelined; false: probing, one at a time
+    bool probe_pending = false;  // an AppendEntries with entries, sent while probing, is unanswered
+    std::uint64_t probe_round = 0;  // number of the first heartbeat round after probing began
+    Index fetch_from;               // first index being read from disk for the peer; 0: none
+    Index fetch_to;  // last index that this disk read may return
     std::deque<Inflight> inflight;
     std::size_t inflight_size_bytes = 0;
-    std::uint64_t acked_round = 0;
+    std::uint64_t acked_round = 0;  // the latest heartbeat round that the peer has answered
     std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;        // the latest commit index sent to the peer
     bool vote_granted = false;
@@ -765,10 +769,11 @@ class Raft {
     Index snapshot_index;  // the lowest index at which the peer's snapshot may end
     // State for detecting and repairing a peer that has lost acknowledged entries
     Term match_term;                // term of the entry at match_index; 0: unknown
-    std::uint64_t match_round = 0;  // the latest round sent when match_index last rose
+    std::uint64_t match_round = 0;  // the heartbeat round in which match_index last increased
+    // The first heartbeat round after a loss of entries was detected. Older replies are ignored.
     std::uint64_t first_valid_round =
-        0;                 // replies to earlier rounds predate the loss, and are ignored
-    Index catch_up_index;  // index the peer must reach to count for commits again; 0: none
+        0;
+    Index catch_up_index;  // index the peer must reach to count for commits again; 0: no loss
   };
   struct ConfigurationAt {
     Index index;
@@ -781,7 +786,7 @@ class Raft {
   };
   struct PendingWrite {
     std::uint64_t id;
-    Index last_index;        // this write makes the log durable up to here; lowered by truncation
+    Index last_index;        // last log index that the write makes durable; truncation lowers it
     std::uint64_t since_ms;  // ticked_ms_ when take_ready() returned the write
     std::size_t size_bytes;
   };
@@ -809,6 +814,7 @@ class Raft {
   void handle(std::uint64_t now_ms, const Message& message, const AppendEntriesReply& reply);
   void handle(std::uint64_t now_ms, const Message& message, const TimeoutNow& request);
   void handle(std::uint64_t now_ms, const Message& message, const InstallSnapshot& request);
+  // Steps down if the message has a higher term. Returns false if the message must be ignored.
   [[nodiscard]] bool admit_term(std::uint64_t now_ms, const Message& message);
   void reply_to_stale_request(const Message& message);
 
@@ -826,6 +832,7 @@ class Raft {
   void reset_election_timer(std::uint64_t now_ms);
   void tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms);
   void tick_follower(std::uint64_t now_ms);
+  // Returns the time on the clock for timeouts, which skips pauses of the process.
   [[nodiscard]] std::uint64_t timer_ms(std::uint64_t now_ms) const;
   [[nodiscard]] bool election_timed_out() const;
 
@@ -852,9 +859,11 @@ class Raft {
   }
   [[nodiscard]] std::uint64_t heartbeat_due_ms() const;
   [[nodiscard]] bool is_idle() const;
+  // Switches to the membership of the log entry `index`, which was just appended.
   void adopt(Index index, Configuration configuration);
   void update_peers();
   void forget_configurations_from(Index from);
+  // Returns whether this leader must now leave a joint configuration, or step down as a non-voter.
   [[nodiscard]] bool configuration_step_due() const;
   void advance_configuration(std::uint64_t now_ms);
   void append_configuration(Configuration configuration);
@@ -862,11 +871,13 @@ class Raft {
   [[nodiscard]] Peer* most_advanced_voter();
 
   // Followers (§5.3)
+  // Records a message from this term's leader, and restarts the election timer.
   void hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round);
   [[nodiscard]] static bool is_well_formed(const AppendEntries& request);
   void reject_append(NodeId leader, Index prev_log_index);
   void append_from_leader(const AppendEntries& request);
   void truncate_conflict(Index from);
+  // Replies to the leader with the last index that matches its log and is on our disk.
   void acknowledge();
 
   // Leaders (§5.3, §5.4.2)
@@ -876,6 +887,7 @@ class Raft {
   void send_heartbeat(Peer& peer);
   void replicate(Peer& peer);
   void send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries);
+  // Lowers the peer's next_index after the peer has refused an AppendEntries.
   void back_up(Peer& peer, const AppendEntriesReply& reply);
   void advance_match(Peer& peer, const AppendEntriesReply& reply);
   void advance_commit();
@@ -884,9 +896,11 @@ class Raft {
   template <class Reached>
   [[nodiscard]] std::uint64_t reached_by_majority_of(const std::vector<NodeId>& voters,
                                                      std::uint64_t own, Reached reached);
+  // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
   void probe(Peer& peer, Index next_index);
 
-  // Members that have forgotten entries
+  // Members that have lost entries that they had acknowledged
+  // Returns whether `reply` proves that the peer has lost acknowledged entries.
   [[nodiscard]] static bool shows_forgetting(const Peer& peer, const AppendEntriesReply& reply);
   void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
   void begin_catch_up(Position to);
@@ -895,11 +909,12 @@ class Raft {
     return {log_.term_at(durable_index_), durable_index_};
   }
 
-  // Empty replicas
+  // Empty replicas: members whose data was deleted
   void ask_for_snapshot(Index prev_log_index);
   void request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
 
   // Leases and reads (thesis 6.4)
+  // Renews the lease and confirms reads if a majority has answered a new heartbeat round.
   void count_round(std::uint64_t now_ms);
   void start_read_round(std::uint64_t now_ms);
   void confirm_reads(std::uint64_t now_ms, std::uint64_t round);
@@ -908,7 +923,7 @@ class Raft {
     waiting_reads_.clear();
   }
 
-  // Transfer (thesis 3.10)
+  // Leadership transfer (thesis 3.10)
   void advance_transfer(std::uint64_t elapsed_ms);
 
   void save_hard_state() { hard_state_write_id_ = next_write_id_; }
@@ -919,8 +934,8 @@ class Raft {
         holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
     return held ? next_write_index_ - 1 : log_.last_index();
   }
-  // Drops applied entries from memory. They must never fill the log, because a full log accepts no
-  // entry that could displace them.
+  // Drops old applied entries from memory. Applied entries may use at most half of the log's memory
+  // limit; if they filled it, the log would refuse new entries forever.
   void trim_log() {
     log_.trim(last_applied_,
               std::min(config_.applied_tail_size_bytes, config_.max_log_memory_size_bytes / 2));
@@ -954,8 +969,8 @@ class Raft {
   Log log_;
   Position catch_up_to_;  // the log position to reach before voting again, after losing entries
 
-  // The configuration in force at the first entry in memory, then each later one in the log. The
-  // last one is current; the others are needed if it is truncated.
+  // The memberships in the log, oldest first, beginning with a committed one. The last is in
+  // effect. The earlier ones are kept in case the log is truncated.
   std::deque<ConfigurationAt> configurations_;
   Index first_index_;  // first index of the log on disk
 
@@ -965,40 +980,45 @@ class Raft {
   Index commit_index_;
   Index last_applied_;
   Index apply_handed_;    // the last index returned in Ready::committed, perhaps not applied yet
-  Index durable_index_;   // our log is on disk up to here
-  Index verified_index_;  // our log agrees with the log of this term's leader up to here
+  Index durable_index_;   // the index up to which our log is on disk
+  Index verified_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
   bool lost_quorum_ = false;
   std::optional<Snapshot> installing_;
-  bool is_empty_ = false;
-  bool is_dropping_ = false;        // installing_ comes from begin_drop(), not from a leader
+  bool is_empty_ = false;  // this replica's data was deleted with begin_drop()
+  bool is_dropping_ = false;        // begin_drop() has begun to delete this replica's data
   Index leader_compactable_index_;  // the highest compactable index received from a leader
   Index leader_commit_index_;       // the highest commit index received; may exceed our log
   std::uint64_t leaderless_since_ms_ = 0;
 
-  // Time
+  // Clocks and timers
   std::uint64_t last_tick_ms_;
-  // The clock of the timeouts at the last tick: time since the start, without pauses of the
-  // process.
+  // The time from this node's start to the last tick, without pauses of the process. Timeouts are
+  // measured on this clock.
   std::uint64_t ticked_ms_ = 0;
-  // timer_ms() when the election timer was restarted. A leader restarts it when a majority answers.
+  // When the election timer was last restarted, by timer_ms(). A leader restarts the timer when a
+  // majority answers.
   std::uint64_t election_since_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
-  std::uint64_t heartbeat_sent_ms_ = 0;  // timer_ms() at the last heartbeat
+  std::uint64_t heartbeat_sent_ms_ = 0;  // when the last heartbeat was sent, by timer_ms()
   std::uint64_t withhold_until_ms_;
   bool leader_stream_broken_ = false;
-  std::uint64_t next_tick_ms_ = config_.tick_interval_ms;  // max_tick_ms() at the last tick
-  std::uint64_t last_active_ms_ = 0;  // ticked_ms_ at the last append, or read without a lease
+  // The expected time between the last tick and the next, from max_tick_ms().
+  std::uint64_t next_tick_ms_ = config_.tick_interval_ms;
+  // When an entry was last appended or a read without a lease was requested, by ticked_ms_.
+  std::uint64_t last_active_ms_ = 0;
+  // When a follower that lost the connection to its leader may start a pre-vote.
   std::uint64_t early_election_at_ms_ = 0;
   Term yielded_term_;  // the last term for which this node yielded to another pre-candidate
-  std::uint64_t round_received_ = 0;
+  std::uint64_t round_received_ = 0;  // the latest heartbeat round received in this term
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
   std::uint64_t last_sync_ms_ = 0;  // ticked_ms_ when a write last completed
+  // The time, by ticked_ms_, before which a slow disk does not count as stalled.
   std::uint64_t disk_busy_until_ms_ =
-      0;  // the disk is not considered stalled before this ticked_ms_
+      0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
   bool holds_proposals_ = false;
@@ -1008,13 +1028,14 @@ class Raft {
   // Leaders and candidates
   std::vector<Peer> peers_;
   Index term_start_index_;  // index of the no-op that began this leader's term
-  std::uint64_t round_ = 0;
+  std::uint64_t round_ = 0;  // number of the latest heartbeat round sent
   std::deque<Round> rounds_;
+  // When the latest heartbeat round that a majority has answered was sent.
   std::uint64_t quorum_round_sent_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
   std::uint64_t lease_used_ms_ = 0;  // ticked_ms_ at the last successful lease_read()
-  bool lease_forfeited_ = false;     // TimeoutNow was sent in this term
-  bool transfer_failed_ = false;     // a transfer in this term timed out
+  bool lease_forfeited_ = false;     // this leader sent TimeoutNow, so it has no lease in this term
+  bool transfer_failed_ = false;     // a leadership transfer in this term timed out
   std::deque<WaitingRead> waiting_reads_;
   std::optional<Transfer> transfer_;
   std::vector<std::uint64_t> majority_scratch_;
@@ -1142,7 +1163,7 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
     for (const Entry& entry : write.entries) size_bytes += entry.size_bytes();
     pending_writes_.push_back({write.id, log_.last_index(), ticked_ms_, size_bytes});
   }
-  // One batch at a time: entries that commit while it is applied form the next batch.
+  // Return one batch of committed entries at a time. Later commits wait for the next batch.
   if (apply_handed_ == last_applied_ && apply_handed_ < apply_limit()) {
     ready.committed = log_.slice(apply_handed_ + 1, apply_limit(), config_.max_apply_size_bytes);
     apply_handed_ = ready.committed.back().index;
@@ -1176,7 +1197,7 @@ void Raft::send(NodeId to, Term term, Body body) {
 template <class Body>
 void Raft::send_when_saved(NodeId to, Body body) {
   if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
-  // While the disk is stuck, repeated replies accumulate here. Raft tolerates lost messages.
+  // Drop the oldest message if a stuck disk lets them pile up. Raft tolerates lost messages.
   if (held_messages_.size() >= kMaxHeldMessages) held_messages_.erase(held_messages_.begin());
   held_messages_.push_back(
       {hard_state_write_id_, Message{config_.id, to, current_term_, std::move(body)}});
@@ -1196,8 +1217,8 @@ inline void Raft::tick(std::uint64_t now_ms) {
   next_tick_ms_ = max_tick_ms();
 }
 
-// Returns the time on the clock that timeouts use. A very late tick counts as only slightly late,
-// because after a pause of the process, messages from the leader may still be unread.
+// Returns the time on the clock that timeouts use. This clock skips a long pause of the process, so
+// that the node reads the leader's waiting messages before its election timeout expires.
 inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
   const std::uint64_t since_tick_ms = now_ms > last_tick_ms_ ? now_ms - last_tick_ms_ : 0;
   return ticked_ms_ + std::min(since_tick_ms, next_tick_ms_ + config_.tick_interval_ms);
@@ -1255,15 +1276,15 @@ inline void Raft::tick_follower(std::uint64_t now_ms) {
 inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
   if (is_only_voter()) election_since_ms_ = ticked_ms_;
   // Check quorum (thesis 6.2): a leader that no majority answers steps down, so that its clients
-  // learn about it.
+  // can look for another leader.
   if (election_timed_out()) {
     become_follower(now_ms, current_term_, {});
     lost_quorum_ = true;
     return;
   }
   advance_transfer(elapsed_ms);
-  // Followers commit entries without the leader's disk, so a leader whose disk is stuck would never
-  // be replaced. It hands over leadership.
+  // Transfer leadership if our disk is stuck. Followers commit entries without the leader's disk,
+  // so they would never replace this leader by themselves.
   if (disk_stalled() && most_advanced_voter() != nullptr) {
     if (transfer_failed_) return become_follower(now_ms, current_term_, {});
     transfer_leadership(now_ms);
@@ -1408,8 +1429,8 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
     peer.next_index = next_index;
     peer.last_contact_ms = ticked_ms_;
   }
-  // §5.4.2, §8: entries of older terms commit only together with one of this term. Until then a new
-  // leader does not know which entries are committed.
+  // Append a no-op, because entries of older terms commit only with one of this term (§5.4.2, §8).
+  // Until the no-op commits, a new leader does not know which entries are committed.
   term_start_index_ = next_index;
   append_as_leader(EntryType::kNoOp, nullptr);
   heartbeat(now_ms);
@@ -1435,8 +1456,8 @@ inline bool Raft::log_is_up_to_date(const RequestVote& request) const {
 
 // Returns whether this node must refuse to vote, because a leader's lease may rely on it.
 inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
-  // No other leader's lease relies on the only voter, once that configuration has committed. Before
-  // that, the leader that removed the other voters may still lead.
+  // A sole voter need not withhold its vote once its configuration has committed. Before that
+  // commit, the leader that removed the other voters may still hold a lease.
   if (is_only_voter() && configuration_index() <= commit_index_) return false;
   if (role_ == Role::kLeader) {
     return quorum_round_sent_ms_ != 0 && now_ms < quorum_round_sent_ms_ + config_.vote_withhold_ms;
@@ -1554,8 +1575,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (is_empty_) return ask_for_snapshot(request.prev_log_index);
   if (installing_) return acknowledge();  // the log is about to be replaced
 
-  // Committed entries are in every later leader's log and need no comparison. Their terms may not
-  // be in memory any more.
+  // Check that the previous entry matches, unless it is committed. Committed entries are in every
+  // later leader's log, and their terms may not be in memory any more.
   const Index prev = request.prev_log_index;
   if (prev > commit_index_ &&
       (prev > log_.last_index() || log_.term_at(prev) != request.prev_log_term)) {
@@ -1730,7 +1751,7 @@ inline void Raft::send_heartbeat(Peer& peer) {
   } else if (peer.match_term != Term{}) {  // checks that the peer still has what it acknowledged
     request.prev_log_index = peer.match_index;
     request.prev_log_term = peer.match_term;
-  }  // otherwise index 0, which matches every log: the heartbeat only carries the round
+  }  // otherwise prev_log_index stays 0, which matches every log
   send(peer.id, current_term_, std::move(request));
 }
 
@@ -1748,7 +1769,7 @@ inline void Raft::replicate(Peer& peer) {
          !peer.needs_snapshot && peer.inflight_size_bytes < config_.max_inflight_size_bytes) {
     const Index prev = peer.next_index - 1;
     if (!log_.knows(prev)) {
-      // The entry before the first one sent must still exist, because its term is sent too.
+      // Send a snapshot if the entry `prev` was compacted, because AppendEntries needs its term.
       if (first_index_ > Index{1} && prev < first_index_) return request_snapshot(peer);
       peer.fetch_from = peer.next_index;
       peer.fetch_to = log_.base_index();
@@ -1816,7 +1837,7 @@ inline void Raft::fetched(std::uint64_t, NodeId peer_id, Term prev_log_term,
                           std::vector<Entry> entries) {
   Peer* peer = find_peer(peer_id);
   if (peer == nullptr || peer->fetch_from == Index{}) return;
-  if (!entries.empty() && entries.front().index != peer->fetch_from) return;  // a stale Fetch
+  if (!entries.empty() && entries.front().index != peer->fetch_from) return;  // stale result
   const Index from = std::exchange(peer->fetch_from, Index{});
   if (role_ != Role::kLeader || entries.empty() || peer->needs_snapshot) return;
   // The peer may have advanced in the meantime; send only what it still needs next.
@@ -1832,7 +1853,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (role_ != Role::kLeader) return;
   Peer& peer = *find_peer(message.from);
   if (reply.round < peer.first_valid_round) return;
-  // Ignore the rounds of old replies, and rounds that were never sent.
+  // Record the acknowledged heartbeat round, unless it is outdated or was never sent.
   if (reply.round >= peer.acked_round && reply.round <= round_) {
     peer.acked_round = reply.round;
     peer.withhold_ms = reply.withhold_ms;
@@ -1855,8 +1876,8 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
   require(match_index <= log_.last_index(),
           "a follower acknowledged entries that its leader does not have");
-  // A reply from before the probe must not start the pipeline: the entries sent then would be
-  // refused again, forever.
+  // Resume pipelining only on a reply to the current probe. After an older reply, the peer would
+  // refuse the entries again, in an endless loop.
   const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
   if (!peer.replicating && answers_probe && !peer.needs_snapshot) {
     peer.replicating = true;
@@ -2038,8 +2059,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const InstallSnapshot& request) {
   require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
   hear_leader(now_ms, message.from, round_received_);
-  // If our log agrees with the snapshot, the snapshot only shows that entries up to there are
-  // committed (§5.3).
+  // If our log contains the snapshot's last entry, only advance the commit index to that entry
+  // (§5.3).
   const Snapshot& snapshot = request.snapshot;
   const Index index = snapshot.last_included_index;
   if (installing_ || index <= commit_index_ || !log_.knows(index)) return;
@@ -2065,7 +2086,7 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
 }
 
 // Discards the entire log and continues from the snapshot (Figure 13, steps 7 and 8). No committed
-// entry is lost: a log with committed entries after the snapshot would not have needed it.
+// entry is lost, because a node with later committed entries would have refused the snapshot.
 inline void Raft::installed(std::uint64_t) {
   require(installing_.has_value(), "installed() was called without begin_install()");
   require(apply_handed_ == last_applied_,
@@ -2076,7 +2097,7 @@ inline void Raft::installed(std::uint64_t) {
   commit_index_ = last_applied_ = apply_handed_ = durable_index_ = verified_index_ = index;
   first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
-  // No membership change was ever recorded, so the founders still are the members.
+  // If the snapshot records no membership, the founding members still are the voters.
   if (snapshot.configuration == Configuration{}) snapshot.configuration.voters = config_.voters;
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
   update_peers();
@@ -2087,9 +2108,9 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// Turns this removed node into an empty replica, which does not vote. Another removed node may
-// still count it as a voter, and an empty log would make it vote for that outdated node. It votes
-// again when a leader has added it back and has sent a snapshot that includes this change.
+// Turns this removed node into an empty replica: one that has no data and does not vote. With an
+// empty log it would vote for any outdated node that still counts it as a voter. The replica votes
+// again after a leader has added it back and has sent it a snapshot with that membership change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_ || is_empty_ || is_busy || last_applied_ == Index{}) return {};
@@ -2113,8 +2134,8 @@ inline void Raft::ask_for_snapshot(Index prev_log_index) {
   send_when_saved(leader_, reply);
 }
 
-// Requests a snapshot for a peer that reports an empty replica. Ignores replies from before the
-// probe, because the peer may have installed a snapshot since.
+// Requests a snapshot for a peer that reports that its data was deleted. Ignores replies from
+// before probing began, because the peer may have installed a snapshot since.
 inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply) {
   if (peer.needs_snapshot || reply.round < peer.probe_round) return;
   const bool is_added = last_applied_ >= configuration_index();
@@ -2162,9 +2183,9 @@ inline void Raft::begin_catch_up(Position to) {
   save_hard_state();
 }
 
-// Lets this node vote again once its log on disk has reached catch_up_to_. Any entry of a later
-// term suffices, because its leader has sent all committed entries before it. That leader need not
-// know about the loss, because it counts replicas only for entries of its own term.
+// Lets a node that lost entries vote again once its log on disk has reached catch_up_to_. Any entry
+// of a later term also suffices, because all committed entries precede it. The later leader need
+// not know about the loss, because it counts replicas only for entries of its own term.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
 }
@@ -2195,7 +2216,7 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
   std::erase_if(held_messages_, [&](HeldMessage& held) {
     if (held.write_id > write_id) return false;
-    // A vote for an older term is useless by now.
+    // Drop messages of an older term, such as votes, which are useless by now.
     if (held.message.term == current_term_) outbox_.push_back(std::move(held.message));
     return true;
   });
@@ -2209,8 +2230,8 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
-// Extends the time in which a slow disk does not count as stalled. The times of small writes add
-// up, but only to kMaxBacklogMs, so that a disk that hangs after hours of load is noticed soon.
+// Gives the disk time to write `size_bytes` before it counts as stalled. Small writes together add
+// at most kMaxBacklogMs, so that a disk that hangs after hours of load is noticed soon.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, ticked_ms_) + needed_ms;

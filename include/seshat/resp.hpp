@@ -62,14 +62,15 @@ enum class [[nodiscard]] Status : std::uint8_t { kComplete, kIncomplete, kError 
 
 // Limits for data from the network. They are checked before memory is allocated.
 struct Limits {
-  // The total length of all arguments of a request, or of all strings of a reply. Protocol headers,
+  // The maximum total length of a request's arguments, or of a reply's strings. Protocol headers,
   // at most 24 bytes per string, are not included.
   std::size_t max_request_size_bytes = 8U << 20U;
-  // The number of arguments of a request, or of elements of a reply on all levels together.
+  // The maximum number of arguments in a request, or of elements in a reply, including nested ones.
   std::size_t max_arguments = 1'048'576;
-  // The length of an inline command, a header or a simple string (PROTO_INLINE_MAX_SIZE in Redis).
+  // The maximum length of an inline command, a header or a simple string (PROTO_INLINE_MAX_SIZE in
+  // Redis).
   std::size_t max_inline_size_bytes = 65'536;
-  // The depth of nested aggregates in a reply. Requests do not nest.
+  // The maximum depth of nested aggregates in a reply. Requests do not nest.
   std::size_t max_nesting = 32;
 
   // Returns limits for requests of up to `size_bytes`. Above 64 MB, max_arguments grows, too.
@@ -132,16 +133,17 @@ class RequestParser {
   // requests count, so this can be more than 0 after kIncomplete.
   [[nodiscard]] std::size_t consumed() const { return consumed_; }
 
-  // Returns the command name and its arguments after kComplete. They are valid until the next
-  // parse() or until the buffer moves. The views refer to the buffer, except for inline commands
-  // with quotes, which the parser stores.
+  // Returns the command name and its arguments after parse() has returned kComplete. The views are
+  // valid until the next parse() or until the read buffer moves. They point into that buffer,
+  // except for inline commands with quotes, which the parser stores.
   [[nodiscard]] std::span<const std::string_view> args() const { return args_; }
 
-  // Returns the text of the error reply after kError, without the leading '-'.
+  // Returns the text of the error reply after parse() has failed, without the leading '-'.
   [[nodiscard]] std::string_view error() const { return error_; }
 
  private:
   enum class Step : std::uint8_t { kType, kInline, kCount, kBulkHeader, kBulkBody };
+  // The location of one argument within the request's bytes.
   struct Extent {
     std::size_t offset;
     std::size_t size;
@@ -279,7 +281,7 @@ class Writer {
     out_ += "\r\n";
   }
   void header(char type, std::int64_t number) {
-    std::array<char, 24> bytes;  // type, sign, 19 digits, CR LF
+    std::array<char, 24> bytes;  // room for the type byte, a sign, 19 digits and CR LF
     bytes[0] = type;
     char* end = std::to_chars(bytes.data() + 1, bytes.data() + bytes.size(), number).ptr;
     *end++ = '\r';
@@ -321,12 +323,14 @@ enum class Kind : char {
 // A parsed reply. It owns its strings.
 struct Value {
   Kind kind = Kind::kNull;
-  std::array<char, 3> format = {'t', 'x', 't'};  // the format of a kVerbatim
-  std::int64_t integer = 0;                      // the value of a kInteger, or a kBoolean as 0 or 1
-  double number = 0;                             // the value of a kDouble
-  std::string text = {};                         // the bytes of a string, an error or a kBigNumber
-  std::vector<Value> elements = {};              // an aggregate's items; kMap: key, value, ...
-  std::vector<Value> attributes = {};            // keys and values sent before this value
+  std::array<char, 3> format = {'t', 'x', 't'};  // the format of a verbatim string
+  std::int64_t integer = 0;                      // the value of an integer, or a boolean as 0 or 1
+  double number = 0;                             // the value of a double
+  std::string text = {};                         // the bytes of a string, an error or a big number
+  // The elements of an aggregate. In a map, keys and values alternate.
+  std::vector<Value> elements = {};
+  // The RESP3 attributes that preceded this value. Keys and values alternate.
+  std::vector<Value> attributes = {};
 
   bool operator==(const Value&) const = default;
 };
@@ -339,21 +343,21 @@ class ReplyParser {
   // Creates a parser for one connection. A reply that exceeds `limits` is an error.
   explicit ReplyParser(Limits limits = {}) : limits_(limits) {}
 
-  // Parses the next reply (spec: RESP protocol description). Returns kComplete if value() holds it,
-  // and kIncomplete if more bytes are needed. Returns kError, from then on, if a reply is malformed
-  // or exceeds the limits.
+  // Parses the next reply (spec: RESP protocol description). Returns kComplete if value() holds the
+  // reply, and kIncomplete if more bytes are needed. Returns kError if the reply is malformed or
+  // exceeds the limits; all later calls then fail, too.
   Status parse(std::string_view unconsumed);
   // Returns how many bytes to drop from the front of the buffer after parse(), whatever its status.
   [[nodiscard]] std::size_t consumed() const { return consumed_; }
-  // Returns the reply after kComplete. It is valid until the next parse().
+  // Returns the reply that parse() has completed. The reply is valid until the next parse().
   [[nodiscard]] const Value& value() const { return value_; }
-  // Moves the reply out of the parser after kComplete. value() is a null afterwards.
+  // Moves the completed reply out of the parser. value() is a RESP null afterwards.
   [[nodiscard]] Value take() { return std::exchange(value_, Value{}); }
-  // Returns what was wrong after kError. The connection can no longer be used.
+  // Returns why parse() has failed. The connection can no longer be used.
   [[nodiscard]] std::string_view error() const { return error_; }
 
  private:
-  // An aggregate that still lacks elements.
+  // An aggregate (such as an array or a map) whose elements have not all been parsed yet.
   struct OpenAggregate {
     Value value = {};
     std::size_t missing_elements = 0;
@@ -389,7 +393,7 @@ class ReplyParser {
     --parent.missing_elements;
     return close_finished_aggregate();
   }
-  // Adds the innermost aggregate to the one that contains it, if it is complete.
+  // If the innermost open aggregate has all its elements, closes it and adds it to its parent.
   Status close_finished_aggregate() {
     if (open_aggregates_.size() == 1 || open_aggregates_.back().missing_elements > 0)
       return Status::kComplete;
@@ -412,7 +416,7 @@ class ReplyParser {
   }
 
   Limits limits_;
-  // The state of an incomplete reply. open_aggregates_ is the stack of unfinished aggregates. Its bottom is a
+  // The stack of unfinished aggregates in the current reply. The bottom of the stack is a
   // placeholder whose only element will be the reply.
   std::vector<OpenAggregate> open_aggregates_;
   std::size_t scanned_ = 0;
@@ -426,8 +430,8 @@ class ReplyParser {
   std::string error_;
 };
 
-// Writes a value so that a parser reads back an equal one. Exceptions are NaN, and types that the
-// protocol lacks.
+// Writes `value` with its attributes and nested elements. Parsing the output gives an equal value,
+// except for NaN and for types that the writer's protocol version lacks.
 void write(Writer& writer, const Value& value);
 
 // Appends a request to `out`, as an array of bulk strings (spec: Sending commands to a Redis
@@ -438,7 +442,7 @@ void append_command(std::string& out, std::initializer_list<std::string_view> ar
 
 // ---- Bodies: lines and numbers, shared by both parsers --------------------------------------
 
-// After a request with more arguments than this, the parser frees its memory.
+// The largest buffer capacities that RequestParser keeps between requests. It frees larger buffers.
 inline constexpr std::size_t kKeptArguments = 1024;
 inline constexpr std::size_t kKeptInlineSizeBytes = 1024;
 inline constexpr std::string_view kBlanks = " \t\r\n\v\f";
@@ -471,9 +475,9 @@ inline constexpr std::string_view kTokenEnds = " \t\r\n";
 
 enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 
-// Finds the CR LF that ends the line beginning at offset `start`. The search resumes at `scanned`,
-// and leaves it at the CR. A line of more than `max_size` bytes is kTooLong even if its end has
-// arrived, so the result does not depend on how the bytes were split.
+// Finds the CR LF that ends the line beginning at offset `start`. The search resumes at offset
+// `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too long
+// even if its end has arrived, so the result does not depend on how the bytes were split.
 [[nodiscard]] inline LineEnd find_crlf(std::string_view bytes, std::size_t start,
                                        std::size_t max_size, std::size_t& scanned) {
   const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
@@ -770,11 +774,11 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#' && text == "f") return add({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
-  if (type == '(') return parse_text(Kind::kBigNumber, text);  // unchecked: scripts send any text
+  if (type == '(') return parse_text(Kind::kBigNumber, text);  // Lua may send non-digits
   return open_aggregate(type, text);
 }
 
-// Returns `number` without the plus sign that it may have in a reply (spec: Integers; Doubles).
+// Returns `number` without its optional leading plus sign (spec: Integers; Doubles).
 [[nodiscard]] inline std::string_view without_plus(std::string_view number) {
   return number.substr(number.starts_with('+') && !number.starts_with("+-") ? 1 : 0);
 }

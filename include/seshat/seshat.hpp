@@ -10,7 +10,7 @@
 // 1. These need only the standard library (tls.hpp: OpenSSL), and can be copied into any project.
 //    base/ contains general tools.
 #include "seshat/base/log_queue.hpp"  // writes log lines on its own thread
-#include "seshat/base/signals.hpp"    // prepares a program for signals
+#include "seshat/base/signals.hpp"    // sets up the signal handling of a program
 #include "seshat/pgwire.hpp"          // messages of the PostgreSQL protocol
 #include "seshat/raft.hpp"            // the Raft consensus algorithm as a state machine without I/O
 #include "seshat/resp.hpp"            // the Redis protocol: parsers and a writer
@@ -27,12 +27,12 @@
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
 
 // 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients. script/: Lua.
-#include "seshat/cluster/event_writer.hpp"  // what Raft groups do, as events for people and tools
+#include "seshat/cluster/event_writer.hpp"  // reports the activity of Raft groups as events
 #include "seshat/script.hpp"                // scripts in Lua, as Redis runs them
 #include "seshat/sql.hpp"
 
 // 4. Keys and their commands, the disk, and the network between nodes.
-#include "seshat/kv.hpp"     // the data commands, and what log entries do
+#include "seshat/kv.hpp"     // the data commands, and how log entries are applied
 #include "seshat/peer.hpp"   // streams between nodes (gRPC)
 #include "seshat/store.hpp"  // Raft logs, votes and data on disk (RocksDB)
 

@@ -42,8 +42,8 @@ inline constexpr unsigned kSlotCount = 16384;
 // Bodies
 // ---------------------------------------------------------------------------------------------
 
-// Entry i of table n is the CRC of byte i followed by n zero bytes. With four tables, four bytes
-// are processed per step, independently of each other ("slicing").
+// Lookup tables for computing the CRC four bytes at a time ("slicing-by-4"). Entry i of table n is
+// the CRC of byte i followed by n zero bytes.
 using Crc16Tables = std::array<std::array<std::uint16_t, 256>, 4>;
 
 constexpr Crc16Tables make_crc16_tables() {

@@ -51,15 +51,14 @@ inline constexpr bool kIsAvailable = false;
 inline constexpr std::string_view kNotAvailable =
     "this program was built without TLS; build it with OpenSSL installed (pkg-config openssl)";
 
-// A PEM file, and the name of the setting that contains its path, for error messages. An empty path
-// means no file.
+// A PEM file that the configuration names.
 struct File {
-  std::string key;
-  std::string path;
+  std::string key;  // name of the setting that holds the path, for error messages
+  std::string path;  // empty: no file
 };
 
 struct Files {
-  File certificate;  // may be followed by intermediate certificates
+  File certificate;  // our certificate, optionally followed by intermediate certificates
   File private_key;
   File authority;  // CA certificates that verify the other side
 };
@@ -69,7 +68,7 @@ struct Fault : File {
   std::string what;
 };
 
-// Whether the other side needs a certificate that was signed by the authority.
+// Whether the other side of a connection must present a certificate signed by the trusted CA.
 enum class Verify : std::uint8_t { kNo, kOptional, kYes };
 
 enum class Role : std::uint8_t { kServer, kClient };
@@ -84,11 +83,11 @@ struct NativeSession {};
 
 class Context {
  public:
-  // Loads the files and checks them: they exist, are PEM files, belong together, and are valid
-  // today. Returns the first problem. Clients may have no certificate.
+  // Loads the certificate, key and CA files, and checks that they exist, are PEM files, belong
+  // together, and are valid today. Returns the first problem. A client needs no certificate.
   [[nodiscard]] std::optional<Fault> load(const Files& files, Role role, Verify verify);
-  // Makes a server refuse clients that offer ALPN protocols, but not `name`. Call it after load().
-  // `name` must outlive the context.
+  // Makes a server refuse clients whose list of ALPN protocols lacks `name`. Clients without ALPN
+  // are accepted. Call it after load(). `name` must outlive the context.
   void require_protocol(const char* name);
   // Returns a warning if our certificate was within kWarningDays of its expiry at load().
   [[nodiscard]] std::optional<Fault> expiry_warning() const { return expiry_warning_; }
@@ -124,7 +123,7 @@ class Session {
   enum class Status : std::uint8_t {
     kOpen,
     kClosed,  // the other side has closed the session
-    kFailed,  // see problem()
+    kFailed,  // the session has failed; problem() says why
   };
 
   // Decrypts the received bytes `sealed`, which may point into `plain`. Writes the plain text to
@@ -133,13 +132,13 @@ class Session {
   // one.
   template <class Bytes>
   [[nodiscard]] Status open(std::string_view sealed, Bytes& plain, std::size_t& end);
-  // Replaces `bytes` with the encrypted bytes to send, including what output() contains. Requires
+  // Encrypts `bytes` in place, and moves any pending output() in front of them. Requires
   // is_established(). Returns false if the session has failed.
   [[nodiscard]] bool seal(std::string& bytes);
   // Returns the pending handshake messages and alerts. The caller must send and remove them;
   // otherwise the handshake makes no progress.
   [[nodiscard]] std::string& output() { return output_; }
-  // Adds the message that closes the session to output().
+  // Appends the TLS close_notify alert to output().
   void close();
 
   // Returns whether the handshake is complete. Any thread may call it.
@@ -168,7 +167,8 @@ class Session {
   std::atomic<bool> established_{false};
   std::atomic<bool> closed_{false};
   std::atomic<bool> failed_{false};
-  std::string problem_;  // written once, before failed_ is set
+  // Why the session has failed. It is written once, before failed_ is set.
+  std::string problem_;
 
   friend struct NetworkBuffers;
 };
@@ -227,7 +227,7 @@ inline std::optional<std::string> why_not_valid(const X509* certificate) {
   return std::nullopt;
 }
 
-// Refuses keys with a passphrase, instead of asking for it.
+// Gives OpenSSL an empty passphrase, so that an encrypted key is refused without a prompt.
 inline int no_passphrase(char*, int, int, void*) { return 0; }
 
 }  // namespace detail
@@ -247,8 +247,8 @@ inline std::optional<Fault> Context::load(const Files& files, Role role, Verify 
   SSL_CTX_set_num_tickets(context, 0);
   SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS);
   SSL_CTX_set_default_passwd_cb(context, &detail::no_passphrase);
-  // For TLS 1.2, only ciphers with forward secrecy and authenticated encryption. TLS 1.3 has no
-  // others.
+  // Allow only TLS 1.2 ciphers with forward secrecy and authenticated encryption. All TLS 1.3
+  // ciphers have both.
   SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20");
   const bool has_certificate = !files.certificate.path.empty() && !files.private_key.path.empty();
   if (role == Role::kServer || has_certificate) {
@@ -325,7 +325,7 @@ inline std::optional<Fault> Context::use_authority(const File& file, Verify veri
   if (verify != Verify::kNo) mode = SSL_VERIFY_PEER;
   if (verify == Verify::kYes) mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
   SSL_CTX_set_verify(context, mode, nullptr);
-  // A client may trust a single certificate that is not an authority.
+  // Let a client trust a server's certificate directly, even if it is not a CA certificate.
   if (role_ == Role::kClient) {
     X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(context), X509_V_FLAG_PARTIAL_CHAIN);
     if (file.path.empty()) SSL_CTX_set_default_verify_paths(context);
@@ -433,8 +433,8 @@ Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t
   }
   // The input is no longer needed: OpenSSL keeps an incomplete record in its own buffer.
   if (input_.capacity() > kMaxIdleBufferBytes) std::string().swap(input_);
-  // Answers that OpenSSL generates are sent with the next data. A client that provokes many of them
-  // is disconnected.
+  // Disconnect a peer that provokes many protocol replies from OpenSSL. These replies pile up in
+  // output_, because they are sent only with the next application data.
   if (is_ok && was_established && output_.size() > kMaxIdleBufferBytes) {
     fail("too many renegotiations or key updates");
     is_ok = false;
@@ -463,7 +463,7 @@ inline void Session::close() {
 
 inline bool Session::seal(std::string& bytes) {
   if (failed_) return false;
-  // A record is up to 22 bytes longer than its content.
+  // Reserve room for the overhead of each TLS record (22 bytes in TLS 1.3).
   output_.reserve(output_.size() + bytes.size() + (bytes.size() / kRecordSizeBytes + 1) * 32);
   std::size_t written = 0;
   ERR_clear_error();
