@@ -66,7 +66,7 @@ constexpr std::uint64_t kPlentyMb = 2048;
 // Opens the log and the server, and serves clients. Returns the exit code.
 int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload) {
   const seshat::CommandLine& line = settings.line;
-  if (line.config.storage.memory_mb < kPlentyMb) seshat::share_malloc_heaps();
+  if (line.config.storage.memory_mb < kPlentyMb) seshat::limit_malloc_arenas();
   const seshat::LogQueue queue(line.config.log.format);
   queue.flush_on_crash();
   seshat::make_stderr_nonblocking();

@@ -47,7 +47,7 @@ class HttpEndpoint {
     // runs on the HTTP thread.
     std::function<void(bool)> listen = [](bool) {};
     // Time limit of a connection, from accept to close. Event streams are exempt.
-    std::chrono::milliseconds max_time{10'000};
+    std::chrono::milliseconds max_connection_time{10'000};
     std::size_t max_connections = 256;  // limit on open connections; must be at least 4
   };
 

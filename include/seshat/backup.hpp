@@ -64,12 +64,12 @@ class Writer final : public Sink {
  private:
   [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
 
-  struct Free {
+  struct ContextDeleter {
     void operator()(ZSTD_CCtx* context) const { ZSTD_freeCCtx(context); }
   };
 
   Write write_;
-  std::unique_ptr<ZSTD_CCtx, Free> zstd_{ZSTD_createCCtx()};
+  std::unique_ptr<ZSTD_CCtx, ContextDeleter> zstd_{ZSTD_createCCtx()};
   std::string info_;     // contents of the INFO block; empty once it is written
   std::string records_;  // encoded records that are not written yet
   std::string block_;    // reusable buffer for one compressed block
@@ -101,7 +101,7 @@ class Reader final : public Source {
   [[nodiscard]] Result<void> read_header();
   // Reads the next block. Appends its contents to records_ if it is a DATA block.
   [[nodiscard]] Result<void> read_block();
-  [[nodiscard]] Result<void> read_end(std::string_view contents);
+  [[nodiscard]] Result<void> check_end_block(std::string_view contents);
   // Reads the next `size` bytes of the file into `block_`. Fails if the file ends earlier.
   [[nodiscard]] Result<void> read(std::size_t size) {
     block_.resize(size);
@@ -119,28 +119,28 @@ class Reader final : public Source {
     const std::size_t got =
         ZSTD_decompressDCtx(zstd_.get(), out.data() + before, size, block_.data(), block_.size());
     if (ZSTD_isError(got) == 0 && got == size) return {};
-    return damaged("a block can't be decompressed");
+    return corruption_error("a block can't be decompressed");
   }
-  [[nodiscard]] Error damaged(std::string_view why) const {
+  [[nodiscard]] Error corruption_error(std::string_view why) const {
     return Error{"the file is damaged near byte " + std::to_string(read_bytes_) + ": " +
                  std::string(why) + "; use another copy of it, or an older backup"};
   }
 
-  struct Free {
+  struct ContextDeleter {
     void operator()(ZSTD_DCtx* context) const { ZSTD_freeDCtx(context); }
   };
 
   Read read_;
   Writer::Write on_sql_;
-  std::unique_ptr<ZSTD_DCtx, Free> zstd_{ZSTD_createDCtx()};
+  std::unique_ptr<ZSTD_DCtx, ContextDeleter> zstd_{ZSTD_createDCtx()};
   Info info_;
-  std::string records_;  // decompressed contents of DATA blocks
+  std::string records_;           // decompressed contents of DATA blocks
   std::size_t parsed_bytes_ = 0;  // bytes of `records_` that were already parsed
   std::string block_;
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
   std::uint64_t read_bytes_ = 0;
-  bool has_ended_ = false;
+  bool has_read_end_block_ = false;
   bool has_info_ = false;
 };
 
@@ -153,11 +153,11 @@ namespace detail {
 inline constexpr std::string_view kMagic = "seshat backup ";
 inline constexpr std::string_view kFileHeader = "seshat backup 1\n";
 inline constexpr std::string_view kFileHeaderWithSql = "seshat backup 2\n";
-inline constexpr std::string_view kSql = "SQL ";
-inline constexpr std::string_view kInfo = "INFO";
-inline constexpr std::string_view kData = "DATA";
-inline constexpr std::string_view kEnd = "END ";
-inline constexpr std::size_t kBlockHeadBytes = 16;
+inline constexpr std::string_view kSqlBlock = "SQL ";
+inline constexpr std::string_view kInfoBlock = "INFO";
+inline constexpr std::string_view kDataBlock = "DATA";
+inline constexpr std::string_view kEndBlock = "END ";
+inline constexpr std::size_t kBlockHeaderBytes = 16;
 // The zstd level. It is a fast one, because compression competes with client writes for the CPU.
 inline constexpr int kCompressionLevel = 1;
 
@@ -166,7 +166,7 @@ inline void append_line(std::string_view name, std::string_view value, std::stri
   out.append(name).append(" ").append(value) += '\n';
 }
 
-inline std::string_view value_of(std::string_view name, std::string_view lines) {
+inline std::string_view field_value(std::string_view name, std::string_view lines) {
   while (!lines.empty()) {
     const std::size_t end = std::min(lines.find('\n'), lines.size());
     const std::string_view line = lines.substr(0, end);
@@ -178,8 +178,8 @@ inline std::string_view value_of(std::string_view name, std::string_view lines) 
 }
 
 // Finds the line "<name> <number>" in `lines` and returns the number, or 0 if there is none.
-inline std::uint64_t number_of(std::string_view name, std::string_view lines) {
-  return parse_number<std::uint64_t>(value_of(name, lines)).value_or(0);
+inline std::uint64_t field_number(std::string_view name, std::string_view lines) {
+  return parse_number<std::uint64_t>(field_value(name, lines)).value_or(0);
 }
 
 inline std::string format_info(const Info& info) {
@@ -192,7 +192,7 @@ inline std::string format_info(const Info& info) {
   append_line("version", info.version, lines);
   if (info.keeps_database_0) append_line("keep-database-0", "yes", lines);
   if (info.has_sql_file) append_line("sql", "yes", lines);
-  if (info.has_high_databases) append_line("high-databases", "yes", lines);
+  if (info.has_databases_above_15) append_line("high-databases", "yes", lines);
   for (const auto& [shard, index, term] : info.shards) {
     append_line("shard",
                 std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
@@ -203,18 +203,18 @@ inline std::string format_info(const Info& info) {
 
 inline Info parse_info(std::string_view lines) {
   Info info;
-  info.cluster_id = value_of("cluster", lines);
-  info.index = number_of("index", lines);
-  info.term = number_of("term", lines);
-  info.taken_at_ms = number_of("taken-at-ms", lines);
-  info.key_count = number_of("keys", lines);
-  info.version = value_of("version", lines);
-  info.keeps_database_0 = value_of("keep-database-0", lines) == "yes";
-  info.has_sql_file = value_of("sql", lines) == "yes";
-  info.has_high_databases = value_of("high-databases", lines) == "yes";
+  info.cluster_id = field_value("cluster", lines);
+  info.index = field_number("index", lines);
+  info.term = field_number("term", lines);
+  info.taken_at_ms = field_number("taken-at-ms", lines);
+  info.key_count = field_number("keys", lines);
+  info.version = field_value("version", lines);
+  info.keeps_database_0 = field_value("keep-database-0", lines) == "yes";
+  info.has_sql_file = field_value("sql", lines) == "yes";
+  info.has_databases_above_15 = field_value("high-databases", lines) == "yes";
   std::istringstream text{std::string(lines)};
   for (std::string line; std::getline(text, line);) {
-    std::istringstream numbers{std::string(value_of("shard", line))};
+    std::istringstream numbers{std::string(field_value("shard", line))};
     ShardPosition at;
     if (numbers >> at.shard >> at.index >> at.term) info.shards.push_back(at);
   }
@@ -231,28 +231,28 @@ inline Writer::Writer(const Info& info, Write write)
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
   if (!std::exchange(has_written_header_, true)) {
     const std::string_view beginning =
-        kind == detail::kSql ? detail::kFileHeaderWithSql : detail::kFileHeader;
+        kind == detail::kSqlBlock ? detail::kFileHeaderWithSql : detail::kFileHeader;
     checksum_ = crc32c(beginning);
     if (Result<void> written = write_(beginning); !written) return written;
   }
-  if (kind != detail::kSql && !info_.empty()) {
-    if (Result<void> written = write_block(detail::kInfo, std::exchange(info_, {})); !written)
+  if (kind != detail::kSqlBlock && !info_.empty()) {
+    if (Result<void> written = write_block(detail::kInfoBlock, std::exchange(info_, {})); !written)
       return written;
   }
   const std::size_t bound_bytes = ZSTD_compressBound(contents.size());
-  block_.resize(detail::kBlockHeadBytes + bound_bytes);
+  block_.resize(detail::kBlockHeaderBytes + bound_bytes);
   const std::size_t size =
-      ZSTD_compressCCtx(zstd_.get(), block_.data() + detail::kBlockHeadBytes, bound_bytes,
+      ZSTD_compressCCtx(zstd_.get(), block_.data() + detail::kBlockHeaderBytes, bound_bytes,
                         contents.data(), contents.size(), detail::kCompressionLevel);
   if (ZSTD_isError(size) != 0) {
     return Error{std::string("the data could not be compressed: ") + ZSTD_getErrorName(size)};
   }
-  block_.resize(detail::kBlockHeadBytes + size);
+  block_.resize(detail::kBlockHeaderBytes + size);
   std::string head(kind);
   append_little_endian(head, contents.size(), 4);
   append_little_endian(head, size, 4);
   checksum_ =
-      crc32c(std::string_view(block_).substr(detail::kBlockHeadBytes), crc32c(head, checksum_));
+      crc32c(std::string_view(block_).substr(detail::kBlockHeaderBytes), crc32c(head, checksum_));
   append_little_endian(head, checksum_, 4);
   block_.replace(0, head.size(), head);
   return write_(block_);
@@ -262,7 +262,7 @@ inline void Writer::set_info(const Info& info) { info_ = detail::format_info(inf
 
 inline Result<void> Writer::add_sql(std::string_view bytes) {
   for (std::size_t at = 0; at < bytes.size(); at += kBlockSizeBytes) {
-    if (Result<void> written = write_block(detail::kSql, bytes.substr(at, kBlockSizeBytes));
+    if (Result<void> written = write_block(detail::kSqlBlock, bytes.substr(at, kBlockSizeBytes));
         !written)
       return written;
   }
@@ -274,7 +274,7 @@ inline Result<void> Writer::add(const Record& record) {
   ++record_count_;
   std::string_view rest = records_;
   for (; rest.size() >= kBlockSizeBytes; rest.remove_prefix(kBlockSizeBytes)) {
-    Result<void> written = write_block(detail::kData, rest.substr(0, kBlockSizeBytes));
+    Result<void> written = write_block(detail::kDataBlock, rest.substr(0, kBlockSizeBytes));
     if (!written) return written;
   }
   if (rest.size() < records_.size()) records_.erase(0, records_.size() - rest.size());
@@ -283,11 +283,11 @@ inline Result<void> Writer::add(const Record& record) {
 
 inline Result<void> Writer::finish() {
   if (!records_.empty()) {
-    if (Result<void> written = write_block(detail::kData, records_); !written) return written;
+    if (Result<void> written = write_block(detail::kDataBlock, records_); !written) return written;
   }
   std::string end;
   detail::append_line("records", std::to_string(record_count_), end);
-  return write_block(detail::kEnd, end);
+  return write_block(detail::kEndBlock, end);
 }
 
 // ---- Reader -------------------------------------------------------------------------------------
@@ -307,7 +307,7 @@ inline Result<void> Reader::read_header() {
 }
 
 inline Result<void> Reader::read_block() {
-  if (Result<void> done = read(detail::kBlockHeadBytes); !done) return done;
+  if (Result<void> done = read(detail::kBlockHeaderBytes); !done) return done;
   const std::string kind = block_.substr(0, 4);
   const auto number_at = [this](std::size_t at) {
     return read_little_endian(std::string_view(block_).substr(at, 4));
@@ -316,42 +316,42 @@ inline Result<void> Reader::read_block() {
   const std::size_t size = number_at(8);
   const std::uint64_t checksum = number_at(12);
   if (contents_size > kBlockSizeBytes || size > ZSTD_compressBound(kBlockSizeBytes)) {
-    return damaged("a block has an impossible size");
+    return corruption_error("a block has an impossible size");
   }
   checksum_ = crc32c(std::string_view(block_).substr(0, 12), checksum_);
   if (Result<void> done = read(size); !done) return done;
   checksum_ = crc32c(block_, checksum_);
-  if (checksum_ != checksum) return damaged("a checksum is wrong");
-  if (has_info_ == (kind == detail::kInfo || kind == detail::kSql))
-    return damaged("its blocks are in the wrong order");
-  if (kind == detail::kData) return decompress(contents_size, records_);
+  if (checksum_ != checksum) return corruption_error("a checksum is wrong");
+  if (has_info_ == (kind == detail::kInfoBlock || kind == detail::kSqlBlock))
+    return corruption_error("its blocks are in the wrong order");
+  if (kind == detail::kDataBlock) return decompress(contents_size, records_);
   std::string lines;
   if (Result<void> done = decompress(contents_size, lines); !done) return done;
-  if (kind == detail::kSql) return on_sql_ ? on_sql_(lines) : Result<void>();
-  if (kind == detail::kEnd) return read_end(lines);
-  if (kind != detail::kInfo) return damaged("it contains an unknown kind of block");
+  if (kind == detail::kSqlBlock) return on_sql_ ? on_sql_(lines) : Result<void>();
+  if (kind == detail::kEndBlock) return check_end_block(lines);
+  if (kind != detail::kInfoBlock) return corruption_error("it contains an unknown kind of block");
   info_ = detail::parse_info(lines);
   has_info_ = true;
   return {};
 }
 
-inline Result<void> Reader::read_end(std::string_view contents) {
-  has_ended_ = true;
-  if (parse_number<std::uint64_t>(detail::value_of("records", contents)) != record_count_ ||
+inline Result<void> Reader::check_end_block(std::string_view contents) {
+  has_read_end_block_ = true;
+  if (parse_number<std::uint64_t>(detail::field_value("records", contents)) != record_count_ ||
       parsed_bytes_ != records_.size()) {
-    return damaged("some records are missing");
+    return corruption_error("some records are missing");
   }
   char more = 0;
   const Result<std::size_t> got = read_(&more, 1);
   if (!got) return got.error();
-  return *got == 0 ? Result<void>() : damaged("something follows the end of the backup");
+  return *got == 0 ? Result<void>() : corruption_error("something follows the end of the backup");
 }
 
 inline Result<bool> Reader::next(Record& record) {
-  while (!has_ended_) {
+  while (!has_read_end_block_) {
     std::string_view rest = std::string_view(records_).substr(parsed_bytes_);
     const ParseStatus status = take_record(rest, record);
-    if (status == ParseStatus::kDamaged) return damaged("a record can't be read");
+    if (status == ParseStatus::kDamaged) return corruption_error("a record can't be read");
     if (status == ParseStatus::kUnknownType) {
       return Error{
           "the backup contains a type of value that this version of seshat does not know: use "

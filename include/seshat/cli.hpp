@@ -68,7 +68,7 @@ namespace seshat::cli {
 namespace detail {
 
 // Parses HOST:PORT. An IPv6 host may lack brackets, as it does in a MOVED reply ("::1:6379").
-inline std::optional<HostPort> address_of(const std::string& text) {
+inline std::optional<HostPort> parse_host_port(const std::string& text) {
   std::optional<HostPort> address = split_address(text);
   const std::size_t colon = text.rfind(':');
   if (address || colon == std::string::npos) return address;
@@ -82,34 +82,34 @@ inline bool is_address_flag(std::string_view flag) {
 }
 
 // Parses the arguments that follow the name of the subcommand. Only the first error is reported.
-class Parser {
+class ArgumentParser {
  public:
-  Parser(const Subcommand& subcommand, std::span<const std::string> words,
-         const Environment& environment)
-      : words_(words), environment_(environment) {
+  ArgumentParser(const Subcommand& subcommand, std::span<const std::string> words,
+                 const Environment& environment)
+      : remaining_words_(words), environment_(environment) {
     options_.subcommand = &subcommand;
   }
 
   [[nodiscard]] Result<Options> parse() {
-    while (!words_.empty() && problem_.empty()) {
+    while (!remaining_words_.empty() && first_error_.empty()) {
       const std::string& word = take_word();
       word.starts_with("-") && word != "-" ? read_flag(word) : read_argument(word);
     }
-    if (problem_.empty() && options_.help) return options_;
+    if (first_error_.empty() && options_.help) return options_;
     check_argument();
-    if (options_.subcommand->is_import) read_source();
+    if (options_.subcommand->is_import) read_import_source();
     resolve_connection_options();
-    if (!problem_.empty()) return Error{problem_};
+    if (!first_error_.empty()) return Error{first_error_};
     return options_;
   }
 
  private:
-  void refuse(std::string problem) {
-    if (problem_.empty()) problem_ = std::move(problem);
+  void record_usage_error(std::string problem) {
+    if (first_error_.empty()) first_error_ = std::move(problem);
   }
   const std::string& take_word() {
-    const std::string& word = words_.front();
-    words_ = words_.subspan(1);
+    const std::string& word = remaining_words_.front();
+    remaining_words_ = remaining_words_.subspan(1);
     return word;
   }
   // Returns the value of an environment variable, or an empty string if it is not set.
@@ -126,40 +126,45 @@ class Parser {
       options_.command.push_back(word);
       options_.argument = options_.command.front();
     } else if (subcommand.argument.empty() || !options_.argument.empty()) {
-      refuse("'" + word + "': unexpected argument" +
-             (subcommand.is_backup ? "; say FILE, or verify FILE" : ""));
+      record_usage_error("'" + word + "': unexpected argument" +
+                         (subcommand.is_backup ? "; say FILE, or verify FILE" : ""));
     } else {
       options_.argument = word;
       if (!subcommand.takes_command) return;
       options_.command.assign(1, word);
-      options_.command.insert(options_.command.end(), words_.begin(), words_.end());
-      words_ = {};
+      options_.command.insert(options_.command.end(), remaining_words_.begin(),
+                              remaining_words_.end());
+      remaining_words_ = {};
     }
   }
 
   void check_argument() {
     const Subcommand& subcommand = *options_.subcommand;
-    if (subcommand.moves_keys) return refuse(move_usage_error(options_));
+    if (subcommand.moves_keys) return record_usage_error(move_usage_error(options_));
     if (!subcommand.argument.empty() && options_.argument.empty()) {
-      refuse("the " + std::string(subcommand.argument) + " is missing");
+      record_usage_error("the " + std::string(subcommand.argument) + " is missing");
     }
     if (subcommand.argument == "ID" && resp::parse_integer(options_.argument).value_or(0) < 1) {
-      refuse("'" + options_.argument + "' is not a node id; `seshat members` lists the ids");
+      record_usage_error("'" + options_.argument +
+                         "' is not a node id; `seshat members` lists the ids");
     }
-    if (subcommand.is_sql && !options_.command.empty()) refuse(sql_usage_error(options_.command));
+    if (subcommand.is_sql && !options_.command.empty())
+      record_usage_error(sql_usage_error(options_.command));
     if (subcommand.is_sql && options_.force && options_.argument != "remove")
-      refuse("--force is for `seshat sql remove`");
-    if (options_.keep != 0 && options_.every_secs == 0) refuse("--keep needs --every TIME");
-    if (options_.once && options_.every_secs == 0) refuse("--once needs --every TIME");
-    if (!options_.other_addresses.empty() && options_.every_secs == 0)
-      refuse("several addresses need --every TIME");
-    if (options_.every_secs != 0 && (options_.verify || options_.argument == "-"))
-      refuse("--every makes backups in a folder");
-    if (subcommand.is_restore && options_.data_dir.empty() != options_.into_cluster) {
-      refuse("say either --data-dir DIR or --into HOST:PORT");
+      record_usage_error("--force is for `seshat sql remove`");
+    if (options_.backups_to_keep != 0 && options_.backup_interval_secs == 0)
+      record_usage_error("--keep needs --every TIME");
+    if (options_.runs_once && options_.backup_interval_secs == 0)
+      record_usage_error("--once needs --every TIME");
+    if (!options_.fallback_addresses.empty() && options_.backup_interval_secs == 0)
+      record_usage_error("several addresses need --every TIME");
+    if (options_.backup_interval_secs != 0 && (options_.verify || options_.argument == "-"))
+      record_usage_error("--every makes backups in a folder");
+    if (subcommand.is_restore && options_.data_dir.empty() != options_.targets_running_cluster) {
+      record_usage_error("say either --data-dir DIR or --into HOST:PORT");
     }
-    if (options_.shards != 0 && options_.into_cluster) {
-      refuse("--shards is for --data-dir: a running cluster has its shards already");
+    if (options_.shards != 0 && options_.targets_running_cluster) {
+      record_usage_error("--shards is for --data-dir: a running cluster has its shards already");
     }
   }
 
@@ -168,149 +173,155 @@ class Parser {
   void read_flag(const std::string& word) {
     const std::size_t equals = word.find('=');
     const std::string name = word.substr(0, equals);
-    if (equals == std::string::npos && read_switch(name)) return;
+    if (equals == std::string::npos && read_boolean_flag(name)) return;
     const auto is_known = [&](const SubcommandFlag& flag) {
       return flag.name == name && !flag.argument.empty() && has_flag(*options_.subcommand, flag);
     };
     if (std::ranges::none_of(kSubcommandFlags, is_known)) {
-      refuse(is_address_flag(name) && !options_.subcommand->is_restore
-                 ? "unknown flag " + name + "; --addr HOST:PORT names the node to ask"
-                 : "unknown flag, or a flag that takes no value: " + word);
+      record_usage_error(is_address_flag(name) && !options_.subcommand->is_restore
+                             ? "unknown flag " + name + "; --addr HOST:PORT names the node to ask"
+                             : "unknown flag, or a flag that takes no value: " + word);
     } else if (equals != std::string::npos) {
-      read_value(name, word.substr(equals + 1));
-    } else if (words_.empty()) {
-      refuse(name + " needs a value");
+      read_flag_value(name, word.substr(equals + 1));
+    } else if (remaining_words_.empty()) {
+      record_usage_error(name + " needs a value");
     } else {
-      read_value(name, take_word());
+      read_flag_value(name, take_word());
     }
   }
 
   // Sets the option for a flag that takes no value. Returns false if the subcommand has no such
   // flag.
-  [[nodiscard]] bool read_switch(std::string_view name) {
+  [[nodiscard]] bool read_boolean_flag(std::string_view name) {
     bool* flag = nullptr;
     if (name == "--json" && !options_.subcommand->is_live_view) flag = &options_.json;
     if (name == "--tls") flag = &uses_tls_;
-    if (name == "--once" && options_.subcommand->is_backup) flag = &options_.once;
-    if (name == "--without-sql" && options_.subcommand->takes_until) flag = &options_.without_sql;
+    if (name == "--once" && options_.subcommand->is_backup) flag = &options_.runs_once;
+    if (name == "--without-sql" && options_.subcommand->takes_until_flag)
+      flag = &options_.without_sql;
     if (name == "--help" || name == "-h") flag = &options_.help;
-    if (name == "--force" && options_.subcommand->takes_force) flag = &options_.force;
-    if (name == "--all" && options_.subcommand->takes_all) flag = &options_.all;
+    if (name == "--force" && options_.subcommand->takes_force_flag) flag = &options_.force;
+    if (name == "--all" && options_.subcommand->takes_all_flag) flag = &options_.shows_all_groups;
     if (name == "--skip-unsupported" && options_.subcommand->is_restore)
       flag = &options_.skips_unsupported;
-    if (name == "--follow" && options_.subcommand->is_import) flag = &options_.follows;
-    if (name == "--finish" && options_.subcommand->is_import) flag = &options_.finishes;
+    if (name == "--follow" && options_.subcommand->is_import) flag = &options_.follows_source;
+    if (name == "--finish" && options_.subcommand->is_import) flag = &options_.finishes_import;
     if (name == "--verify" && options_.subcommand->is_import) flag = &options_.verify;
-    if (name == "--cancel" && options_.subcommand->moves_keys) flag = &options_.cancels;
+    if (name == "--cancel" && options_.subcommand->moves_keys) flag = &options_.cancels_move;
     if (name == "--keep-database-0" && options_.subcommand->is_reshard)
       flag = &options_.keeps_database_0;
     if (flag != nullptr) *flag = true;
     return flag != nullptr;
   }
 
-  void read_value(const std::string& name, const std::string& value) {
-    struct Text {
+  void read_flag_value(const std::string& name, const std::string& value) {
+    struct StringFlag {
       std::string_view flag;
-      std::string& into;
-      std::string_view what;
+      std::string& destination;
+      std::string_view value_description;
     };
     auto& [certificate, private_key, authority] = options_.source_tls;
-    for (const auto& [flag, into, what] :
-         {Text{"--config", config_file_, "a file"}, Text{"--user", user_, "a name"},
-          Text{"--data-dir", options_.data_dir, "a directory"},
-          Text{"--slots", options_.slots, "a range"},
-          Text{"--database", options_.database, "a number"}, Text{"--to", options_.to, "a shard"},
-          Text{"--until", until_, "a time"}, Text{"--archive", archive_dir_, "a directory"},
-          Text{certificate.key, certificate.path, "a file"},
-          Text{private_key.key, private_key.path, "a file"},
-          Text{authority.key, authority.path, "a file"}}) {
+    for (const auto& [flag, destination, value_description] :
+         {StringFlag{"--config", config_file_, "a file"}, StringFlag{"--user", user_, "a name"},
+          StringFlag{"--data-dir", options_.data_dir, "a directory"},
+          StringFlag{"--slots", options_.slots, "a range"},
+          StringFlag{"--database", options_.database, "a number"},
+          StringFlag{"--to", options_.target_shard, "a shard"},
+          StringFlag{"--until", until_text_, "a time"},
+          StringFlag{"--archive", archive_dir_, "a directory"},
+          StringFlag{certificate.key, certificate.path, "a file"},
+          StringFlag{private_key.key, private_key.path, "a file"},
+          StringFlag{authority.key, authority.path, "a file"}}) {
       if (name != flag) continue;
-      into = value;
-      if (value.empty()) refuse(name + " needs " + std::string(what));
+      destination = value;
+      if (value.empty()) record_usage_error(name + " needs " + std::string(value_description));
       return;
     }
     if (name == "--addr" && options_.subcommand->is_backup && !backup::is_url(value) &&
         value.find(',') != value.npos) {
-      read_value(name, value.substr(value.rfind(',') + 1));
-      options_.other_addresses.push_back(options_.address);
-      read_value(name, value.substr(0, value.rfind(',')));
+      read_flag_value(name, value.substr(value.rfind(',') + 1));
+      options_.fallback_addresses.push_back(options_.address);
+      read_flag_value(name, value.substr(0, value.rfind(',')));
     } else if (name == "--addr" || name == "--into") {
       addr_ = value;
-      options_.into_cluster = name == "--into";
-      read_address(name, options_.subcommand->is_import ? take_database(value) : value);
+      options_.targets_running_cluster = name == "--into";
+      read_address(name, options_.subcommand->is_import ? strip_database_suffix(value) : value);
     } else if (name == "--every") {
-      options_.every_secs = seconds_of(value);
-      if (options_.every_secs != 0) return;
-      refuse("--every " + value +
-             ": must be a number and a unit, such as 30m, 1h or 1d, and at most 365d");
+      options_.backup_interval_secs = parse_duration_secs(value);
+      if (options_.backup_interval_secs != 0) return;
+      record_usage_error("--every " + value +
+                         ": must be a number and a unit, such as 30m, 1h or 1d, and at most 365d");
     } else if (name == "--shard") {
-      options_.shard = number_of(name, value, 1, 1'000'000, "the number of a shard");
+      options_.shard = parse_flag_number(name, value, 1, 1'000'000, "the number of a shard");
     } else if (name == "--shards") {
-      options_.shards = number_of(name, value, 1, kMaxShards, "a number from 1 to 32");
+      options_.shards = parse_flag_number(name, value, 1, kMaxShards, "a number from 1 to 32");
     } else if (name == "--timeout") {
       options_.timeout_ms =
-          1000 * number_of(name, value, 0, 3600, "a number of seconds from 0 to 3600");
+          1000 * parse_flag_number(name, value, 0, 3600, "a number of seconds from 0 to 3600");
     } else {
-      has_id_ = has_id_ || name == "--id";
-      (name == "--keep" ? options_.keep : options_.id) =
-          number_of(name, value, 1, 1'000'000, "a number from 1 to 1000000");
+      has_id_flag_ = has_id_flag_ || name == "--id";
+      (name == "--keep" ? options_.backups_to_keep : options_.id) =
+          parse_flag_number(name, value, 1, 1'000'000, "a number from 1 to 1000000");
     }
   }
 
-  [[nodiscard]] std::uint64_t number_of(const std::string& name, const std::string& value,
-                                        std::int64_t min, std::int64_t max, const char* expected) {
+  [[nodiscard]] std::uint64_t parse_flag_number(const std::string& name, const std::string& value,
+                                                std::int64_t min, std::int64_t max,
+                                                const char* expected) {
     const auto number = resp::parse_integer(value);
     if (number && *number >= min && *number <= max) return static_cast<std::uint64_t>(*number);
-    refuse(name + " " + value + ": must be " + expected);
+    record_usage_error(name + " " + value + ": must be " + expected);
     return 0;
   }
 
   // Converts a duration such as "90m" to seconds. Returns 0 unless it is between 1s and 365d.
-  [[nodiscard]] static std::uint64_t seconds_of(std::string_view time) {
+  [[nodiscard]] static std::uint64_t parse_duration_secs(std::string_view time) {
     constexpr std::string_view kUnits = "smhd";
     constexpr std::array<std::int64_t, 4> kUnitSecs = {1, 60, 3600, 86'400};
-    constexpr std::int64_t kLongestSecs = 365 * 86'400;
+    constexpr std::int64_t kMaxDurationSecs = 365 * 86'400;
     const std::size_t unit = time.empty() ? std::string_view::npos : kUnits.find(time.back());
     if (unit == std::string_view::npos) return 0;
     const auto number = resp::parse_integer(time.substr(0, time.size() - 1));
-    if (!number || *number < 1 || *number > kLongestSecs / kUnitSecs[unit]) return 0;
+    if (!number || *number < 1 || *number > kMaxDurationSecs / kUnitSecs[unit]) return 0;
     return static_cast<std::uint64_t>(*number * kUnitSecs[unit]);
   }
 
   // ---- Servers
 
   // Splits HOST:PORT/DATABASE: stores the database, if any, in the options and returns HOST:PORT.
-  [[nodiscard]] std::string take_database(const std::string& text) {
+  [[nodiscard]] std::string strip_database_suffix(const std::string& text) {
     const std::size_t slash = text.rfind('/');
     if (slash != text.npos)
-      options_.into_database = parse_number<std::uint16_t>(text.substr(slash + 1));
-    return options_.into_database ? text.substr(0, slash) : text;
+      options_.target_database = parse_number<std::uint16_t>(text.substr(slash + 1));
+    return options_.target_database ? text.substr(0, slash) : text;
   }
 
-  void read_source() {
-    if ((options_.follows || options_.finishes || options_.verify) && !options_.into_cluster)
-      refuse("--follow, --finish and --verify need --into HOST:PORT");
-    if (options_.follows && (options_.finishes || options_.verify))
-      refuse("--follow keeps running: use --finish or --verify in a second command");
+  void read_import_source() {
+    if ((options_.follows_source || options_.finishes_import || options_.verify) &&
+        !options_.targets_running_cluster)
+      record_usage_error("--follow, --finish and --verify need --into HOST:PORT");
+    if (options_.follows_source && (options_.finishes_import || options_.verify))
+      record_usage_error("--follow keeps running: use --finish or --verify in a second command");
     const Result<ServerUrl> source = parse_server_url(options_.argument);
-    if (!source) return refuse(source.error().text);
+    if (!source) return record_usage_error(source.error().text);
     options_.source = *source;
-    options_.assumes_one_database = options_.into_database && !source->database;
+    options_.assumes_one_database = options_.target_database && !source->database;
     if (options_.assumes_one_database) options_.source.database = 0;
-    if (!options_.into_database) options_.into_database = source->database;
+    if (!options_.target_database) options_.target_database = source->database;
     if (source->password.empty()) options_.source.password = environment_variable("REDISCLI_AUTH");
     if (options_.source.password.empty() && !source->user.empty()) {
-      refuse("the user name in the URL needs a password: set REDISCLI_AUTH in the environment");
+      record_usage_error(
+          "the user name in the URL needs a password: set REDISCLI_AUTH in the environment");
     }
     const auto& [certificate, private_key, authority] = options_.source_tls;
     if (certificate.path.empty() != private_key.path.empty()) {
-      refuse("--tls-cert-file and --tls-key-file belong together");
+      record_usage_error("--tls-cert-file and --tls-key-file belong together");
     }
     if (source->has_tls && !tls::kIsAvailable) {
-      refuse("rediss://: " + std::string(tls::kNotAvailable));
+      record_usage_error("rediss://: " + std::string(tls::kNotAvailable));
     }
     if (!source->has_tls && !(certificate.path.empty() && authority.path.empty())) {
-      refuse("the --tls-...-file flags are for a URL that begins with rediss://");
+      record_usage_error("the --tls-...-file flags are for a URL that begins with rediss://");
     }
   }
 
@@ -318,9 +329,10 @@ class Parser {
     if (text.starts_with("redis://") || text.starts_with("rediss://")) {
       return read_url(source, text);
     }
-    const std::optional<HostPort> address = address_of(text);
+    const std::optional<HostPort> address = parse_host_port(text);
     if (!address) {
-      return refuse(source + " " + text + ": must be HOST:PORT, such as 127.0.0.1:6379");
+      return record_usage_error(source + " " + text +
+                                ": must be HOST:PORT, such as 127.0.0.1:6379");
     }
     options_.address = address_to_dial(*address);
   }
@@ -330,7 +342,8 @@ class Parser {
   void read_url(const std::string& source, const std::string& text) {
     const Result<ServerUrl> url = parse_server_url(text);
     if (!url || url->database) {
-      return refuse(source + ": must be HOST:PORT or redis://USER@HOST:PORT; rediss:// uses TLS");
+      return record_usage_error(
+          source + ": must be HOST:PORT or redis://USER@HOST:PORT; rediss:// uses TLS");
     }
     options_.address = address_to_dial(url->address);
     options_.password = url->password;
@@ -349,29 +362,30 @@ class Parser {
     const bool has_file = !config_file_.empty();
     const CommandLine line = parse_command_line(
         has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
-    if (options_.subcommand->takes_until) resolve_archive_options(line.config.sql);
-    if (has_file && !has_id_ && line.locations.contains("node.id"))
+    if (options_.subcommand->takes_until_flag) resolve_archive_options(line.config.sql);
+    if (has_file && !has_id_flag_ && line.locations.contains("node.id"))
       options_.id = line.config.node.id;
     const Config::Client& client = line.config.client;
     const bool has_address = !has_file || !addr_.empty();
     const std::string addr =
         has_file ? line.config.node.client_addr : environment_variable("SESHAT_ADDR");
-    if (!line.problems.empty() && !has_address) refuse(line.problems.front().text());
+    if (!line.problems.empty() && !has_address) record_usage_error(line.problems.front().text());
     if (addr_.empty() && !addr.empty()) {
       read_address(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
     }
     if (!user_.empty()) options_.user = user_;
     if (options_.password.empty()) {
       const bool is_in_file = has_file && options_.user == "default";
-      if (!line.problems.empty() && is_in_file) refuse(line.problems.front().text());
+      if (!line.problems.empty() && is_in_file) record_usage_error(line.problems.front().text());
       options_.password =
           is_in_file ? client.requirepass : environment_variable("SESHAT_CLIENT_REQUIREPASS");
     }
     if (!uses_tls_ && !client.tls_only) return;
-    if (!line.problems.empty()) refuse(line.problems.front().text());
-    if (!tls::kIsAvailable) refuse("--tls: " + std::string(tls::kNotAvailable));
+    if (!line.problems.empty()) record_usage_error(line.problems.front().text());
+    if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailable));
     if (!has_address && client.tls_port == 0) {
-      refuse("--tls: " + config_file_ + " has no client.tls_port; --addr HOST:PORT names one");
+      record_usage_error("--tls: " + config_file_ +
+                         " has no client.tls_port; --addr HOST:PORT names one");
     }
     if (!has_address) options_.address.port = static_cast<std::uint16_t>(client.tls_port);
     options_.tls = tls_files(client);
@@ -380,34 +394,36 @@ class Parser {
 
   void resolve_archive_options(const Config::Sql& sql) {
     options_.sql = sql;
-    if (!archive_dir_.empty() || until_.empty()) options_.sql.archive_dir = archive_dir_;
-    if (until_.empty() && archive_dir_.empty()) return;
-    if (backup::is_url(archive_dir_)) refuse("--archive must be a directory");
+    if (!archive_dir_.empty() || until_text_.empty()) options_.sql.archive_dir = archive_dir_;
+    if (until_text_.empty() && archive_dir_.empty()) return;
+    if (backup::is_url(archive_dir_)) record_usage_error("--archive must be a directory");
     if (options_.subcommand->is_backup && !options_.verify) {
-      if (!until_.empty()) refuse("--until is for a restore, and for backup verify");
-      if (options_.keep == 0)
-        refuse("--archive deletes old WAL, and needs --every TIME and --keep NUMBER");
+      if (!until_text_.empty())
+        record_usage_error("--until is for a restore, and for backup verify");
+      if (options_.backups_to_keep == 0)
+        record_usage_error("--archive deletes old WAL, and needs --every TIME and --keep NUMBER");
       return;
     }
     options_.until_us =
-        until_ == "latest" ? postgres::RestoredDatabase::kLatest : parse_time_us(until_);
-    if (until_.empty()) refuse("--archive needs --until TIME, or --until latest");
+        until_text_ == "latest" ? postgres::RestoredDatabase::kLatest : parse_time_us(until_text_);
+    if (until_text_.empty()) record_usage_error("--archive needs --until TIME, or --until latest");
     if (!options_.until_us)
-      refuse("--until " + until_ +
-             ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest");
-    if (options_.into_cluster) refuse("--until is for --data-dir");
+      record_usage_error(
+          "--until " + until_text_ +
+          ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest");
+    if (options_.targets_running_cluster) record_usage_error("--until is for --data-dir");
     if (options_.sql.archive_dir.empty())
-      refuse("--until needs --archive DIR, the sql.archive_dir of the nodes");
+      record_usage_error("--until needs --archive DIR, the sql.archive_dir of the nodes");
   }
 
-  std::span<const std::string> words_;
+  std::span<const std::string> remaining_words_;
   const Environment& environment_;
   Options options_;
-  std::string problem_;  // the first error; empty: none
-  std::string addr_;  // value of --addr or --into
+  std::string first_error_;  // the first error; empty: none
+  std::string addr_;         // value of --addr or --into
   std::string archive_dir_;
-  std::string until_;  // value of --until
-  bool has_id_ = false;
+  std::string until_text_;  // value of --until
+  bool has_id_flag_ = false;
   std::string user_;  // value of --user
   std::string config_file_;
   bool uses_tls_ = false;
@@ -419,7 +435,7 @@ class Parser {
 [[nodiscard]] inline Result<Options> parse(const Subcommand& subcommand,
                                            std::span<const std::string> words,
                                            const Environment& environment) {
-  return detail::Parser(subcommand, words, environment).parse();
+  return detail::ArgumentParser(subcommand, words, environment).parse();
 }
 
 // ---- Output -------------------------------------------------------------------------------------
@@ -463,12 +479,12 @@ inline std::string group_cell(const resp::Value& row) {
 }
 
 // Formats the reply of SESHAT.STATUS as a table. Omits the system group and spare shards unless
-// `all` is set.
-[[nodiscard]] inline std::string status_table(const resp::Value& rows, bool all) {
+// `shows_all_groups` is set.
+[[nodiscard]] inline std::string status_table(const resp::Value& rows, bool shows_all_groups) {
   using detail::cell;
   std::set<std::string> groups;
   for (const resp::Value& row : rows.elements) {
-    if (all || (!detail::is_system_group(row) && cell(row, "kind") != "spare"))
+    if (shows_all_groups || (!detail::is_system_group(row) && cell(row, "kind") != "spare"))
       groups.insert(detail::group_cell(row));
   }
   const bool shows_group = groups.size() > 1;
@@ -510,7 +526,7 @@ inline std::string success_text(const Options& options, const resp::Value& reply
   return place == std::string::npos ? text : text.replace(place, 2, options.argument);
 }
 
-inline std::string text_of(const Options& options, const resp::Value& reply) {
+inline std::string format_output(const Options& options, const resp::Value& reply) {
   if (!options.subcommand->success_message.empty()) {
     const std::string done = success_text(options, reply);
     return options.json ? json_line({{"ok", true}, {"message", done}}) : done + "\n";
@@ -518,8 +534,9 @@ inline std::string text_of(const Options& options, const resp::Value& reply) {
   if (options.json) return json_line({{options.subcommand->name, &reply}});
   if (options.subcommand->name == "shards") return shards_table(reply);
   if (options.subcommand->name == "members") return members_table(reply);
-  return !options.all && has_many_shards(reply) ? nodes_table(reply)
-                                                : status_table(reply, options.all);
+  return !options.shows_all_groups && has_many_shards(reply)
+             ? nodes_table(reply)
+             : status_table(reply, options.shows_all_groups);
 }
 
 // Returns a line with the time and age of the last backup, or an empty string if there was none.
@@ -532,12 +549,12 @@ inline std::string last_backup_text(Client& client) {
                           age_text(at_ms, LeaderClock::wall_ms()) + "\n";
 }
 
-inline std::string traced_text(const Options& options, const TracedReply& traced) {
+inline std::string format_traced_reply(const Options& options, const TracedReply& traced) {
   if (options.json) return json_line({{"reply", &traced.reply}, {"trace", &traced.trace}});
   if (traced.trace.kind == resp::Kind::kNull) {
     return reply_text(traced.reply) + "\n\nThe node has no trace of this command.\n";
   }
-  return reply_text(traced.reply) + "\n\n" + waterfall(traced.trace);
+  return reply_text(traced.reply) + "\n\n" + waterfall_text(traced.trace);
 }
 
 // Runs `seshat trace`, and returns the exit code. Follows MOVED redirections to the leader.
@@ -559,11 +576,11 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
     const resp::Value& reply = traced->reply;
     const bool is_error = reply.kind == resp::Kind::kError;
     const std::optional<HostPort> leader =
-        is_error && code_of(reply) == "MOVED"
-            ? address_of(reply.text.substr(reply.text.rfind(' ') + 1))
+        is_error && error_code_of(reply) == "MOVED"
+            ? parse_host_port(reply.text.substr(reply.text.rfind(' ') + 1))
             : std::nullopt;
     if (!leader || redirections == kMaxRedirections) {
-      out << traced_text(options, *traced);
+      out << format_traced_reply(options, *traced);
       return is_error ? kRefused : kDone;
     }
     options.address = *leader;
@@ -578,8 +595,8 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
   std::unique_ptr<Client> client;
   const detail::Answer answer = detail::ask(options, detail::request_words(options), client, err);
   if (answer.code == kDone) {
-    out << detail::text_of(options, answer.reply);
-    if (options.subcommand->name == "shards" && !options.json) out << moves_text(*client);
+    out << detail::format_output(options, answer.reply);
+    if (options.subcommand->name == "shards" && !options.json) out << active_move_text(*client);
     if (options.subcommand->name == "status" && !options.json)
       out << detail::last_backup_text(*client);
     return kDone;
@@ -591,7 +608,8 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
 
 namespace detail {
 
-inline int refuse(std::ostream& err, std::string_view what, const Subcommand& subcommand) {
+inline int print_usage_error(std::ostream& err, std::string_view what,
+                             const Subcommand& subcommand) {
   err << "seshat " << subcommand.name << ": " << what << "\nusage: " << usage_of(subcommand)
       << "; see --help\n";
   return kBadUsage;
@@ -627,27 +645,28 @@ inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, 
     return kDone;
   }
   if (arguments.size() < 2 || arguments[1].starts_with("-")) {
-    return refuse(err, "the first argument must be the HOST:PORT of a member", join);
+    return print_usage_error(err, "the first argument must be the HOST:PORT of a member", join);
   }
   const std::optional<HostPort> address = split_address(arguments[1]);
   if (!address) {
-    return refuse(err, "'" + arguments[1] + "' must be HOST:PORT, such as 10.0.0.1:7379", join);
+    return print_usage_error(err, "'" + arguments[1] + "' must be HOST:PORT, such as 10.0.0.1:7379",
+                             join);
   }
   if (const auto advice = advice_for_client_port(*address)) {
-    return refuse(err, arguments[1] + " is a port for clients. " + *advice, join);
+    return print_usage_error(err, arguments[1] + " is a port for clients. " + *advice, join);
   }
   arguments[0] = "--join";
   return std::nullopt;
 }
 
 // Runs `seshat generate FILE`, which prints a manual page or a shell completion script.
-inline int print_generated(const Arguments& arguments, std::ostream& out, std::ostream& err) {
+inline int print_generated_file(const Arguments& arguments, std::ostream& out, std::ostream& err) {
   const auto text = arguments.size() == 2 ? generate(arguments[1]) : std::nullopt;
   if (text) {
     out << *text;
     return kDone;
   }
-  err << "usage: seshat " << kGenerate << " FILE, where FILE is one of:";
+  err << "usage: seshat " << kGenerateSubcommand << " FILE, where FILE is one of:";
   for (const GeneratedFile& file : kGeneratedFiles) err << " " << file.name;
   err << "\n";
   return kBadUsage;
@@ -671,7 +690,7 @@ inline int run_local_subcommand(const Subcommand& subcommand, Arguments argument
   return recover(std::move(arguments), environment, out, err);
 }
 
-inline int refuse_unknown(std::ostream& err, std::string_view name) {
+inline int print_unknown_subcommand(std::ostream& err, std::string_view name) {
   std::vector<std::string> names;
   names.reserve(kSubcommands.size());
   for (const Subcommand& subcommand : kSubcommands) names.emplace_back(subcommand.name);
@@ -685,15 +704,15 @@ inline int refuse_unknown(std::ostream& err, std::string_view name) {
 inline std::optional<int> run(Arguments& arguments, const Environment& environment,
                               std::ostream& out, std::ostream& err) {
   if (arguments.empty() || arguments[0].starts_with("-")) return std::nullopt;
-  if (arguments[0] == kGenerate) return detail::print_generated(arguments, out, err);
+  if (arguments[0] == kGenerateSubcommand) return detail::print_generated_file(arguments, out, err);
   const Subcommand* subcommand = find_subcommand(arguments[0]);
-  if (subcommand == nullptr) return detail::refuse_unknown(err, arguments[0]);
+  if (subcommand == nullptr) return detail::print_unknown_subcommand(err, arguments[0]);
   if (subcommand->name == "join") return detail::prepare_join(arguments, out, err);
   if (subcommand->command.empty()) {
     return detail::run_local_subcommand(*subcommand, std::move(arguments), environment, out, err);
   }
   const Result<Options> options = parse(*subcommand, std::span(arguments).subspan(1), environment);
-  if (!options) return detail::refuse(err, options.error().text, *subcommand);
+  if (!options) return detail::print_usage_error(err, options.error().text, *subcommand);
   if (options->help) {
     out << help_of(*subcommand);
     return kDone;
@@ -704,8 +723,8 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
   if (subcommand->is_backup) {
     lower_thread_priority();  // so that the backup does not slow down a node on this machine
     if (options->verify) return verify_backup(*options, out, err);
-    return options->every_secs != 0 ? BackupSchedule(*options, out, err).run()
-                                    : back_up(*options, out, err);
+    return options->backup_interval_secs != 0 ? BackupSchedule(*options, out, err).run()
+                                              : back_up(*options, out, err);
   }
   if (subcommand->is_import) return import_keys(*options, out, err);
   if (subcommand->is_restore) return restore(*options, out, err);

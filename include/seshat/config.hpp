@@ -115,7 +115,7 @@ template <class = void>
 namespace config {
 
 // A flag that takes no value. It requests an action, or sets the setting `path` to `value`.
-struct PlainFlag {
+struct ValuelessFlag {
   std::string_view name;
   std::string_view comment;
   CommandLine::Action action = CommandLine::Action::kRun;
@@ -123,7 +123,7 @@ struct PlainFlag {
   std::string_view value = {};
 };
 
-inline constexpr auto kPlainFlags = std::to_array<PlainFlag>({
+inline constexpr auto kValuelessFlags = std::to_array<ValuelessFlag>({
     {"--help", "print this help and exit", CommandLine::Action::kShowHelp},
     {"--version", "print the version and exit", CommandLine::Action::kShowVersion},
     {"--check-config", "check the configuration and exit", CommandLine::Action::kCheckConfig},
@@ -137,12 +137,12 @@ inline constexpr std::string_view kConfigFlag = "--config";
 inline constexpr std::string_view kProgramSummary =
     "a distributed, Redis-compatible key-value store";
 inline constexpr std::string_view kUsage = "[--config FILE] [--FLAG VALUE]...";
-inline constexpr std::string_view kConfigComment =
+inline constexpr std::string_view kConfigFlagHelp =
     "a TOML file; seshat.toml.example lists all settings";
 inline constexpr std::string_view kSettingFlag = "--SECTION.KEY VALUE";
-inline constexpr std::string_view kSettingFlagComment =
+inline constexpr std::string_view kSettingFlagHelp =
     "any setting below, for example --raft.lease_ms 200";
-inline constexpr std::string_view kPrecedence =
+inline constexpr std::string_view kPrecedenceHelp =
     "Flags take precedence over environment variables (SESHAT_<SECTION>_<KEY>), and variables\n"
     "over the file. --flag VALUE and --flag=VALUE are the same. In flags and variables, lists are\n"
     "written as 1=host:port,2=host:port.\n";
@@ -158,7 +158,7 @@ namespace detail {
 
 [[nodiscard]] inline std::vector<std::string> flag_names() {
   std::vector<std::string> names = {std::string(kConfigFlag)};
-  for (const PlainFlag& flag : kPlainFlags) names.emplace_back(flag.name);
+  for (const ValuelessFlag& flag : kValuelessFlags) names.emplace_back(flag.name);
   for (const Key& key : keys()) {
     if (!key.flag.empty()) names.emplace_back(key.flag);
     names.push_back("--" + std::string(key.path));
@@ -180,7 +180,7 @@ namespace detail {
 using Location = CommandLine::Location;
 
 // One "id = address" pair of cluster.initial_members or cluster.dial, before validation.
-struct Entry {
+struct AddressEntry {
   std::string key;  // name in messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]"
   Location location;
   std::int64_t id = 0;
@@ -239,7 +239,7 @@ struct Entry {
 // service. For a service named seshat-client-tls, it sets
 // SESHAT_CLIENT_TLS_PORT=tcp://10.0.0.1:6379, and further variables that end in _SERVICE_HOST,
 // _SERVICE_PORT, _PORT_6379_TCP and so on.
-[[nodiscard]] inline bool is_service_link(std::string_view name, std::string_view value) {
+[[nodiscard]] inline bool is_kubernetes_variable(std::string_view name, std::string_view value) {
   for (const std::string_view scheme : {"tcp://", "udp://", "sctp://"}) {
     if (value.starts_with(scheme)) return true;
   }
@@ -253,10 +253,9 @@ struct Entry {
 
 // Parses "1=host:port,2=host:port". An empty text is an empty list. Returns nullopt if the text has
 // another form.
-[[nodiscard]] inline std::optional<std::vector<Entry>> parse_entries(const Key& key,
-                                                                     const Location& location,
-                                                                     std::string_view text) {
-  std::vector<Entry> entries;
+[[nodiscard]] inline std::optional<std::vector<AddressEntry>> parse_entries(
+    const Key& key, const Location& location, std::string_view text) {
+  std::vector<AddressEntry> entries;
   while (!text.empty()) {
     const std::size_t comma = std::min(text.find(','), text.size());
     const std::string_view entry = text.substr(0, comma);
@@ -290,25 +289,25 @@ class Reader {
       result_.problems.clear();
       return std::move(result_);
     }
-    if (!file_.empty()) read_file();
+    if (!file_path_.empty()) read_file();
     read_environment(environment);
-    for (const Setting& setting : settings_) {
-      read_text(*setting.key, {setting.flag}, setting.value);
+    for (const SettingFlag& setting : setting_flags_) {
+      read_text_value(*setting.key, {setting.flag}, setting.value);
     }
     // Apply the defaults of node.profile. Errors in these values point to where the profile was
     // set.
     const Location profile = location_of("node.profile");
-    for (const std::string_view path : fill_profile(result_.config, given_)) {
+    for (const std::string_view path : fill_profile(result_.config, given_keys_)) {
       result_.locations.emplace(path, profile);
     }
-    std::vector<BrokenRule> broken = fill_memory_shares(result_.config, given_);
+    std::vector<BrokenRule> broken = fill_memory_shares(result_.config, given_keys_);
     if (!is_file_unreadable_) {
-      report(std::move(broken));
-      report(broken_rules(result_.config, given_));
+      report_broken_rules(std::move(broken));
+      report_broken_rules(broken_rules(result_.config, given_keys_));
     }
     if (result_.problems.empty()) {
-      result_.config.admin.has_explicit_addr =
-          given_.contains("admin.http_addr") || given_.contains("admin.advertise_http_addr");
+      result_.config.admin.has_explicit_addr = given_keys_.contains("admin.http_addr") ||
+                                               given_keys_.contains("admin.advertise_http_addr");
       fill_derived(result_.config, host_name());
     } else {
       result_.action = Action::kRefuse;
@@ -319,7 +318,7 @@ class Reader {
  private:
   // A command-line flag that sets a value. Flags are applied after the file and the environment,
   // because flags take precedence.
-  struct Setting {
+  struct SettingFlag {
     const Key* key;
     std::string flag;
     std::string value;
@@ -332,20 +331,20 @@ class Reader {
     for (std::size_t i = 0; i < arguments.size(); ++i) {
       const std::string& argument = arguments[i];
       if (!is_flag(argument)) {
-        refuse(
+        add_error(
             "", {argument}, "",
             "not a flag; " + advice_for_flag(argument).value_or("flags start with --, see --help"));
         continue;
       }
       const std::size_t equals = argument.find('=');
       const std::string name = argument.substr(0, equals);
-      if (read_plain_flag(name, equals != std::string::npos)) continue;
+      if (read_valueless_flag(name, equals != std::string::npos)) continue;
       if (equals != std::string::npos) {
         read_value_flag(name, argument.substr(equals + 1));
       } else if (i + 1 < arguments.size() && !is_flag(arguments[i + 1])) {
         read_value_flag(name, arguments[++i]);
       } else if (name == kConfigFlag || find_flag(name) != nullptr) {
-        refuse("", {name}, "", "needs a value: " + name + " VALUE");
+        add_error("", {name}, "", "needs a value: " + name + " VALUE");
       } else {
         read_value_flag(name, "");
       }
@@ -354,15 +353,15 @@ class Reader {
 
   // Handles a flag that takes no value, such as --help. Returns false if `name` is not such a flag.
   // Later flags cannot override --help and --version.
-  [[nodiscard]] bool read_plain_flag(const std::string& name, bool has_value) {
+  [[nodiscard]] bool read_valueless_flag(const std::string& name, bool has_value) {
     using Action = CommandLine::Action;
-    const auto flag = std::ranges::find(kPlainFlags, name, &PlainFlag::name);
-    if (flag == kPlainFlags.end()) return false;
-    if (has_value) refuse("", {name}, "", "takes no value");
+    const auto flag = std::ranges::find(kValuelessFlags, name, &ValuelessFlag::name);
+    if (flag == kValuelessFlags.end()) return false;
+    if (has_value) add_error("", {name}, "", "takes no value");
     const bool is_action_final =
         result_.action == Action::kShowHelp || result_.action == Action::kShowVersion;
     if (!flag->path.empty()) {
-      settings_.push_back({find_key(flag->path), name, std::string(flag->value)});
+      setting_flags_.push_back({find_key(flag->path), name, std::string(flag->value)});
     } else if (!is_action_final) {
       result_.action = flag->action;
     }
@@ -371,15 +370,15 @@ class Reader {
 
   void read_value_flag(const std::string& name, const std::string& value) {
     if (name == kConfigFlag) {
-      if (value.empty()) refuse("", {name}, "", "needs the name of a file");
-      file_ = value;
+      if (value.empty()) add_error("", {name}, "", "needs the name of a file");
+      file_path_ = value;
     } else if (const Key* key = find_flag(name)) {
-      settings_.push_back({key, name, value});
+      setting_flags_.push_back({key, name, value});
     } else {
       const auto near = closest_match(name, flag_names());
-      refuse("", {name}, "",
-             "unknown flag; " + advice_for_flag(name).value_or(near ? "did you mean " + *near + "?"
-                                                                    : "--help lists all"));
+      add_error("", {name}, "",
+                "unknown flag; " + advice_for_flag(name).value_or(
+                                       near ? "did you mean " + *near + "?" : "--help lists all"));
     }
   }
 
@@ -387,13 +386,13 @@ class Reader {
 
   void read_file() {
     std::error_code error;
-    std::ifstream stream(file_, std::ios::binary);
-    if (!stream || std::filesystem::is_directory(file_, error)) {
+    std::ifstream stream(file_path_, std::ios::binary);
+    if (!stream || std::filesystem::is_directory(file_path_, error)) {
       is_file_unreadable_ = true;
-      const bool exists = std::filesystem::exists(file_, error);
-      refuse("", {file_}, "",
-             exists ? "can't be read: it must be a readable file"
-                    : "does not exist: --config must name a TOML file");
+      const bool exists = std::filesystem::exists(file_path_, error);
+      add_error("", {file_path_}, "",
+                exists ? "can't be read: it must be a readable file"
+                       : "does not exist: --config must name a TOML file");
       return;
     }
     std::string text(kMaxFileSizeBytes + 1, '\0');
@@ -401,7 +400,7 @@ class Reader {
     text.resize(static_cast<std::size_t>(stream.gcount()));
     if (text.size() > kMaxFileSizeBytes) {
       is_file_unreadable_ = true;
-      refuse("", {file_}, "", "larger than 1 MiB, so it cannot be a configuration file");
+      add_error("", {file_path_}, "", "larger than 1 MiB, so it cannot be a configuration file");
       return;
     }
     read_document(text);
@@ -413,8 +412,8 @@ class Reader {
     const std::variant<toml::table, Problem> parsed = parse_toml(text);
     if (const auto* problem = std::get_if<Problem>(&parsed)) {
       is_file_unreadable_ = true;
-      refuse("", {file_, problem->line}, "",
-             "not valid TOML: " + advice_for_line(text, problem->line).value_or(problem->what));
+      add_error("", {file_path_, problem->line}, "",
+                "not valid TOML: " + advice_for_line(text, problem->line).value_or(problem->what));
       return;
     }
     const std::vector<std::string> names = sections();
@@ -425,11 +424,11 @@ class Reader {
       if (known && node.is_table()) {
         read_section(section, *node.as_table());
       } else if (known) {
-        refuse(section, location, "", "must be a section: [" + section + "]");
+        add_error(section, location, "", "must be a section: [" + section + "]");
       } else if (node.is_table()) {
-        refuse(section, location, "", "unknown section; " + suggestion(section, names));
+        add_error(section, location, "", "unknown section; " + suggestion(section, names));
       } else {
-        refuse(section, location, "", "must be in a section; " + key_suggestion("", section));
+        add_error(section, location, "", "must be in a section; " + key_suggestion("", section));
       }
     }
   }
@@ -439,9 +438,9 @@ class Reader {
       const std::string path = std::string(section) + "." + std::string(name.str());
       const Location location = location_in_file(name.source());
       if (const Key* key = find_key(path)) {
-        read_node(*key, location, node);
+        read_toml_value(*key, location, node);
       } else {
-        refuse(path, location, "", "unknown key; " + key_suggestion(section, name.str()));
+        add_error(path, location, "", "unknown key; " + key_suggestion(section, name.str()));
       }
     }
   }
@@ -453,7 +452,7 @@ class Reader {
       const auto variable = environment.find(environment_name(key));
       if (variable == environment.end()) continue;
       const auto& [name, value] = *variable;
-      if (is_service_link(name, value)) {
+      if (is_kubernetes_variable(name, value)) {
         result_.warnings.push_back(
             {name, 0, "", "",
              "ignored, because Kubernetes has set it to the address of a service. Set " +
@@ -461,11 +460,11 @@ class Reader {
                  " in the file or with a flag; enableServiceLinks: false turns these variables "
                  "off"});
       } else {
-        read_text(key, {name}, value);
+        read_text_value(key, {name}, value);
       }
     }
     for (const auto& [name, value] : environment) {
-      const bool is_ours = name.starts_with("SESHAT_") && !is_service_link(name, value);
+      const bool is_ours = name.starts_with("SESHAT_") && !is_kubernetes_variable(name, value);
       if (is_ours) warn_of_unknown_variable(name);
     }
   }
@@ -485,7 +484,7 @@ class Reader {
 
   // ---- Values
 
-  void read_text(const Key& key, const Location& location, std::string_view text) {
+  void read_text_value(const Key& key, const Location& location, std::string_view text) {
     std::optional<Value> value;
     switch (key.type) {
       case KeyType::kInteger:
@@ -499,7 +498,7 @@ class Reader {
         if (const auto entries = parse_entries(key, location, text)) {
           assign_entries(key, location, *entries);
         } else {
-          refuse(key.path, location, show(std::string(text)), "must be 1=host:port,2=host:port");
+          add_error(key.path, location, show(std::string(text)), "must be 1=host:port,2=host:port");
         }
         return;
       default:
@@ -509,26 +508,26 @@ class Reader {
     if (value) {
       assign(key, location, *value);
     } else {
-      refuse(key.path, location, show(std::string(text)), "must be " + expectation(key));
+      add_error(key.path, location, show(std::string(text)), "must be " + valid_values_text(key));
     }
   }
 
-  void read_node(const Key& key, const Location& location, const toml::node& node) {
+  void read_toml_value(const Key& key, const Location& location, const toml::node& node) {
     if (key.type == KeyType::kMembers && node.is_array()) {
       read_members(key, location, *node.as_array());
     } else if (key.type == KeyType::kDial && node.is_table()) {
-      read_dial(key, *node.as_table());
+      read_dial_overrides(key, *node.as_table());
     } else if (const auto value = scalar_of(node);
                value && value->index() == key.get(Config{}).index()) {
       assign(key, location, *value);
     } else {
-      refuse(key.path, location, value ? show(*value) : "",
-             "must be " + expectation(key) + ", not " + type_name(node));
+      add_error(key.path, location, value ? show(*value) : "",
+                "must be " + valid_values_text(key) + ", not " + type_name(node));
     }
   }
 
   void read_members(const Key& key, const Location& location, const toml::array& array) {
-    std::vector<Entry> entries;
+    std::vector<AddressEntry> entries;
     for (std::size_t i = 0; i < array.size(); ++i) {
       const std::string element = element_key(key.path, static_cast<std::int64_t>(i));
       const Location element_location = location_in_file(array[i].source());
@@ -542,28 +541,29 @@ class Reader {
   }
 
   // Reads one {id, addr} table. `key` names it in messages, as in "cluster.initial_members[0]".
-  [[nodiscard]] std::optional<Entry> read_member(const std::string& key, const Location& location,
-                                                 const toml::node& node) {
+  [[nodiscard]] std::optional<AddressEntry> read_member(const std::string& key,
+                                                        const Location& location,
+                                                        const toml::node& node) {
     const toml::table* table = node.as_table();
     const auto* id = table == nullptr ? nullptr : table->get_as<std::int64_t>("id");
     const auto* addr = table == nullptr ? nullptr : table->get_as<std::string>("addr");
     if (id == nullptr || addr == nullptr) {
-      refuse(key, location, "", "must be {id = 1, addr = \"host:port\"}");
+      add_error(key, location, "", "must be {id = 1, addr = \"host:port\"}");
       return std::nullopt;
     }
     bool known = true;
     for (const auto& [name, value] : *table) {
       if (name == "id" || name == "addr") continue;
-      refuse(key + "." + std::string(name.str()), location_in_file(name.source()), "",
-             "unknown key; known are id, addr");
+      add_error(key + "." + std::string(name.str()), location_in_file(name.source()), "",
+                "unknown key; known are id, addr");
       known = false;
     }
     if (!known) return std::nullopt;
-    return Entry{key, location, id->get(), addr->get()};
+    return AddressEntry{key, location, id->get(), addr->get()};
   }
 
-  void read_dial(const Key& key, const toml::table& table) {
-    std::vector<Entry> entries;
+  void read_dial_overrides(const Key& key, const toml::table& table) {
+    std::vector<AddressEntry> entries;
     Location location = location_in_file(table.source());
     for (const auto& [name, node] : table) {
       const Location entry_location = location_in_file(name.source());
@@ -572,8 +572,8 @@ class Reader {
       if (id && addr != nullptr) {
         entries.push_back({element_key(key.path, *id), entry_location, *id, addr->get()});
       } else {
-        refuse(std::string(key.path) + "[" + std::string(name.str()) + "]", entry_location, "",
-               "must be an id and an address, such as {2 = \"host:port\"}");
+        add_error(std::string(key.path) + "[" + std::string(name.str()) + "]", entry_location, "",
+                  "must be an id and an address, such as {2 = \"host:port\"}");
       }
     }
     assign_entries(key, location, entries);
@@ -581,26 +581,28 @@ class Reader {
 
   void assign(const Key& key, const Location& location, const Value& value) {
     if (const auto reason = why_invalid(key, value)) {
-      refuse(key.path, location, show(value), *reason);
+      add_error(key.path, location, show(value), *reason);
       return;
     }
     key.set(result_.config, value);
     result_.locations[std::string(key.path)] = location;
-    given_.emplace(key.path);
+    given_keys_.emplace(key.path);
   }
 
-  void assign_entries(const Key& key, const Location& location, const std::vector<Entry>& entries) {
+  void assign_entries(const Key& key, const Location& location,
+                      const std::vector<AddressEntry>& entries) {
     const bool is_dial = key.type == KeyType::kDial;
     Members members;
-    Dial dial;
+    DialOverrides dial;
     for (const auto& [element, entry_location, id, addr] : entries) {
       if (id < 1) {
-        refuse(element, entry_location, std::to_string(id),
-               "must have an id from 1 to " + std::to_string(kMaxNodeId));
+        add_error(element, entry_location, std::to_string(id),
+                  "must have an id from 1 to " + std::to_string(kMaxNodeId));
       } else if (!is_valid_address(KeyType::kDialAddress, addr)) {
-        refuse(element, entry_location, show(addr), "must be host:port, but not 0.0.0.0 or [::]");
+        add_error(element, entry_location, show(addr),
+                  "must be host:port, but not 0.0.0.0 or [::]");
       } else if (is_dial && !dial.emplace(id, addr).second) {
-        refuse(element, entry_location, show(addr), "must appear only once per id");
+        add_error(element, entry_location, show(addr), "must appear only once per id");
       } else if (!is_dial) {
         members.push_back({static_cast<std::uint64_t>(id), addr});
       }
@@ -609,7 +611,8 @@ class Reader {
     assign(key, location, is_dial ? Value(dial) : Value(members));
   }
 
-  void refuse(std::string_view key, const Location& location, std::string value, std::string what) {
+  void add_error(std::string_view key, const Location& location, std::string value,
+                 std::string what) {
     if (!key.empty()) invalid_keys_.emplace(without_subscript(key));
     const Key* setting = find_key(key);
     if (setting != nullptr && setting->is_secret) value.clear();
@@ -617,7 +620,7 @@ class Reader {
         {location.source, location.line, std::string(key), std::move(value), std::move(what)});
   }
 
-  void report(std::vector<BrokenRule> broken) {
+  void report_broken_rules(std::vector<BrokenRule> broken) {
     for (BrokenRule& rule : broken) {
       if (invalid_keys_.contains(without_subscript(rule.key)) ||
           invalid_keys_.contains(rule.related_key))
@@ -644,13 +647,13 @@ class Reader {
   }
 
   [[nodiscard]] Location location_in_file(const toml::source_region& region) const {
-    return {file_, region.begin.line};
+    return {file_path_, region.begin.line};
   }
 
   CommandLine result_;
-  std::string file_;  // value of --config; empty: no file
-  std::vector<Setting> settings_;
-  GivenKeys given_;
+  std::string file_path_;  // value of --config; empty: no file
+  std::vector<SettingFlag> setting_flags_;
+  GivenKeys given_keys_;
   // The settings with invalid values. Rules between settings are not reported for these.
   std::set<std::string, std::less<>> invalid_keys_;
   bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
@@ -726,7 +729,7 @@ inline void append_key_help(std::string& out, const Key& key) {
   const bool is_set = !value.empty() && value != "\"\"";
   out.append("  ").append(key.name()).append(is_set ? " = " + value : " (not set)");
   if (!key.flag.empty()) out.append(", also ").append(key.flag);
-  out.append("\n      ").append(key.comment).append("; ").append(expectation(key)) += '\n';
+  out.append("\n      ").append(key.comment).append("; ").append(valid_values_text(key)) += '\n';
 }
 
 }  // namespace config::detail
@@ -739,12 +742,12 @@ inline std::string help_text(std::string_view program, std::string_view extra_us
   if (!extra_usage.empty())
     out.append("       ").append(program).append(" ").append(extra_usage) += '\n';
   out += '\n';
-  append_flag(out, std::string(config::kConfigFlag) + " FILE", config::kConfigComment);
-  append_flag(out, config::kSettingFlag, config::kSettingFlagComment);
-  for (const config::PlainFlag& flag : config::kPlainFlags) {
+  append_flag(out, std::string(config::kConfigFlag) + " FILE", config::kConfigFlagHelp);
+  append_flag(out, config::kSettingFlag, config::kSettingFlagHelp);
+  for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
     append_flag(out, flag.name, flag.comment);
   }
-  out.append("\n").append(config::kPrecedence);
+  out.append("\n").append(config::kPrecedenceHelp);
   out += "\nSettings with their defaults and short flags:\n";
   for (const std::string_view section : config::sections()) {
     out += "\n[" + std::string(section) + "]\n";

@@ -149,38 +149,38 @@ class Database {
   // Returns the value of `key`, or nullopt if the key does not exist (redis.io/commands/get). Fails
   // with kRefused if the key holds another type than a string.
   [[nodiscard]] Result<std::optional<std::string>> get(std::string_view key) const {
-    return wait<std::optional<std::string>>([&](auto done) { get(key, std::move(done)); });
+    return run_and_wait<std::optional<std::string>>([&](auto done) { get(key, std::move(done)); });
   }
   // Sets `key` to `value` (redis.io/commands/set). The key expires after `expires_after`; 0 means
   // never. Fails with kRefused if the key or value is too large, or `expires_after` is negative.
   Result<void> set(std::string_view key, std::string_view value,
                    std::chrono::milliseconds expires_after = {}) {
-    return wait<void>([&](auto done) { set(key, value, expires_after, std::move(done)); });
+    return run_and_wait<void>([&](auto done) { set(key, value, expires_after, std::move(done)); });
   }
   // Executes the writes of `batch` as one transaction (redis.io/commands/exec). Fails with kRefused
   // if a key, a value or the batch is too large.
   Result<void> write(const Batch& batch) {
-    return wait<void>([&](auto done) { write(batch, std::move(done)); });
+    return run_and_wait<void>([&](auto done) { write(batch, std::move(done)); });
   }
   // Removes `key`, whatever its type, and returns whether it existed (redis.io/commands/del).
   Result<bool> remove(std::string_view key) {
-    return wait<bool>([&](auto done) { remove(key, std::move(done)); });
+    return run_and_wait<bool>([&](auto done) { remove(key, std::move(done)); });
   }
   // Returns whether `key` exists, whatever its type (redis.io/commands/exists).
   [[nodiscard]] Result<bool> exists(std::string_view key) const {
-    return wait<bool>([&](auto done) { exists(key, std::move(done)); });
+    return run_and_wait<bool>([&](auto done) { exists(key, std::move(done)); });
   }
   // Returns all keys that begin with `prefix` and hold strings, with their values. It reads every
   // key of the database, page by page (redis.io/commands/scan), and may miss concurrent writes. If
   // a page fails, it returns only the error.
   [[nodiscard]] Result<Rows> scan(std::string_view prefix) const {
-    return wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
+    return run_and_wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
   // Executes a Redis command of docs/commands.md and returns its reply: command({"INCR",
   // "visits"}). An error reply becomes a DatabaseError. Subscriptions fail with kRefused. Each call
   // has a new session, so SELECT, WATCH and MULTI do not affect the next one.
   Result<resp::Value> command(const std::vector<std::string_view>& words) {
-    return wait<resp::Value>([&](auto done) { command(words, std::move(done)); });
+    return run_and_wait<resp::Value>([&](auto done) { command(words, std::move(done)); });
   }
 
   // ---- Operations with a callback
@@ -224,7 +224,7 @@ class Database {
       : node_(std::move(node)), leader_timeout_(leader_timeout) {}
 
   template <class T, class Start>
-  [[nodiscard]] Result<T> wait(Start start) const;
+  [[nodiscard]] Result<T> run_and_wait(Start start) const;
   template <class T, class Convert>
   void execute(std::string&& requests, Callback<T> done, Convert convert) const;
 
@@ -238,16 +238,16 @@ class Database {
 
 namespace database_detail {
 
-inline std::string request(std::initializer_list<std::string_view> words) {
+inline std::string encode_request(std::initializer_list<std::string_view> words) {
   std::string bytes;
   resp::append_command(bytes, words);
   return bytes;
 }
 
-inline std::string set_request(std::string_view key, std::string_view value,
-                               std::chrono::milliseconds expires_after) {
-  if (expires_after.count() == 0) return request({"SET", key, value});
-  return request({"SET", key, value, "PX", std::to_string(expires_after.count())});
+inline std::string encode_set_request(std::string_view key, std::string_view value,
+                                      std::chrono::milliseconds expires_after) {
+  if (expires_after.count() == 0) return encode_request({"SET", key, value});
+  return encode_request({"SET", key, value, "PX", std::to_string(expires_after.count())});
 }
 
 // Converts an error reply to a DatabaseError by its prefix (see docs/commands.md and
@@ -280,7 +280,7 @@ inline DatabaseError error_of(std::string text) {
 class Scan : public std::enable_shared_from_this<Scan> {
  public:
   Scan(Database::Node& node, std::string_view prefix, Database::Callback<Database::Rows> done)
-      : node_(node), done_(std::move(done)) {
+      : node_(node), on_done_(std::move(done)) {
     for (const char c : prefix) {
       if (std::string_view("*?[]\\").find(c) != std::string_view::npos) pattern_ += '\\';
       pattern_ += c;
@@ -289,7 +289,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
   }
 
   void read_page() {
-    send_request(request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}),
+    send_request(encode_request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}),
                  [this](resp::Value& page) {
                    cursor_ = page.elements.at(0).text;
                    keys_ = std::move(page.elements.at(1).elements);
@@ -313,20 +313,20 @@ class Scan : public std::enable_shared_from_this<Scan> {
     });
   }
 
-  void finish_page() { cursor_ == "0" ? done_(std::move(rows_)) : read_page(); }
+  void finish_page() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
 
   template <class Then>
   void send_request(std::string&& bytes, Then then) {
     node_.execute(std::move(bytes), [self = shared_from_this(), then](auto replies) {
-      if (!replies) return self->done_(replies.error());
+      if (!replies) return self->on_done_(replies.error());
       resp::Value& reply = replies->front();
-      if (reply.kind == resp::Kind::kError) return self->done_(error_of(std::move(reply.text)));
+      if (reply.kind == resp::Kind::kError) return self->on_done_(error_of(std::move(reply.text)));
       then(reply);
     });
   }
 
   Database::Node& node_;
-  Database::Callback<Database::Rows> done_;
+  Database::Callback<Database::Rows> on_done_;
   std::string pattern_;
   std::string cursor_ = "0";
   std::vector<resp::Value> keys_;
@@ -340,12 +340,12 @@ inline Database::Batch& Database::Batch::set(std::string_view key, std::string_v
   // Make an invalid expiry fail the whole batch. EXEC would skip only this SET, and run the others.
   if (expires_after.count() < 0 || expires_after > std::chrono::milliseconds::max() / 2)
     has_invalid_expiry_ = true;
-  requests_ += database_detail::set_request(key, value, expires_after);
+  requests_ += database_detail::encode_set_request(key, value, expires_after);
   return *this;
 }
 
 inline Database::Batch& Database::Batch::remove(std::string_view key) {
-  requests_ += database_detail::request({"DEL", key});
+  requests_ += database_detail::encode_request({"DEL", key});
   return *this;
 }
 
@@ -366,7 +366,7 @@ void Database::execute(std::string&& requests, Callback<T> done, Convert convert
 }
 
 inline void Database::get(std::string_view key, Callback<std::optional<std::string>> done) const {
-  execute(database_detail::request({"GET", key}), std::move(done), [](resp::Value& reply) {
+  execute(database_detail::encode_request({"GET", key}), std::move(done), [](resp::Value& reply) {
     return reply.kind == resp::Kind::kBulkString ? std::optional(std::move(reply.text))
                                                  : std::nullopt;
   });
@@ -374,7 +374,7 @@ inline void Database::get(std::string_view key, Callback<std::optional<std::stri
 
 inline void Database::set(std::string_view key, std::string_view value,
                           std::chrono::milliseconds expires_after, Callback<void> done) {
-  execute(database_detail::set_request(key, value, expires_after), std::move(done),
+  execute(database_detail::encode_set_request(key, value, expires_after), std::move(done),
           [](resp::Value&) { return Result<void>(); });
 }
 
@@ -384,18 +384,18 @@ inline void Database::write(const Batch& batch, Callback<void> done) {
         DatabaseError{DatabaseError::Reason::kRefused,
                       "an expiry time of the batch is negative or too large; nothing was done"});
   }
-  execute(
-      database_detail::request({"MULTI"}) + batch.requests_ + database_detail::request({"EXEC"}),
-      std::move(done), [](resp::Value&) { return Result<void>(); });
+  execute(database_detail::encode_request({"MULTI"}) + batch.requests_ +
+              database_detail::encode_request({"EXEC"}),
+          std::move(done), [](resp::Value&) { return Result<void>(); });
 }
 
 inline void Database::remove(std::string_view key, Callback<bool> done) {
-  execute(database_detail::request({"DEL", key}), std::move(done),
+  execute(database_detail::encode_request({"DEL", key}), std::move(done),
           [](resp::Value& reply) { return reply.integer == 1; });
 }
 
 inline void Database::exists(std::string_view key, Callback<bool> done) const {
-  execute(database_detail::request({"EXISTS", key}), std::move(done),
+  execute(database_detail::encode_request({"EXISTS", key}), std::move(done),
           [](resp::Value& reply) { return reply.integer == 1; });
 }
 
@@ -418,7 +418,7 @@ inline void Database::command(const std::vector<std::string_view>& words,
 // Starts an operation with `start` and waits for its result. Retries while there is no leader or no
 // majority, which is safe because the operation was not executed then.
 template <class T, class Start>
-Database::Result<T> Database::wait(Start start) const {
+Database::Result<T> Database::run_and_wait(Start start) const {
   if (node_->is_in_callback()) {
     return DatabaseError{DatabaseError::Reason::kRefused,
                          "a callback can't wait for an operation of the same database: pass a "

@@ -147,7 +147,7 @@ inline std::string too_large_text(TooLarge what, const Limits& limits) {
 namespace detail {
 
 // Flattens the pairs of a RESP3 reply for RESP2: [[a, 1], [b, 2]] becomes [a, 1, b, 2].
-inline void flatten(resp::Value& reply) {
+inline void flatten_pairs(resp::Value& reply) {
   std::vector<resp::Value> flat;
   for (resp::Value& element : reply.elements) {
     if (element.kind != resp::Kind::kArray) {
@@ -230,7 +230,7 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   const resp::Status status = parser.parse(resp3);
   raft::require(status == resp::Status::kComplete, "the reply of an applied entry is incomplete");
   resp::Value value = parser.take();
-  if (form == Resp2Form::kFlatPairs) detail::flatten(value);
+  if (form == Resp2Form::kFlatPairs) detail::flatten_pairs(value);
   if (form == Resp2Form::kPairsByKey) detail::maps_to_pairs(value);
   const bool ends_with_null =
       !value.elements.empty() && value.elements.back().kind == resp::Kind::kNull;
@@ -262,8 +262,8 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
       return too_large_text(TooLarge::kValue, limits) + undone;
     case Outcome::kChannelTooLarge:
       return std::string(kChannelTooLarge) + undone;
-    case Outcome::kPatternTooSlow:
-      return std::string(kPatternTooSlow) + undone;
+    case Outcome::kPatternTooSlowError:
+      return std::string(kPatternTooSlowError) + undone;
     case Outcome::kReplyTooLarge:
       return error_with_reason(std::string(kScriptRepliesTooLarge));
     default:
@@ -331,14 +331,14 @@ inline bool is_within_transaction_limits(const Operation& operation,
 }
 
 // Returns whether an operation of `type` may contain `command`. Only some types allow scripts.
-inline bool is_allowed_in(OperationType type, const Command& command) {
+inline bool is_allowed_in_operation(OperationType type, const Command& command) {
   return command.accesses_keys() && (!command.has(kScripting) || has_scripts(type));
 }
 
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
   const auto transaction =
       read_transaction(Args(operation.arguments).subspan(is_commit_step(operation.type) ? 1 : 0));
-  if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatched) return false;
+  if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatchedKeys) return false;
   const auto watchable = [&](const auto& watched) {
     return watched.first.size() <= limits.max_key_size_bytes &&
            watched.second.database < limits.databases;
@@ -346,7 +346,7 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
   const auto runnable = [&](const TransactionRecord::Command& queued) {
     const Command* command = find_valid_command(queued.args, limits);
     return command != nullptr && queued.database < limits.databases && !command->has(kNoMulti) &&
-           !command->has(kRunsInMulti) && is_allowed_in(operation.type, *command);
+           !command->has(kNotQueuedInMulti) && is_allowed_in_operation(operation.type, *command);
   };
   return std::ranges::all_of(transaction->watched, watchable) &&
          std::ranges::all_of(transaction->commands, runnable) &&
@@ -374,7 +374,7 @@ inline bool is_proposable_outbox(const Operation& operation, const Limits& limit
            if (outbox::is_publish(row.args)) return row.args[1].size() <= kMaxChannelBytes;
            const Command* command = find_valid_command(row.args, limits);
            return command != nullptr && command->is_write() && row.database < limits.databases &&
-                  is_allowed_in(operation.type, *command);
+                  is_allowed_in_operation(operation.type, *command);
          });
 }
 
@@ -396,7 +396,7 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
     case OperationType::kCommand: {
       const Command* command = detail::find_valid_command(arguments, limits);
       return command != nullptr && command->is_write() && operation.database < limits.databases &&
-             detail::is_allowed_in(operation.type, *command);
+             detail::is_allowed_in_operation(operation.type, *command);
     }
     case OperationType::kTransaction:
     case OperationType::kScripts:
@@ -438,11 +438,11 @@ inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::s
 inline Operation operation_of(const Command& command, Args args, const Limits& limits,
                               std::uint32_t database) {
   Operation operation;
-  const bool has_options = command.plain == OperationType::kSet && args.size() > 3;
-  const bool is_plain = command.plain != OperationType::kCommand && database == 0 && !has_options &&
-                        args.size() - 1 <= kMaxPlainKeys;
+  const bool has_options = command.plain_operation == OperationType::kSet && args.size() > 3;
+  const bool is_plain = command.plain_operation != OperationType::kCommand && database == 0 &&
+                        !has_options && args.size() - 1 <= kMaxPlainKeys;
   if (is_plain) {
-    operation.type = command.plain;
+    operation.type = command.plain_operation;
     operation.arguments.assign(args.begin() + 1, args.end());
     return operation;
   }
@@ -469,7 +469,7 @@ inline std::string_view size_error(const Command& command, Args args,
 
 // Undoes the running transaction or script if `reply` reports an exceeded limit that only Seshat
 // has, such as the key size. Does nothing until the whole cluster runs version 1.1.
-inline void undo_after_limit(const CommandToApply& to_apply, std::string_view reply) {
+inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply) {
   if (!reply.starts_with('-') || to_apply.budget == nullptr ||
       to_apply.keys.cluster_version() < ClusterVersion::k1_1)
     return;
@@ -477,7 +477,7 @@ inline void undo_after_limit(const CommandToApply& to_apply, std::string_view re
       {"ERR key too large", Outcome::kKeyTooLarge},
       {"ERR value too large", Outcome::kValueTooLarge},
       {kChannelTooLarge, Outcome::kChannelTooLarge},
-      {kPatternTooSlow, Outcome::kPatternTooSlow},
+      {kPatternTooSlowError, Outcome::kPatternTooSlowError},
       {"ERR reply too large", Outcome::kReplyTooLarge}};
   for (const auto& [text, limit] : kErrors) {
     if (reply.substr(1).starts_with(text)) to_apply.keys.exceed_budget(limit);
@@ -520,7 +520,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
     call.has_waited = to_apply.has_waited;
     command->write(call);
     if (!command->has(kScripting))
-      undo_after_limit(to_apply, std::string_view(to_apply.reply).substr(begin));
+      undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
     return true;
   }
   if (command->read == nullptr) return false;
@@ -544,9 +544,9 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
   call.budget.is_urgent = keys.rows().budget().is_urgent;
   if (command->read(call, reply) != Lookup::kFound) keys.fail();
-  undo_after_limit(to_apply, std::string_view(to_apply.reply).substr(begin));
+  undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
   if (scratch.is_exceeded) keys.exceed_budget();
-  keys.count_copied(scratch.read_bytes);
+  keys.count_copied_bytes(scratch.read_bytes);
   return true;
 }
 

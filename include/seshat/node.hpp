@@ -49,9 +49,9 @@ class Node final : public LocalNode, private LeadershipObserver {
   void tick() override;
   void end_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
-    if (cluster_.is_joining() || life_.is_stopping || exchange_->has_long_log() ||
-        forwarding_.has_queued_reads() || forwarding_.has_delayed_requests() || !store_.is_idle() ||
-        !moves_.is_idle())
+    if (cluster_.is_joining() || lifecycle_.is_stopping ||
+        snapshot_exchange_->is_log_compaction_due() || forwarding_.has_queued_reads() ||
+        forwarding_.has_delayed_requests() || !store_.is_idle() || !moves_.is_idle())
       return kTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : groups_.replicas()) {
@@ -69,13 +69,15 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const override {
     return groups_.batch_deadline();
   }
-  [[nodiscard]] bool await_leader() override { return store_.await_leader(); }
+  [[nodiscard]] bool check_pending_elections() override { return store_.check_pending_elections(); }
   [[nodiscard]] bool end_write_pause() override { return store_.end_write_pause(); }
 
   // ---- the server and operators
   void set_remote_reader(RemoteReader* reader) override { store_.set_remote_reader(reader); }
-  void begin_save() override { save_->begin(); }
-  [[nodiscard]] const SaveStatus& save_status() const override { return save_->status(); }
+  void begin_save() override { background_save_->begin(); }
+  [[nodiscard]] const SaveStatus& save_status() const override {
+    return background_save_->status();
+  }
   [[nodiscard]] sql::Group* sql_group() override { return sql_.get(); }
   [[nodiscard]] Publishing& publishing() override { return publishing_; }
   void set_key_event_classes(KeyEventClasses classes) override {
@@ -93,41 +95,43 @@ class Node final : public LocalNode, private LeadershipObserver {
     forwarding_.set_timeout_ms(limits_.forwarding_timeout_ms());
     is_status_dirty_ = true;
   }
-  void set_dial(const config::Dial& dial) override { cluster_.set_dial(dial); }
+  void set_dial(const config::DialOverrides& dial) override { cluster_.set_dial(dial); }
   [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
 
   // ---- stopping
   void begin_shutdown() override {
     // Tell the peers at once that this node is stopping, so that they do not transfer leadership
     // back to it.
-    life_.is_stopping = is_status_dirty_ = true;
+    lifecycle_.is_stopping = is_status_dirty_ = true;
     groups_.begin_stop();
     store_.backups().begin_stop();
   }
   [[nodiscard]] bool may_stop() const override {
-    if (forwarding_.waiting() != 0) return false;
+    if (forwarding_.pending_requests() != 0) return false;
     return std::all_of(groups_.replicas().begin(), groups_.replicas().end(),
                        [&](const auto& entry) {
                          const Replica& replica = *entry.second;
                          const bool must_transfer_leadership =
                              replica.raft().is_leader() && has_other_voters(replica);
-                         return replica.waiting() == 0 && !must_transfer_leadership;
+                         return replica.pending_requests() == 0 && !must_transfer_leadership;
                        });
   }
   void refuse_waiting() override {
     for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting();
     forwarding_.abandon(Refusal::kNotLeader);
   }
-  [[nodiscard]] const std::optional<std::string>& failure() const override { return life_.failure; }
+  [[nodiscard]] const std::optional<std::string>& failure() const override {
+    return lifecycle_.failure;
+  }
   [[nodiscard]] bool was_removed() const override { return cluster_.was_removed(); }
 
  private:
   // The limit on frames from peers that are queued for the event loop. Further frames are dropped.
   static constexpr std::size_t kMaxWaitingFrames = 4096;
   // How long this node declines to take back leadership after its disk has stalled.
-  static constexpr std::uint64_t kDeclinesToLeadMs = 300'000;
+  static constexpr std::uint64_t kLeadershipCooldownMs = 300'000;
   // A transport that drops all messages, for a node without a peer port.
-  class NoTransport final : public Transport {
+  class NullTransport final : public Transport {
    public:
     void send(GroupId, raft::Message) override {}
   };
@@ -135,7 +139,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   // group with pending requests completes them first, so that clients get their replies.
   void transfer_leadership() {
     for (const auto& [id, replica] : groups_.replicas()) {
-      if (replica->raft().is_leader() && replica->waiting() == 0) replica->transfer_leadership();
+      if (replica->raft().is_leader() && replica->pending_requests() == 0)
+        replica->transfer_leadership();
     }
   }
   [[nodiscard]] bool has_other_voters(const Replica& replica) const {
@@ -146,7 +151,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   Node(const Config& config, NodeEnvironment environment, const Logger& logger, Callbacks callbacks)
       : config_(config),
         environment_(std::move(environment)),
-        logger_(logger.of(LogPart::kNode).with({{"node", config.node.id}})),
+        logger_(logger.of(LogComponent::kNode).with({{"node", config.node.id}})),
         callbacks_(std::move(callbacks)) {}
 
   [[nodiscard]] Result<void> begin();
@@ -158,7 +163,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void refresh_placement();
   // Records the fatal error `what`, logs it under `headline`, and fails all pending requests.
   void fail(std::string what, std::string_view headline);
-  void log_changes();
+  void log_status_changes();
   void send_status();
   void leadership_changed(GroupId group) override;
 
@@ -168,45 +173,46 @@ class Node final : public LocalNode, private LeadershipObserver {
   const NodeClock& clock_ = environment_.clock;
   const Logger logger_;
   const Callbacks callbacks_;
-  NodeLifecycle life_;
+  NodeLifecycle lifecycle_;
   RaftRecorder recorder_{[this] { return clock_.steady_now(); }, NodeId{config_.node.id}};
   Mailbox<std::function<void()>> mailbox_{callbacks_.wake, kMaxWaitingFrames};
-  const std::function<void(std::function<void()>)> post_{
+  const std::function<void(std::function<void()>)> post_to_loop_{
       [this](std::function<void()> work) { mailbox_.push(std::move(work)); }};
   std::unique_ptr<Storage> storage_ = std::move(environment_.storage);
   std::unique_ptr<Network> network_;  // null if the node has no peer port
 
   // The Raft groups
   ClusterMember cluster_{
-      {config_, environment_.http_addr, *storage_, clock_, environment_.random, post_,
+      {config_, environment_.http_addr, *storage_, clock_, environment_.random, post_to_loop_,
        std::bind_front(&Node::fail, this), std::bind_front(&Node::start_groups, this)},
       logger_};
   const std::uint64_t seed_ = environment_.random();
   Groups groups_{*storage_, clock_};
   const std::unique_ptr<SqlGroup> sql_ = make_sql_group();  // null if SQL is disabled
-  std::unique_ptr<SnapshotExchange> exchange_ = std::make_unique<SnapshotExchange>(
+  std::unique_ptr<SnapshotExchange> snapshot_exchange_ = std::make_unique<SnapshotExchange>(
       SnapshotExchange::Options{
           config_.raft.snapshot_interval_entries, config_.raft.snapshot_interval_bytes,
           config_.raft.max_log_size_bytes, config_.raft.snapshot_max_mb_per_sec << 20},
-      SnapshotExchange::Environment{*storage_, nullptr, cluster_.membership(), clock_, post_,
+      SnapshotExchange::Environment{*storage_, nullptr, cluster_.membership(), clock_,
+                                    post_to_loop_,
                                     [this](NodeId member) { return cluster_.dial_addr(member); }},
       logger_);
 
   // Services for clients and operators
   WriteLimits limits_{config_, cluster_};
   Publishing publishing_{cluster_.id(), clock_, cluster_};
-  ShardReports reports_{groups_, cluster_, publishing_, clock_,
-                        config_.client.on_follower == Config::OnFollower::kRedirect};
-  ClientStore store_{{config_, clock_, life_, limits_, groups_, publishing_, *storage_, cluster_,
-                      *exchange_, reports_, post_},
+  ShardReports shard_reports_{groups_, cluster_, publishing_, clock_,
+                              config_.client.on_follower == Config::OnFollower::kRedirect};
+  ClientStore store_{{config_, clock_, lifecycle_, limits_, groups_, publishing_, *storage_,
+                      cluster_, *snapshot_exchange_, shard_reports_, post_to_loop_},
                      recorder_,
                      seed_,
                      environment_.random() >> 1};
   Forwarding& forwarding_ = store_.forwarding();
-  std::unique_ptr<BackgroundSave> save_ = std::make_unique<BackgroundSave>(
+  std::unique_ptr<BackgroundSave> background_save_ = std::make_unique<BackgroundSave>(
       store_.backups(),
       BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
-                                  config_.limits.min_free_disk_mb, post_, clock_, logger_});
+                                  config_.limits.min_free_disk_mb, post_to_loop_, clock_, logger_});
   Moves moves_{
       {clock_, *storage_, groups_, cluster_, logger_, config_.limits.min_free_disk_mb << 20,
        std::min(environment_.move_piece_bytes, limits_.max_operation_size_bytes() / 2),
@@ -217,21 +223,21 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Events and reports
   RoundTrips round_trips_;
   StateCheck state_check_{logger_};
-  Inbox inbox_{{mailbox_, callbacks_, clock_, life_, groups_, cluster_, *exchange_, forwarding_,
-                publishing_, reports_, round_trips_, sql_.get(), logger_,
+  Inbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_, *snapshot_exchange_,
+                forwarding_, publishing_, shard_reports_, round_trips_, sql_.get(), logger_,
                 [this] { refresh_placement(); }, std::bind_front(&Node::fail, this)}};
-  node_info::View view_{{config_, clock_, *storage_, cluster_, groups_, *exchange_, forwarding_,
-                         *save_, round_trips_, state_check_}};
+  node_info::View view_{{config_, clock_, *storage_, cluster_, groups_, *snapshot_exchange_,
+                         forwarding_, *background_save_, round_trips_, state_check_}};
 
-  NoTransport no_transport_;
+  NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
   std::vector<std::function<void()>> events_;  // buffer that drain() reuses
   std::map<GroupId, NodeId> leaders_;          // last known leader of each group; 0: none
-  std::uint64_t next_status_ms_ = 0;
-  std::uint64_t declines_to_lead_until_ms_ = 0;
-  bool reported_disk_low_ = false;
-  bool logged_disk_low_ = false;
-  bool logged_cut_link_ = false;
+  std::uint64_t next_status_report_ms_ = 0;
+  std::uint64_t leadership_cooldown_end_ms_ = 0;
+  bool has_reported_disk_low_ = false;
+  bool has_logged_disk_low_ = false;
+  bool has_logged_partition_ = false;
   // The last cluster version that was logged. It starts as the newest version, so that a new node
   // does not log an upgrade.
   ClusterVersion logged_version_ = ClusterVersion::kNewest;
@@ -272,7 +278,7 @@ inline Result<void> Node::begin() {
     if (!network) return network.error();
     network_ = *std::move(network);
     cluster_.connect(network_.get());
-    exchange_->connect(*network_);
+    snapshot_exchange_->connect(*network_);
   }
   start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_, *std::move(system));
   if (Result<void> done = cluster_.open_groups(); !done) return done;
@@ -285,33 +291,35 @@ inline Result<void> Node::begin() {
 
 inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
   if (!config_.sql.enabled) return nullptr;
-  return std::make_unique<SqlGroup>(
-      SqlGroup::Environment{cluster_.id(), clock_, post_,
-                            [this](GroupId group, auto work) {
-                              storage_->read_from_disk(group, DiskRead::kLive, std::move(work));
-                            },
-                            [this](NodeId to, EncodedMessage message) {
-                              if (network_) network_->send_now(to, std::move(message));
-                            },
-                            [this](std::function<void()> work) {
-                              mailbox_.push_without_wake(std::move(work));
-                              inbox_.on_batch_end();
-                            }});
+  return std::make_unique<SqlGroup>(SqlGroup::Environment{
+      cluster_.id(), clock_, post_to_loop_,
+      [this](GroupId group, auto work) {
+        storage_->read_from_disk(group, DiskRead::kManyLookups, std::move(work));
+      },
+      [this](NodeId to, EncodedMessage message) {
+        if (network_) network_->send_now(to, std::move(message));
+      },
+      [this](std::function<void()> work) {
+        mailbox_.push_without_wake(std::move(work));
+        inbox_.on_batch_end();
+      }});
 }
 
 inline Group& Node::make_group(const GroupInfo& info) {
   if (info.kind == GroupKind::kSql) return *sql_;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
-  Shard& shard = groups_.make_shard(
-      info.id, {*storage_, clock_, cluster_.membership(), post_,
-                [this](GroupId group, auto events) { reports_.applied(group, events); }});
+  Shard& shard = groups_.make_shard(info.id, {*storage_, clock_, cluster_.membership(),
+                                              post_to_loop_, [this](GroupId group, auto events) {
+                                                shard_reports_.distribute_events(group, events);
+                                              }});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }
 
 inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   const auto placed = std::ranges::count_if(groups, &GroupInfo::is_placed);
-  if (Result<void> done = environment_.reserve_appliers(static_cast<std::size_t>(placed)); !done)
+  if (Result<void> done = environment_.reserve_script_memory(static_cast<std::size_t>(placed));
+      !done)
     return done;
   for (const GroupInfo& info : groups) {
     if (groups_.find(info.id) != nullptr) continue;
@@ -322,7 +330,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   }
   // Divide the memory for Raft logs among the shards that own keys. Shards without keys have hardly
   // any log entries.
-  const std::set<GroupId> owners = owners_of(store_.routing().map());
+  const std::set<GroupId> owners = key_owning_groups(store_.routing().map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().share_memory(environment_.raft, owners.contains(shard->id())
                                                          ? owners.size()
@@ -350,17 +358,17 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   if (info.founders.empty()) add_voters(cluster_.membership().initial_members());
   if (!joins) add_voters(info.founders);
   config.seed = info.is_placed ? environment_.random() : seed_;
-  Transport& transport = network_ ? static_cast<Transport&>(*network_) : no_transport_;
+  Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
   group.start({info.id,
                config,
                std::move(restored),
                config_.limits.request_timeout_secs * 1000,
-               {clock_, groups_, transport, *storage_, *exchange_, *this, &recorder_, info.kind,
-                info.is_placed},
+               {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &recorder_,
+                info.kind, info.is_placed},
                joins});
   groups_.add(group);
   cluster_.add(group.replica());
-  exchange_->set_replicas(groups_.replicas());
+  snapshot_exchange_->set_replicas(groups_.replicas());
   if (info.kind == GroupKind::kData) forwarding_.add(group.replica());
   is_status_dirty_ = true;
 }
@@ -371,8 +379,8 @@ inline Node::~Node() {
   network_.reset();
   cluster_.connect(nullptr);
   storage_->stop();  // the storage may post events until stop() returns
-  exchange_.reset();
-  save_.reset();
+  snapshot_exchange_.reset();
+  background_save_.reset();
   store_.close();
   events_.clear();
   mailbox_.take(events_);
@@ -383,9 +391,9 @@ inline Node::~Node() {
 // ---- The event loop -----------------------------------------------------------------------------
 
 inline void Node::tick() {
-  if (life_.failure) return;
-  groups_.allow_for_large_changes();
-  groups_.watch_disk(cluster_.is_reading_records());
+  if (lifecycle_.failure) return;
+  groups_.extend_disk_timeouts();
+  groups_.probe_disk_if_stalled(cluster_.is_reading_records());
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     const bool was_leading = raft.is_leader() && !raft.transferring();
@@ -393,11 +401,11 @@ inline void Node::tick() {
     if (was_leading && raft.transferring() && raft.disk_stalled()) {
       logger_.warn("hands over its leadership, because its disk does not complete a write",
                    {{"group", id}, {"waited_ms", storage_->stats().unsynced_age_ms}});
-      declines_to_lead_until_ms_ = clock_.now_ms() + kDeclinesToLeadMs;
+      leadership_cooldown_end_ms_ = clock_.now_ms() + kLeadershipCooldownMs;
     }
   }
   for (const auto& [id, replica] : groups_.replicas()) groups_.find(id)->tick();
-  exchange_->tick();
+  snapshot_exchange_->tick();
   forwarding_.tick();
   publishing_.tick();
   const Membership& membership = cluster_.membership();
@@ -405,44 +413,44 @@ inline void Node::tick() {
   store_.backups().tick();
   store_.tick();
   moves_.tick();
-  if (life_.is_stopping) transfer_leadership();
+  if (lifecycle_.is_stopping) transfer_leadership();
   tick_placement();
-  log_changes();
-  if (storage_->disk_low() != reported_disk_low_) is_status_dirty_ = true;
-  if (clock_.now_ms() >= next_status_ms_) send_status();
+  log_status_changes();
+  if (storage_->disk_low() != has_reported_disk_low_) is_status_dirty_ = true;
+  if (clock_.now_ms() >= next_status_report_ms_) send_status();
 }
 
 inline void Node::refresh_placement() {
   for (const GroupId id : cluster_.placement().refresh()) {
     forwarding_.leadership_changed(id);
-    reports_.placement_changed(id);
+    shard_reports_.placement_changed(id);
     if (!cluster_.placement().has_replica(id)) groups_.replica(id).refuse_waiting();
   }
 }
 
 inline void Node::fail(std::string what, std::string_view headline) {
-  if (life_.failure) return;
+  if (lifecycle_.failure) return;
   logger_.error(headline, {{"reason", what}});
-  life_.failure = std::move(what);
+  lifecycle_.failure = std::move(what);
   for (const auto& [id, replica] : groups_.replicas()) replica->abandon();
   forwarding_.abandon();
   store_.backups().begin_stop();
 }
 
-inline void Node::log_changes() {
+inline void Node::log_status_changes() {
   const ClusterVersion version = cluster_.membership().cluster_version();
   if (version > logged_version_) {
     logged_version_ = version;
     logger_.info("the cluster's version has risen; older releases can't run here any more",
                  {{"version", version_text(version)}});
   }
-  const bool is_cut = cluster_.placement().has_cut_link();
-  if (!std::exchange(logged_cut_link_, is_cut) && is_cut)
+  const bool is_partitioned = cluster_.placement().has_cut_link();
+  if (!std::exchange(has_logged_partition_, is_partitioned) && is_partitioned)
     logger_.warn(
         "hands over its groups, because it can't reach nodes that others reach: check the network",
         {{"missing", node_info::missing_members(cluster_)}});
   const bool is_low = storage_->disk_low();
-  if (std::exchange(logged_disk_low_, is_low) == is_low) return;
+  if (std::exchange(has_logged_disk_low_, is_low) == is_low) return;
   if (!is_low) return logger_.info("the disk has room again");
   logger_.warn("the disk is low, so writes may be refused: delete keys, or enlarge it",
                {{"min_free_disk_mb", config_.limits.min_free_disk_mb}});
@@ -454,35 +462,35 @@ inline void Node::log_changes() {
 inline void Node::tick_placement() {
   Placement& placement = cluster_.placement();
   refresh_placement();
-  reports_.tick();
+  shard_reports_.tick();
   for (const auto& shard : groups_.shards()) {
-    if (!life_.is_stopping)
-      placement.follow_preference(shard->replica(), shard->state_time_ms() == 0);
+    if (!lifecycle_.is_stopping)
+      placement.apply_leader_preference(shard->replica(), shard->state_time_ms() == 0);
     if (placement.is_removed(shard->id()) && shard->raft().leader() == NodeId{})
-      exchange_->drop_replica(shard->id());
+      snapshot_exchange_->drop_replica(shard->id());
   }
-  if (!life_.is_stopping) placement.follow_preference(cluster_.replica(), false);
+  if (!lifecycle_.is_stopping) placement.apply_leader_preference(cluster_.replica(), false);
   for (const auto& [id, replica] : groups_.replicas()) {
-    if (replica->kind() == GroupKind::kSql && !life_.is_stopping)
-      placement.follow_priority(*replica);
+    if (replica->kind() == GroupKind::kSql && !lifecycle_.is_stopping)
+      placement.apply_leader_priority(*replica);
   }
   is_status_dirty_ = placement.take_dirty() || is_status_dirty_;
 }
 
 inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
-  next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
+  next_status_report_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
   is_status_dirty_ = false;
-  reported_disk_low_ = storage_->disk_low();
+  has_reported_disk_low_ = storage_->disk_low();
   if (!network_) return;
   NodeStatus status = node_info::status_of(view_.sources());
   status.max_memory_bytes = limits_.write_memory_bytes();
-  status.is_stopping = life_.is_stopping;
+  status.is_stopping = lifecycle_.is_stopping;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = moves_.report();
-  status.move_room_bytes = moves_.own_room_bytes();
-  status.disk_has_stalled = now_ms < declines_to_lead_until_ms_;
-  reports_.add_to(status);
+  status.move_room_bytes = moves_.local_usable_disk_bytes();
+  status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
+  shard_reports_.add_to(status);
   cluster_.placement().heard(cluster_.id(), status);
   // Stop this node if its data differs from the other replicas: it must not serve reads or lead.
   const auto why = state_check_.check(status, cluster_, groups_.replicas(), now_ms);
@@ -491,9 +499,9 @@ inline void Node::send_status() {
 }
 
 inline void Node::end_iteration() {
-  if (life_.failure) return;
+  if (lifecycle_.failure) return;
   if (!moves_.is_idle() && moves_.update()) is_status_dirty_ = true;
-  if (forwarding_.has_delayed_requests()) forwarding_.serve_delayed();
+  if (forwarding_.has_delayed_requests()) forwarding_.serve_delayed_requests();
   storage_->hold_appends(true);
   groups_.end_iteration();
   storage_->hold_appends(false);
@@ -501,8 +509,8 @@ inline void Node::end_iteration() {
   forwarding_.end_iteration();
   cluster_.refresh_hello_and_voting();
   cluster_.log_lost_entries();
-  reports_.end_iteration();
-  if (reports_.take_dirty() || is_status_dirty_) send_status();
+  shard_reports_.end_iteration();
+  if (shard_reports_.take_dirty() || is_status_dirty_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();

@@ -111,7 +111,7 @@ class Peers final : public Network {
       const std::lock_guard lock(peer->mutex);
       peer->link.push(std::move(message));
     }
-    if (const auto stream = peer->current()) stream->write_next();
+    if (const auto stream = peer->current_stream()) stream->write_next();
   }
   [[nodiscard]] std::size_t queued_bytes(NodeId to, MessageKind kind) const override {
     const auto found = peers_->find(to);
@@ -123,7 +123,7 @@ class Peers final : public Network {
   void send_status(NodeStatus status) override;
   void flush() override {
     for (const auto& [id, peer] : *peers_) {
-      if (const auto stream = peer->current()) stream->write_next();
+      if (const auto stream = peer->current_stream()) stream->write_next();
     }
   }
   void forget_heartbeats(GroupId group) override {
@@ -164,32 +164,33 @@ class Peers final : public Network {
         peers_(core_->current_peers()) {
     set_peers(core_->options.dial);
   }
-  void drop(peer_detail::Peer& peer, const std::string& reason) {
+  void drop_peer(peer_detail::Peer& peer, const std::string& reason) {
     {
       const std::lock_guard lock(peer.mutex);
-      peer.dropped = true;
+      peer.is_removed = true;
     }
-    if (const auto stream = peer.current()) stream->abort_call(reason);
+    if (const auto stream = peer.current_stream()) stream->abort_call(reason);
   }
-  void end_incoming(NodeId id, const std::string& reason) {
-    std::shared_ptr<peer_detail::Incoming> from;
+  void end_incoming_stream(NodeId id, const std::string& reason) {
+    std::shared_ptr<peer_detail::IncomingPeerStream> from;
     {
       const std::lock_guard lock(core_->mutex);
-      const auto place = core_->accepted.find(id);
-      if (place != core_->accepted.end()) from = core_->incoming.at(place->second);
+      const auto place = core_->accepted_streams.find(id);
+      if (place != core_->accepted_streams.end()) from = core_->incoming_streams.at(place->second);
     }
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
   // Closes the callback queue and joins its thread. gRPC can't release a call while the call's
   // connection accepts no data. In that case the thread is detached, which is safe because it uses
   // only the shared Core.
-  void end_callbacks() {
+  void stop_callback_thread() {
     core_->callbacks->close();
     std::unique_lock lock(core_->mutex);
-    const std::chrono::milliseconds timeout(peer_detail::kShutdownMs);
-    const bool ended = core_->changed.wait_for(lock, timeout, [&] { return core_->ended; });
+    const std::chrono::milliseconds timeout(peer_detail::kShutdownTimeoutMs);
+    const bool has_callback_thread_ended = core_->state_changed.wait_for(
+        lock, timeout, [&] { return core_->has_callback_thread_ended; });
     lock.unlock();
-    ended ? callbacks_.join() : callbacks_.detach();
+    has_callback_thread_ended ? callback_thread_.join() : callback_thread_.detach();
   }
   // Stops the disk threads. Afterwards, no snapshot reader or writer is called or held.
   void stop_disk_threads() {
@@ -203,8 +204,8 @@ class Peers final : public Network {
 
   const std::shared_ptr<peer_detail::Core> core_;
   const std::unique_ptr<peer_detail::Listener> listener_;
-  std::thread timer_;
-  std::thread callbacks_;
+  std::thread timer_thread_;
+  std::thread callback_thread_;
 
   // The members below are used only by the thread that calls send() and flush().
   std::shared_ptr<const peer_detail::PeerMap> peers_;  // Core::peers, cached to avoid locking
@@ -222,8 +223,8 @@ namespace peer_detail {
 // Returns the IP address that the peer's accepted stream comes from, or "" if there is no stream.
 [[nodiscard]] inline std::string source_ip(Core& core, NodeId peer) {
   const std::lock_guard lock(core.mutex);
-  const auto found = core.accepted.find(peer);
-  return found == core.accepted.end() ? "" : found->second->source_ip();
+  const auto found = core.accepted_streams.find(peer);
+  return found == core.accepted_streams.end() ? "" : found->second->source_ip();
 }
 
 inline void fail_unresolved_dial(Core& core, Peer& peer) {
@@ -233,20 +234,21 @@ inline void fail_unresolved_dial(Core& core, Peer& peer) {
     if (!peer.link.failed(core.now_ms(), core.options.liveness_timeout_ms)) return;
   }
   core.notify_owner([&](PeerEvents&, const Logger& log) {
-    log.warn(
-        "can't reach peer; still trying",
-        {{"peer", peer.id}, {"addr", peer.addr}, {"reason", core.addresses->problem(peer.addr)}});
+    log.warn("can't reach peer; still trying",
+             {{"peer", peer.id},
+              {"addr", peer.addr},
+              {"reason", core.addresses->lookup_error(peer.addr)}});
   });
 }
 
 inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
   const IpAddresses candidates = core.addresses->candidates(peer->addr, source_ip(core, peer->id));
   if (candidates.empty()) return fail_unresolved_dial(core, *peer);
-  std::shared_ptr<Outgoing> stream;
+  std::shared_ptr<OutgoingPeerStream> stream;
   {
     const std::lock_guard lock(peer->mutex);
-    if (peer->dropped) return;
-    stream = peer->stream = std::make_shared<Outgoing>(core.shared_from_this(), peer);
+    if (peer->is_removed) return;
+    stream = peer->stream = std::make_shared<OutgoingPeerStream>(core.shared_from_this(), peer);
     peer->link.dialed(core.now_ms());
   }
   if (core.register_outgoing(stream)) return stream->start(hello, candidates);
@@ -267,21 +269,22 @@ inline void dial_due_peers(Core& core) {
   const std::shared_ptr<const PeerMap> peers = core.current_peers();
   for (const auto& [id, peer] : *peers) {
     if (!dial_due(core, *peer)) continue;
-    bool occupied = false;
-    for (const auto& stream : core.streams(core.outgoing)) occupied |= stream->blocks_dial_to(id);
-    if (!occupied) dial(core, peer, *hello);
+    bool has_old_stream = false;
+    for (const auto& stream : core.streams(core.outgoing_rpcs))
+      has_old_stream |= stream->blocks_dial_to(id);
+    if (!has_old_stream) dial(core, peer, *hello);
   }
 }
 
 inline void tick(Core& core) {
   for (const GrpcLogLine& line : take_grpc_log()) core.log_repeated_fault(line.text, line.from);
   // Tick outgoing streams first: their keepalives make keepalives on incoming streams unnecessary.
-  for (const auto& stream : core.streams(core.outgoing)) stream->tick();
-  for (const auto& stream : core.streams(core.incoming)) stream->tick();
-  for (const auto& stream : core.streams(core.heartbeats)) stream->tick();
+  for (const auto& stream : core.streams(core.outgoing_rpcs)) stream->tick();
+  for (const auto& stream : core.streams(core.incoming_streams)) stream->tick();
+  for (const auto& stream : core.streams(core.heartbeat_streams)) stream->tick();
   for (const auto& call : core.streams(core.calls)) call->tick();
-  for (const auto& transfer : core.streams(core.sending)) transfer->tick();
-  for (const auto& stream : core.streams(core.receiving)) stream->tick();
+  for (const auto& transfer : core.streams(core.outgoing_snapshots)) transfer->tick();
+  for (const auto& stream : core.streams(core.incoming_snapshots)) stream->tick();
 }
 
 // Returns whether every peer stream is up and no call or snapshot is in progress, so that the timer
@@ -291,15 +294,15 @@ inline void tick(Core& core) {
   {
     const std::lock_guard lock(core.mutex);
     if (!core.calls.empty()) return false;
-    if (!core.sending.empty() || !core.receiving.empty()) return false;
+    if (!core.outgoing_snapshots.empty() || !core.incoming_snapshots.empty()) return false;
   }
   const std::shared_ptr<const PeerMap> peers = core.current_peers();
-  if (!std::ranges::all_of(*peers,
-                           [](const auto& peer) { return peer.second->current() != nullptr; }))
+  if (!std::ranges::all_of(
+          *peers, [](const auto& peer) { return peer.second->current_stream() != nullptr; }))
     return false;
   const auto is_established = [](const auto& stream) { return stream->is_established(); };
-  return std::ranges::all_of(core.streams(core.outgoing), is_established) &&
-         std::ranges::all_of(core.streams(core.incoming), is_established);
+  return std::ranges::all_of(core.streams(core.outgoing_rpcs), is_established) &&
+         std::ranges::all_of(core.streams(core.incoming_streams), is_established);
 }
 
 // Runs the timer thread, which ticks all streams and dials peers, until Peers is destroyed.
@@ -312,8 +315,9 @@ inline void run_timer(Core& core) {
   while (!core.stopping()) {
     const auto due = ticked + std::chrono::milliseconds(is_idle ? kIdlePeriodTicks * core.tick_ms
                                                                 : core.tick_ms);
-    core.changed.wait_until(lock, due, [&] { return core.timer_wanted || core.stopping(); });
-    core.timer_wanted = false;
+    core.state_changed.wait_until(lock, due,
+                                  [&] { return core.should_wake_timer || core.stopping(); });
+    core.should_wake_timer = false;
     lock.unlock();
     (void)core.now_ms();  // PeerClock loses time unless it is read regularly
     if (const auto now = SteadyClock::now(); now >= due) {
@@ -334,8 +338,8 @@ inline void run_callbacks(Core& core) {
     core.notify_owner([](PeerEvents& events, const Logger&) { events.on_batch_end(); });
   });
   const std::lock_guard lock(core.mutex);
-  core.ended = true;
-  core.changed.notify_all();
+  core.has_callback_thread_ended = true;
+  core.state_changed.notify_all();
 }
 
 }  // namespace peer_detail
@@ -351,35 +355,36 @@ inline Result<std::unique_ptr<Peers>> Peers::start(PeerOptions options, PeerEven
                  " for peers: " + started.error().text +
                  "; choose another address, or stop the program that uses it"};
   }
-  peers->callbacks_ = std::thread([core = peers->core_] { peer_detail::run_callbacks(*core); });
+  peers->callback_thread_ =
+      std::thread([core = peers->core_] { peer_detail::run_callbacks(*core); });
   peers->core_->disk_threads->start(peer_detail::kDiskThreads, "peer-slow");
-  peers->timer_ = std::thread([core = peers->core_] { peer_detail::run_timer(*core); });
+  peers->timer_thread_ = std::thread([core = peers->core_] { peer_detail::run_timer(*core); });
   return peers;
 }
 
 inline Peers::~Peers() {
   core_->stop_notifying();
-  for (const auto& transfer : core_->streams(core_->sending)) {
+  for (const auto& transfer : core_->streams(core_->outgoing_snapshots)) {
     transfer->give_up("this node is stopping");
   }
-  if (timer_.joinable()) timer_.join();
-  for (const auto& stream : core_->streams(core_->outgoing)) stream->abort_call("stopped");
-  for (const auto& stream : core_->streams(core_->incoming)) {
+  if (timer_thread_.joinable()) timer_thread_.join();
+  for (const auto& stream : core_->streams(core_->outgoing_rpcs)) stream->abort_call("stopped");
+  for (const auto& stream : core_->streams(core_->incoming_streams)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  for (const auto& stream : core_->streams(core_->heartbeats)) {
+  for (const auto& stream : core_->streams(core_->heartbeat_streams)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
   for (const auto& call : core_->streams(core_->calls)) {
     call->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  for (const auto& stream : core_->streams(core_->receiving)) {
+  for (const auto& stream : core_->streams(core_->incoming_snapshots)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
   stop_disk_threads();
   listener_->stop();
   core_->wait_for_notifications();
-  if (callbacks_.joinable()) end_callbacks();
+  if (callback_thread_.joinable()) stop_callback_thread();
 }
 
 inline void Peers::set_hello(Hello hello) {
@@ -412,10 +417,10 @@ inline void Peers::set_peers(const std::map<NodeId, std::string>& dial) {
   for (const auto& [id, peer] : *before) {
     const auto kept = next->find(id);
     if (kept == next->end()) {
-      drop(*peer, peer_detail::kNoLongerPeer);
-      end_incoming(id, "it removed this node from its peers");
+      drop_peer(*peer, peer_detail::kNoLongerPeer);
+      end_incoming_stream(id, "it removed this node from its peers");
     } else if (kept->second != peer) {
-      drop(*peer, "its address has changed");
+      drop_peer(*peer, "its address has changed");
     }
   }
   core_->wake_timer();
@@ -444,10 +449,10 @@ inline void Peers::send_status(NodeStatus status) {
 }
 
 inline void Peers::disconnect(NodeId id, std::string reason) {
-  end_incoming(id, reason);
+  end_incoming_stream(id, reason);
   const std::shared_ptr<peer_detail::Peer> peer = core_->peer(id);
   if (!peer) return;
-  if (const auto to = peer->current()) to->abort_and_back_off(std::move(reason));
+  if (const auto to = peer->current_stream()) to->abort_and_back_off(std::move(reason));
 }
 
 inline void Peers::call(const std::string& addr, const CallRequest& request,
@@ -467,7 +472,7 @@ inline std::shared_ptr<SnapshotTransfer> Peers::send_snapshot(
   {
     const std::lock_guard lock(core_->mutex);
     is_stopping = core_->stopping();
-    if (!is_stopping) core_->sending.emplace(transfer.get(), transfer);
+    if (!is_stopping) core_->outgoing_snapshots.emplace(transfer.get(), transfer);
     core_->wake_timer_locked();
   }
   is_stopping ? transfer->give_up("this node is stopping") : transfer->tick();
@@ -484,7 +489,7 @@ inline bool Peers::is_connected(NodeId id) const {
     if (!found->second->link.stats().up) return false;
   }
   const std::lock_guard lock(core_->mutex);
-  return core_->accepted.contains(id);
+  return core_->accepted_streams.contains(id);
 }
 
 inline std::map<NodeId, PeerStats> Peers::stats() const {
@@ -510,8 +515,8 @@ inline PeerOptions peer_options(const Config& config, const PeerSecurity& securi
   options.listen_addr = config.node.internal_addr;
   options.security = security;
   options.rpc_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
-  options.limits.usual_message_size_bytes = std::max<std::size_t>(
-      options.limits.usual_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
+  options.limits.configured_message_size_bytes = std::max<std::size_t>(
+      options.limits.configured_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.dial = settings.dial;
   // Leave a quarter of the file descriptors for outgoing connections.

@@ -23,12 +23,12 @@
 
 namespace seshat::pgwire {
 
-inline constexpr std::size_t kHeadBytes = 5;  // a message's type byte and length
+inline constexpr std::size_t kHeadBytes = 5;                 // a message's type byte and length
 inline constexpr std::size_t kMaxFirstPacketBytes = 10'000;  // as in PostgreSQL
 inline constexpr std::uint32_t kVersion3 = 3U << 16;
-inline constexpr std::uint32_t kCancelCode = 80877102;
-inline constexpr std::uint32_t kTlsCode = 80877103;
-inline constexpr std::uint32_t kGssCode = 80877104;
+inline constexpr std::uint32_t kCancelRequestCode = 80877102;
+inline constexpr std::uint32_t kTlsRequestCode = 80877103;
+inline constexpr std::uint32_t kGssRequestCode = 80877104;
 
 using Parameters = std::map<std::string, std::string>;
 
@@ -68,7 +68,7 @@ class Body {
 
 // Returns a CancelRequest. `key` is the body of the session's BackendKeyData.
 [[nodiscard]] inline std::string cancel(std::string_view key) {
-  return Body().number(kCancelCode, 4).bytes(key).packet();
+  return Body().number(kCancelRequestCode, 4).bytes(key).packet();
 }
 
 // Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `code` is an SQLSTATE.
@@ -84,13 +84,13 @@ class Body {
 // Reads the fields of a message body. Once a field is missing, all later ones are empty or 0.
 class Reader {
  public:
-  explicit Reader(std::string_view body) : rest_(body) {}
+  explicit Reader(std::string_view body) : unread_bytes_(body) {}
 
   std::string_view bytes(std::size_t count) {
-    failed_ = failed_ || count > rest_.size();
-    if (failed_) rest_ = {};
-    const std::string_view taken = rest_.substr(0, count);
-    rest_.remove_prefix(taken.size());
+    has_failed_ = has_failed_ || count > unread_bytes_.size();
+    if (has_failed_) unread_bytes_ = {};
+    const std::string_view taken = unread_bytes_.substr(0, count);
+    unread_bytes_.remove_prefix(taken.size());
     return taken;
   }
   std::uint64_t number(std::size_t size_bytes) {
@@ -99,16 +99,16 @@ class Reader {
     return value;
   }
   std::string_view text() {
-    const std::string_view taken = bytes(rest_.find('\0'));
+    const std::string_view taken = bytes(unread_bytes_.find('\0'));
     bytes(1);
     return taken;
   }
-  [[nodiscard]] std::string_view rest() const { return rest_; }
-  [[nodiscard]] bool failed() const { return failed_; }
+  [[nodiscard]] std::string_view rest() const { return unread_bytes_; }
+  [[nodiscard]] bool failed() const { return has_failed_; }
 
  private:
-  std::string_view rest_;
-  bool failed_ = false;
+  std::string_view unread_bytes_;
+  bool has_failed_ = false;
 };
 
 // Returns a field of an error or a notice, or "" if it is missing. `name` is 'C' for the SQLSTATE,
@@ -126,7 +126,7 @@ struct FirstPacket {
 
   Kind kind = Kind::kIncomplete;
   std::size_t size_bytes = 0;
-  std::uint32_t version = 0;    // the protocol version of a StartupMessage
+  std::uint32_t version = 0;  // the protocol version of a StartupMessage
   // The parameters of a StartupMessage. If a name occurs twice, the last value wins.
   Parameters parameters = {};
   std::string cancel_key = {};  // the BackendKeyData in a CancelRequest
@@ -141,9 +141,9 @@ struct FirstPacket {
   if (input.size() < size_bytes) return {};
   Reader in(input.substr(4, size_bytes - 4));
   const auto code = static_cast<std::uint32_t>(in.number(4));
-  if (code == kCancelCode) return {Kind::kCancel, size_bytes, 0, {}, std::string(in.rest())};
-  if (code == kTlsCode) return {Kind::kTls, size_bytes};
-  if (code == kGssCode) return {Kind::kGss, size_bytes};
+  if (code == kCancelRequestCode) return {Kind::kCancel, size_bytes, 0, {}, std::string(in.rest())};
+  if (code == kTlsRequestCode) return {Kind::kTls, size_bytes};
+  if (code == kGssRequestCode) return {Kind::kGss, size_bytes};
   FirstPacket packet{Kind::kStartup, size_bytes, code};
   for (std::string_view name = in.text(); !name.empty(); name = in.text()) {
     packet.parameters[std::string(name)] = in.text();
@@ -156,30 +156,30 @@ struct FirstPacket {
 class Scanner {
  public:
   // Creates a scanner that keeps only the first `kept_bytes` of each message body.
-  explicit Scanner(std::size_t kept_bytes) : kept_bytes_(kept_bytes) {}
+  explicit Scanner(std::size_t kept_bytes) : max_kept_body_bytes_(kept_bytes) {}
 
   // Consumes `input` up to the end of the next message. Returns whether the message is complete.
   [[nodiscard]] bool next(std::string_view& input) {
-    if (head_.size() == kHeadBytes && left_bytes_ == 0) head_.clear();
-    if (head_.size() < kHeadBytes) {
-      head_ += take(input, kHeadBytes - head_.size());
-      if (head_.size() < kHeadBytes) return false;
-      left_bytes_ = size_bytes();
+    if (header_.size() == kHeadBytes && remaining_body_bytes_ == 0) header_.clear();
+    if (header_.size() < kHeadBytes) {
+      header_ += take(input, kHeadBytes - header_.size());
+      if (header_.size() < kHeadBytes) return false;
+      remaining_body_bytes_ = size_bytes();
       body_.clear();
     }
-    const std::string_view part = take(input, left_bytes_);
-    left_bytes_ -= part.size();
-    body_ += part.substr(0, kept_bytes_ - body_.size());
-    return left_bytes_ == 0;
+    const std::string_view part = take(input, remaining_body_bytes_);
+    remaining_body_bytes_ -= part.size();
+    body_ += part.substr(0, max_kept_body_bytes_ - body_.size());
+    return remaining_body_bytes_ == 0;
   }
 
   // These three functions describe the message that next() has completed.
-  [[nodiscard]] char type() const { return head_.empty() ? '\0' : head_.front(); }
+  [[nodiscard]] char type() const { return header_.empty() ? '\0' : header_.front(); }
   [[nodiscard]] std::string_view body() const { return body_; }
-  [[nodiscard]] bool is_cut() const { return size_bytes() > body_.size(); }
+  [[nodiscard]] bool is_truncated() const { return size_bytes() > body_.size(); }
   // Returns whether the stream is at a message boundary, where another message could be inserted.
   [[nodiscard]] bool is_between_messages() const {
-    return head_.empty() || (head_.size() == kHeadBytes && left_bytes_ == 0);
+    return header_.empty() || (header_.size() == kHeadBytes && remaining_body_bytes_ == 0);
   }
 
  private:
@@ -189,13 +189,13 @@ class Scanner {
     return taken;
   }
   [[nodiscard]] std::size_t size_bytes() const {
-    return std::max<std::size_t>(Reader(std::string_view(head_).substr(1)).number(4), 4) - 4;
+    return std::max<std::size_t>(Reader(std::string_view(header_).substr(1)).number(4), 4) - 4;
   }
 
-  std::size_t kept_bytes_;
-  std::string head_;
+  std::size_t max_kept_body_bytes_;
+  std::string header_;
   std::string body_;
-  std::size_t left_bytes_ = 0;
+  std::size_t remaining_body_bytes_ = 0;
 };
 
 }  // namespace seshat::pgwire

@@ -281,9 +281,9 @@ struct Config {
 // up to base_index are on disk but not in memory.
 struct Restored {
   HardState hard_state;
-  Index first_index{1};  // first index of the log on disk; earlier entries were deleted
-  Index base_index;  // the index before the first of `entries`
-  Term base_term;  // the term of the entry at base_index
+  Index first_index{1};        // first index of the log on disk; earlier entries were deleted
+  Index base_index;            // the index before the first of `entries`
+  Term base_term;              // the term of the entry at base_index
   std::vector<Entry> entries;  // the log from base_index + 1 on
   Index applied_index;         // the last applied entry; between base_index and the log's end
   // The membership that the state machine has applied last. If configuration_index is 0, no
@@ -486,7 +486,7 @@ class Raft {
   static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
   // The most time that a series of small writes may add to the timeout of disk_stalled().
-  static constexpr std::uint64_t kMaxBacklogMs = 3000;
+  static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
 
  public:
   // ---- The calls that every user needs ----------------------------------------------------------
@@ -596,7 +596,7 @@ class Raft {
   // neither was called, or if entries are still being applied.
   void installed(std::uint64_t now_ms);
   // Returns whether Raft is waiting for installed().
-  [[nodiscard]] bool is_installing() const { return installing_.has_value(); }
+  [[nodiscard]] bool is_installing() const { return installing_snapshot_.has_value(); }
 
   // ---- Advanced: leases (thesis 6.4.1) ----------------------------------------------------------
 
@@ -744,21 +744,21 @@ class Raft {
 
  private:
   // An AppendEntries that was sent to a peer and is not acknowledged yet.
-  struct Inflight {
+  struct InflightAppend {
     Index last_index;
     std::size_t size_bytes;
   };
   struct Peer {
     NodeId id;
-    Index next_index;          // the next entry to send
-    Index match_index;         // the last entry known to be on the peer's disk
-    Term prev_term;            // term at next_index - 1, in case that is not in memory; 0: unknown
-    bool replicating = false;  // true: messages are pipelined; false: probing, one at a time
+    Index next_index;   // the next entry to send
+    Index match_index;  // the last entry known to be on the peer's disk
+    Term prev_term;     // term at next_index - 1, in case that is not in memory; 0: unknown
+    bool is_pipelining = false;  // true: messages are pipelined; false: probing, one at a time
     bool probe_pending = false;  // an AppendEntries with entries, sent while probing, is unanswered
     std::uint64_t probe_round = 0;  // number of the first heartbeat round after probing began
     Index fetch_from;               // first index being read from disk for the peer; 0: none
-    Index fetch_to;  // last index that this disk read may return
-    std::deque<Inflight> inflight;
+    Index fetch_to;                 // last index that this disk read may return
+    std::deque<InflightAppend> inflight;
     std::size_t inflight_size_bytes = 0;
     std::uint64_t acked_round = 0;  // the latest heartbeat round that the peer has answered
     std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
@@ -771,11 +771,10 @@ class Raft {
     Term match_term;                // term of the entry at match_index; 0: unknown
     std::uint64_t match_round = 0;  // the heartbeat round in which match_index last increased
     // The first heartbeat round after a loss of entries was detected. Older replies are ignored.
-    std::uint64_t first_valid_round =
-        0;
+    std::uint64_t first_valid_round = 0;
     Index catch_up_index;  // index the peer must reach to count for commits again; 0: no loss
   };
-  struct ConfigurationAt {
+  struct IndexedConfiguration {
     Index index;
     Configuration configuration;
   };
@@ -823,7 +822,7 @@ class Raft {
   void become_pre_candidate(std::uint64_t now_ms);
   void become_candidate(std::uint64_t now_ms, bool transfer);
   void become_leader(std::uint64_t now_ms);
-  void forget_leadership();
+  void clear_leader_state();
   void set_leader(std::uint64_t now_ms, NodeId leader) {
     if (leader == leader_) return;
     if (leader == NodeId{}) leaderless_since_ms_ = now_ms;
@@ -839,7 +838,7 @@ class Raft {
   // Elections (§5.2, §5.4.1)
   [[nodiscard]] bool log_is_up_to_date(const RequestVote& request) const;
   [[nodiscard]] bool may_campaign(std::uint64_t now_ms) const;
-  [[nodiscard]] bool could_lead() const;
+  [[nodiscard]] bool is_eligible_to_lead() const;
   [[nodiscard]] bool may_be_voter() const;
   void request_votes(bool pre_vote, bool transfer);
   void break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
@@ -929,7 +928,7 @@ class Raft {
   void save_hard_state() { hard_state_write_id_ = next_write_id_; }
   [[nodiscard]] bool hard_state_pending() const { return hard_state_write_id_ == next_write_id_; }
   // Returns the last index that may be sent to peers and written to disk now; see hold_proposals().
-  [[nodiscard]] Index released_index() const {
+  [[nodiscard]] Index last_sendable_index() const {
     const bool held =
         holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
     return held ? next_write_index_ - 1 : log_.last_index();
@@ -943,8 +942,8 @@ class Raft {
   [[nodiscard]] bool log_memory_is_full() const {
     return log_.size_bytes() > config_.max_log_memory_size_bytes;
   }
-  [[nodiscard]] Index apply_limit() const {
-    return installing_ ? apply_handed_ : std::min(commit_index_, durable_index_);
+  [[nodiscard]] Index last_appliable_index() const {
+    return installing_snapshot_ ? applying_index_ : std::min(commit_index_, durable_index_);
   }
   [[nodiscard]] bool reachable(const Peer& peer) const {
     return ticked_ms_ - peer.last_contact_ms <= config_.election_timeout_max_ms;
@@ -971,7 +970,7 @@ class Raft {
 
   // The memberships in the log, oldest first, beginning with a committed one. The last is in
   // effect. The earlier ones are kept in case the log is truncated.
-  std::deque<ConfigurationAt> configurations_;
+  std::deque<IndexedConfiguration> configurations_;
   Index first_index_;  // first index of the log on disk
 
   // Volatile state
@@ -979,13 +978,13 @@ class Raft {
   NodeId leader_;
   Index commit_index_;
   Index last_applied_;
-  Index apply_handed_;    // the last index returned in Ready::committed, perhaps not applied yet
+  Index applying_index_;  // the last index returned in Ready::committed, perhaps not applied yet
   Index durable_index_;   // the index up to which our log is on disk
   Index verified_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
   bool lost_quorum_ = false;
-  std::optional<Snapshot> installing_;
-  bool is_empty_ = false;  // this replica's data was deleted with begin_drop()
+  std::optional<Snapshot> installing_snapshot_;
+  bool is_empty_ = false;           // this replica's data was deleted with begin_drop()
   bool is_dropping_ = false;        // begin_drop() has begun to delete this replica's data
   Index leader_compactable_index_;  // the highest compactable index received from a leader
   Index leader_commit_index_;       // the highest commit index received; may exceed our log
@@ -1001,10 +1000,10 @@ class Raft {
   std::uint64_t election_since_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
   std::uint64_t heartbeat_sent_ms_ = 0;  // when the last heartbeat was sent, by timer_ms()
-  std::uint64_t withhold_until_ms_;
-  bool leader_stream_broken_ = false;
+  std::uint64_t withhold_votes_until_ms_;
+  bool lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
-  std::uint64_t next_tick_ms_ = config_.tick_interval_ms;
+  std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
   // When an entry was last appended or a read without a lease was requested, by ticked_ms_.
   std::uint64_t last_active_ms_ = 0;
   // When a follower that lost the connection to its leader may start a pre-vote.
@@ -1017,8 +1016,7 @@ class Raft {
   std::uint64_t synced_write_id_ = 0;
   std::uint64_t last_sync_ms_ = 0;  // ticked_ms_ when a write last completed
   // The time, by ticked_ms_, before which a slow disk does not count as stalled.
-  std::uint64_t disk_busy_until_ms_ =
-      0;
+  std::uint64_t disk_busy_until_ms_ = 0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
   bool holds_proposals_ = false;
@@ -1027,15 +1025,15 @@ class Raft {
 
   // Leaders and candidates
   std::vector<Peer> peers_;
-  Index term_start_index_;  // index of the no-op that began this leader's term
+  Index term_start_index_;   // index of the no-op that began this leader's term
   std::uint64_t round_ = 0;  // number of the latest heartbeat round sent
-  std::deque<Round> rounds_;
+  std::deque<Round> unconfirmed_rounds_;
   // When the latest heartbeat round that a majority has answered was sent.
   std::uint64_t quorum_round_sent_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
-  std::uint64_t lease_used_ms_ = 0;  // ticked_ms_ at the last successful lease_read()
-  bool lease_forfeited_ = false;     // this leader sent TimeoutNow, so it has no lease in this term
-  bool transfer_failed_ = false;     // a leadership transfer in this term timed out
+  std::uint64_t last_lease_read_ms_ = 0;  // ticked_ms_ at the last successful lease_read()
+  bool lease_forfeited_ = false;  // this leader sent TimeoutNow, so it has no lease in this term
+  bool transfer_failed_ = false;  // a leadership transfer in this term timed out
   std::deque<WaitingRead> waiting_reads_;
   std::optional<Transfer> transfer_;
   std::vector<std::uint64_t> majority_scratch_;
@@ -1044,7 +1042,7 @@ class Raft {
   std::vector<Message> outbox_;
   std::vector<ReadResult> read_results_;
   std::vector<Fetch> fetches_;
-  std::vector<NodeId> snapshots_;
+  std::vector<NodeId> peers_needing_snapshot_;
 };
 
 // =================================================================================================
@@ -1108,12 +1106,12 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       first_index_(restored.first_index),
       commit_index_(restored.applied_index),
       last_applied_(restored.applied_index),
-      apply_handed_(restored.applied_index),
+      applying_index_(restored.applied_index),
       durable_index_(log_.last_index()),
       is_empty_(restored.is_empty),
       leaderless_since_ms_(now_ms),
       last_tick_ms_(now_ms),
-      withhold_until_ms_(now_ms + config_.vote_withhold_ms),
+      withhold_votes_until_ms_(now_ms + config_.vote_withhold_ms),
       next_write_index_(log_.last_index() + 1) {
   require(log_.knows(restored.applied_index), "the applied index is outside the log");
   commit_index_ = std::max(commit_index_, std::min(restored.hard_state.commit, log_.last_index()));
@@ -1133,9 +1131,9 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
 }
 
 inline bool Raft::has_ready() const {
-  return !outbox_.empty() || hard_state_pending() || next_write_index_ <= released_index() ||
-         (apply_handed_ == last_applied_ && apply_handed_ < apply_limit()) ||
-         !read_results_.empty() || !fetches_.empty() || !snapshots_.empty() ||
+  return !outbox_.empty() || hard_state_pending() || next_write_index_ <= last_sendable_index() ||
+         (applying_index_ == last_applied_ && applying_index_ < last_appliable_index()) ||
+         !read_results_.empty() || !fetches_.empty() || !peers_needing_snapshot_.empty() ||
          configuration_step_due();
 }
 
@@ -1143,15 +1141,15 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   if (configuration_step_due()) advance_configuration(now_ms);
   // All proposals since the last call go out together, and peers receive them before our own disk
   // has them (thesis 10.2.1).
-  if (role_ == Role::kLeader && next_write_index_ <= released_index()) {
+  if (role_ == Role::kLeader && next_write_index_ <= last_sendable_index()) {
     for (Peer& peer : peers_) replicate(peer);
   }
   Ready ready;
   ready.messages = std::exchange(outbox_, {});
   ready.reads = std::exchange(read_results_, {});
   ready.fetches = std::exchange(fetches_, {});
-  ready.snapshots = std::exchange(snapshots_, {});
-  if (hard_state_pending() || next_write_index_ <= released_index()) {
+  ready.snapshots = std::exchange(peers_needing_snapshot_, {});
+  if (hard_state_pending() || next_write_index_ <= last_sendable_index()) {
     Write& write = ready.write.emplace();
     write.id = next_write_id_++;
     write.hard_state = HardState{current_term_, voted_for_, commit_index_, catch_up_to_};
@@ -1164,9 +1162,10 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
     pending_writes_.push_back({write.id, log_.last_index(), ticked_ms_, size_bytes});
   }
   // Return one batch of committed entries at a time. Later commits wait for the next batch.
-  if (apply_handed_ == last_applied_ && apply_handed_ < apply_limit()) {
-    ready.committed = log_.slice(apply_handed_ + 1, apply_limit(), config_.max_apply_size_bytes);
-    apply_handed_ = ready.committed.back().index;
+  if (applying_index_ == last_applied_ && applying_index_ < last_appliable_index()) {
+    ready.committed =
+        log_.slice(applying_index_ + 1, last_appliable_index(), config_.max_apply_size_bytes);
+    applying_index_ = ready.committed.back().index;
   }
   return ready;
 }
@@ -1174,7 +1173,7 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
 // Returns whether the commit index is up to date. That takes a committed entry of this term, which
 // proves that all earlier entries are committed (§8).
 inline bool Raft::is_current() const {
-  return leader_ != NodeId{} && !installing_ && commit_index_ >= leader_commit_index_ &&
+  return leader_ != NodeId{} && !installing_snapshot_ && commit_index_ >= leader_commit_index_ &&
          log_.term_at(commit_index_) == current_term_;
 }
 
@@ -1214,21 +1213,22 @@ inline void Raft::tick(std::uint64_t now_ms) {
   } else {
     tick_follower(now_ms);
   }
-  next_tick_ms_ = max_tick_ms();
+  expected_tick_interval_ms_ = max_tick_ms();
 }
 
 // Returns the time on the clock that timeouts use. This clock skips a long pause of the process, so
 // that the node reads the leader's waiting messages before its election timeout expires.
 inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
   const std::uint64_t since_tick_ms = now_ms > last_tick_ms_ ? now_ms - last_tick_ms_ : 0;
-  return ticked_ms_ + std::min(since_tick_ms, next_tick_ms_ + config_.tick_interval_ms);
+  return ticked_ms_ +
+         std::min(since_tick_ms, expected_tick_interval_ms_ + config_.tick_interval_ms);
 }
 
 // Returns the time until the next tick is due. An idle group with a leader needs few ticks. The
 // tick is due one heartbeat interval before the election timeout, which leaves time to read waiting
 // messages. The owner may also tick on each heartbeat, so that its timer rarely fires.
 inline std::uint64_t Raft::max_tick_ms() const {
-  const bool is_stable = leader_ != NodeId{} && !leader_stream_broken_ && !transfer_ && is_idle();
+  const bool is_stable = leader_ != NodeId{} && !lost_leader_connection_ && !transfer_ && is_idle();
   if (!is_stable) return config_.tick_interval_ms;
   const std::uint64_t counted_ms = ticked_ms_ - std::min(election_since_ms_, ticked_ms_);
   const std::uint64_t used_ms = counted_ms + config_.heartbeat_interval_ms;
@@ -1246,7 +1246,7 @@ inline std::uint64_t Raft::max_tick_ms() const {
 // a round. All groups of a node send heartbeats at the same multiples of its clock, so that they
 // share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_ms() const {
-  const bool uses_lease = ticked_ms_ - lease_used_ms_ <= kIdleAfterMs;
+  const bool uses_lease = ticked_ms_ - last_lease_read_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
       std::min(uses_lease ? config_.lease_ms * 4 / 5 : config_.vote_withhold_ms * 5 / 6,
                config_.election_timeout_min_ms / 2);
@@ -1268,7 +1268,7 @@ inline void Raft::tick_follower(std::uint64_t now_ms) {
     if (role_ == Role::kFollower && may_campaign(now_ms)) become_candidate(now_ms, false);
     return;
   }
-  const bool is_early_election_due = leader_stream_broken_ && !withholds_votes(now_ms) &&
+  const bool is_early_election_due = lost_leader_connection_ && !withholds_votes(now_ms) &&
                                      now_ms >= early_election_at_ms_ && role_ == Role::kFollower;
   if (is_early_election_due || election_timed_out()) become_pre_candidate(now_ms);
 }
@@ -1376,11 +1376,11 @@ inline void Raft::become_follower(std::uint64_t now_ms, Term term, NodeId leader
     voted_for_ = leader;
     save_hard_state();
   }
-  forget_leadership();
+  clear_leader_state();
   role_ = Role::kFollower;
   verified_index_ = commit_index_;
   round_received_ = 0;
-  leader_stream_broken_ = false;
+  lost_leader_connection_ = false;
   set_leader(now_ms, leader);
   reset_election_timer(now_ms);
 }
@@ -1388,7 +1388,7 @@ inline void Raft::become_follower(std::uint64_t now_ms, Term term, NodeId leader
 inline void Raft::become_pre_candidate(std::uint64_t now_ms) {
   reset_election_timer(now_ms);
   set_leader(now_ms, {});
-  leader_stream_broken_ = false;
+  lost_leader_connection_ = false;
   role_ = Role::kFollower;
   if (!may_campaign(now_ms)) return;
   role_ = Role::kPreCandidate;
@@ -1415,7 +1415,7 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
   reset_election_timer(now_ms);
   heartbeat_sent_ms_ = timer_ms(now_ms);
   round_ = 0;
-  rounds_.clear();
+  unconfirmed_rounds_.clear();
   lease_until_ms_ = 0;
   quorum_round_sent_ms_ = 0;
   lease_forfeited_ = false;
@@ -1436,12 +1436,12 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
   heartbeat(now_ms);
 }
 
-inline void Raft::forget_leadership() {
+inline void Raft::clear_leader_state() {
   if (role_ != Role::kLeader) return;
   fail_reads();
   transfer_.reset();
   fetches_.clear();
-  snapshots_.clear();
+  peers_needing_snapshot_.clear();
   lease_until_ms_ = 0;
 }
 
@@ -1462,17 +1462,17 @@ inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
   if (role_ == Role::kLeader) {
     return quorum_round_sent_ms_ != 0 && now_ms < quorum_round_sent_ms_ + config_.vote_withhold_ms;
   }
-  return now_ms < withhold_until_ms_;
+  return now_ms < withhold_votes_until_ms_;
 }
 
 inline bool Raft::may_campaign(std::uint64_t now_ms) const {
-  return could_lead() && !withholds_votes(now_ms);
+  return is_eligible_to_lead() && !withholds_votes(now_ms);
 }
 
 // Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
 // it could never save its own vote.
-inline bool Raft::could_lead() const {
-  return may_vote() && may_be_voter() && !disk_stalled() && !installing_;
+inline bool Raft::is_eligible_to_lead() const {
+  return may_vote() && may_be_voter() && !disk_stalled() && !installing_snapshot_;
 }
 
 // Returns whether this node is a voter in the last committed configuration or in a later one. A
@@ -1537,9 +1537,9 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Req
 
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const RequestVoteReply& reply) {
-  const Role asking = reply.pre_vote ? Role::kPreCandidate : Role::kCandidate;
+  const Role expected_role = reply.pre_vote ? Role::kPreCandidate : Role::kCandidate;
   const Term expected_term = reply.pre_vote ? current_term_ + 1 : current_term_;
-  if (role_ != asking || !reply.granted || message.term != expected_term) return;
+  if (role_ != expected_role || !reply.granted || message.term != expected_term) return;
   find_peer(message.from)->vote_granted = true;
   count_votes(now_ms);
 }
@@ -1558,7 +1558,7 @@ inline void Raft::count_votes(std::uint64_t now_ms) {
 }
 
 inline void Raft::handle(std::uint64_t now_ms, const Message& message, const TimeoutNow&) {
-  if (role_ != Role::kFollower || leader_ != message.from || !could_lead()) return;
+  if (role_ != Role::kFollower || leader_ != message.from || !is_eligible_to_lead()) return;
   become_candidate(now_ms, true);
 }
 
@@ -1573,7 +1573,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
   if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
   if (is_empty_) return ask_for_snapshot(request.prev_log_index);
-  if (installing_) return acknowledge();  // the log is about to be replaced
+  if (installing_snapshot_) return acknowledge();  // the log is about to be replaced
 
   // Check that the previous entry matches, unless it is committed. Committed entries are in every
   // later leader's log, and their terms may not be in memory any more.
@@ -1596,9 +1596,9 @@ inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t
   // its data since it voted can't help to elect a second leader in this term.
   if (voted_for_ == NodeId{}) vote_for(leader);
   lost_quorum_ = false;
-  leader_stream_broken_ = false;
+  lost_leader_connection_ = false;
   election_since_ms_ = timer_ms(now_ms);
-  withhold_until_ms_ = now_ms + config_.vote_withhold_ms;
+  withhold_votes_until_ms_ = now_ms + config_.vote_withhold_ms;
   round_received_ = std::max(round_received_, round);
 }
 
@@ -1722,13 +1722,13 @@ inline void Raft::append_as_leader(EntryType type, Payload data) {
 
 inline void Raft::heartbeat(std::uint64_t now_ms) {
   heartbeat_sent_ms_ = timer_ms(now_ms);
-  rounds_.push_back({++round_, now_ms});
+  unconfirmed_rounds_.push_back({++round_, now_ms});
   auto read = waiting_reads_.rbegin();
   while (read != waiting_reads_.rend() && read->round == 0) (read++)->round = round_;
   for (Peer& peer : peers_) {
     send_heartbeat(peer);
     // A peer that is being probed may be down: it receives entries only after it answers.
-    if (peer.replicating) replicate(peer);
+    if (peer.is_pipelining) replicate(peer);
   }
   count_round(now_ms);
 }
@@ -1764,7 +1764,7 @@ inline void Raft::send_commit_index(NodeId peer_id) {
 
 // Sends the entries that `peer` lacks: pipelined, or one message at a time while probing.
 inline void Raft::replicate(Peer& peer) {
-  const Index last = released_index();
+  const Index last = last_sendable_index();
   while (peer.next_index <= last && peer.fetch_from == Index{} && !peer.probe_pending &&
          !peer.needs_snapshot && peer.inflight_size_bytes < config_.max_inflight_size_bytes) {
     const Index prev = peer.next_index - 1;
@@ -1785,7 +1785,7 @@ inline void Raft::request_snapshot(Peer& peer) {
   probe(peer, peer.match_index + 1);
   peer.needs_snapshot = true;
   peer.snapshot_index = last_applied_;
-  snapshots_.push_back(peer.id);
+  peers_needing_snapshot_.push_back(peer.id);
 }
 
 inline void Raft::sending_snapshot(NodeId peer_id, Index last_included_index) {
@@ -1820,7 +1820,7 @@ inline void Raft::send_entries(Peer& peer, Index prev, Term prev_term, std::vect
                         round_, compactable_index(), std::move(entries)};
   request.catch_up_index = peer.catch_up_index;
   peer.commit_index_sent = commit_index_;
-  if (peer.replicating) {
+  if (peer.is_pipelining) {
     std::size_t size_bytes = 0;
     for (const Entry& entry : request.entries) size_bytes += entry.size_bytes();
     peer.inflight.push_back({request.entries.back().index, size_bytes});
@@ -1879,8 +1879,8 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   // Resume pipelining only on a reply to the current probe. After an older reply, the peer would
   // refuse the entries again, in an endless loop.
   const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
-  if (!peer.replicating && answers_probe && !peer.needs_snapshot) {
-    peer.replicating = true;
+  if (!peer.is_pipelining && answers_probe && !peer.needs_snapshot) {
+    peer.is_pipelining = true;
     peer.probe_pending = false;
     peer.next_index = std::max(peer.match_index, match_index) + 1;
     peer.prev_term = {};
@@ -1905,7 +1905,7 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
 inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
   const bool stale = peer.needs_snapshot || reply.rejected_index <= peer.match_index ||
                      reply.rejected_index >= peer.next_index ||
-                     (!peer.replicating && reply.rejected_index + 1 != peer.next_index);
+                     (!peer.is_pipelining && reply.rejected_index + 1 != peer.next_index);
   if (stale) return;
   Index next_index = reply.conflict_index;
   if (reply.conflict_term != Term{}) {
@@ -1922,7 +1922,7 @@ inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
 
 // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
 inline void Raft::probe(Peer& peer, Index next_index) {
-  peer.replicating = false;
+  peer.is_pipelining = false;
   peer.probe_pending = false;
   peer.probe_round = round_ + 1;
   peer.fetch_from = {};
@@ -1970,11 +1970,11 @@ inline void Raft::unreachable(std::uint64_t now_ms, NodeId peer_id) {
     Peer* peer = find_peer(peer_id);
     if (peer != nullptr && !peer->needs_snapshot) probe(*peer, peer->match_index + 1);
   } else if (role_ == Role::kFollower && leader_ == peer_id && leader_ != NodeId{}) {
-    leader_stream_broken_ = true;
+    lost_leader_connection_ = true;
     // All followers notice the broken connection at the same moment; a random delay keeps them from
     // splitting the vote.
     early_election_at_ms_ =
-        withhold_until_ms_ + random_() % (config_.election_timeout_min_ms / 4 + 1);
+        withhold_votes_until_ms_ + random_() % (config_.election_timeout_min_ms / 4 + 1);
     set_leader(now_ms, {});
   }
 }
@@ -2063,7 +2063,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   // (§5.3).
   const Snapshot& snapshot = request.snapshot;
   const Index index = snapshot.last_included_index;
-  if (installing_ || index <= commit_index_ || !log_.knows(index)) return;
+  if (installing_snapshot_ || index <= commit_index_ || !log_.knows(index)) return;
   if (log_.term_at(index) != snapshot.last_included_term) return;
   verified_index_ = std::max(verified_index_, index);
   commit_index_ = index;
@@ -2071,8 +2071,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
 inline bool Raft::needs(const Snapshot& snapshot) const {
   const Index index = snapshot.last_included_index;
-  if (is_empty_) return !installing_ && index >= commit_index_;
-  if (role_ == Role::kLeader || installing_ || index <= commit_index_) return false;
+  if (is_empty_) return !installing_snapshot_ && index >= commit_index_;
+  if (role_ == Role::kLeader || installing_snapshot_ || index <= commit_index_) return false;
   return !log_.knows(index) || log_.term_at(index) != snapshot.last_included_term;
 }
 
@@ -2081,20 +2081,20 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
   require(next_write_index_ > log_.last_index(),
           "a snapshot is installed before the log was handed out");
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, {});
-  installing_ = snapshot;
+  installing_snapshot_ = snapshot;
   return true;
 }
 
 // Discards the entire log and continues from the snapshot (Figure 13, steps 7 and 8). No committed
 // entry is lost, because a node with later committed entries would have refused the snapshot.
 inline void Raft::installed(std::uint64_t) {
-  require(installing_.has_value(), "installed() was called without begin_install()");
-  require(apply_handed_ == last_applied_,
+  require(installing_snapshot_.has_value(), "installed() was called without begin_install()");
+  require(applying_index_ == last_applied_,
           "a snapshot was installed while entries were being applied");
-  Snapshot snapshot = *std::exchange(installing_, std::nullopt);
+  Snapshot snapshot = *std::exchange(installing_snapshot_, std::nullopt);
   const Index index = snapshot.last_included_index;
   log_.reset(index, snapshot.last_included_term);
-  commit_index_ = last_applied_ = apply_handed_ = durable_index_ = verified_index_ = index;
+  commit_index_ = last_applied_ = applying_index_ = durable_index_ = verified_index_ = index;
   first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
   // If the snapshot records no membership, the founding members still are the voters.
@@ -2113,16 +2113,17 @@ inline void Raft::installed(std::uint64_t) {
 // again after a leader has added it back and has sent it a snapshot with that membership change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
-  if (is_leader() || installing_ || is_empty_ || is_busy || last_applied_ == Index{}) return {};
+  if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
+    return {};
   become_follower(now_ms, current_term_, {});
   is_empty_ = is_dropping_ = true;
-  installing_ = Snapshot{last_applied_, log_.term_at(last_applied_), {}, {}};
+  installing_snapshot_ = Snapshot{last_applied_, log_.term_at(last_applied_), {}, {}};
   for (const auto& [index, members] : configurations_) {
     if (index == Index{} || index > last_applied_) continue;
-    installing_->configuration = members;
-    installing_->configuration_index = index;
+    installing_snapshot_->configuration = members;
+    installing_snapshot_->configuration_index = index;
   }
-  return installing_;
+  return installing_snapshot_;
 }
 
 inline void Raft::ask_for_snapshot(Index prev_log_index) {
@@ -2231,18 +2232,18 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 }
 
 // Gives the disk time to write `size_bytes` before it counts as stalled. Small writes together add
-// at most kMaxBacklogMs, so that a disk that hangs after hours of load is noticed soon.
+// at most kMaxDiskBacklogMs, so that a disk that hangs after hours of load is noticed soon.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, ticked_ms_) + needed_ms;
-  const std::uint64_t latest_ms = ticked_ms_ + std::max(needed_ms, kMaxBacklogMs);
+  const std::uint64_t latest_ms = ticked_ms_ + std::max(needed_ms, kMaxDiskBacklogMs);
   disk_busy_until_ms_ = std::max(disk_busy_until_ms_, std::min(sum_ms, latest_ms));
 }
 
-inline void Raft::hand_out_again() { apply_handed_ = last_applied_; }
+inline void Raft::hand_out_again() { applying_index_ = last_applied_; }
 
 inline void Raft::applied(std::uint64_t, Index index) {
-  require(index <= apply_handed_ && index >= last_applied_,
+  require(index <= applying_index_ && index >= last_applied_,
           "applied() was called with an index that was not handed out");
   last_applied_ = index;
   trim_log();
@@ -2262,7 +2263,7 @@ inline bool Raft::has_lease(std::uint64_t now_ms) const {
 
 inline std::optional<Index> Raft::lease_read(std::uint64_t now_ms) {
   if (!has_lease(now_ms)) return std::nullopt;
-  lease_used_ms_ = ticked_ms_;
+  last_lease_read_ms_ = ticked_ms_;
   return commit_index_;
 }
 
@@ -2297,10 +2298,10 @@ inline void Raft::count_round(std::uint64_t now_ms) {
     if (peer.acked_round != 0 && configuration().is_voter(peer.id))
       withhold_ms = std::min(withhold_ms, peer.withhold_ms);
   }
-  if (rounds_.empty() || round < rounds_.front().number) return;
-  while (rounds_.front().number < round) rounds_.pop_front();
-  quorum_round_sent_ms_ = rounds_.front().sent_ms;
-  rounds_.pop_front();
+  if (unconfirmed_rounds_.empty() || round < unconfirmed_rounds_.front().number) return;
+  while (unconfirmed_rounds_.front().number < round) unconfirmed_rounds_.pop_front();
+  quorum_round_sent_ms_ = unconfirmed_rounds_.front().sent_ms;
+  unconfirmed_rounds_.pop_front();
   lease_until_ms_ = quorum_round_sent_ms_ + std::min(config_.lease_ms, withhold_ms * 85 / 100);
   election_since_ms_ = timer_ms(now_ms);
   confirm_reads(now_ms, round);

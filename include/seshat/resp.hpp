@@ -125,13 +125,13 @@ class RequestParser {
   // Sets whether the client is authenticated (default: true). If not, a request array may have only
   // 10 arguments of 16 KB each, enough for AUTH (as processMultibulkBuffer in Redis). Call it
   // between requests.
-  void set_trusted(bool trusted) { trusted_ = trusted; }
+  void set_trusted(bool trusted) { is_trusted_ = trusted; }
   // Changes the limits, also for the rest of the current request.
   void set_limits(const Limits& limits) { limits_ = limits; }
 
   // Returns how many bytes to drop from the front of the buffer after parse(). Skipped empty
   // requests count, so this can be more than 0 after kIncomplete.
-  [[nodiscard]] std::size_t consumed() const { return consumed_; }
+  [[nodiscard]] std::size_t consumed() const { return consumed_bytes_; }
 
   // Returns the command name and its arguments after parse() has returned kComplete. The views are
   // valid until the next parse() or until the read buffer moves. They point into that buffer,
@@ -142,7 +142,7 @@ class RequestParser {
   [[nodiscard]] std::string_view error() const { return error_; }
 
  private:
-  enum class Step : std::uint8_t { kType, kInline, kCount, kBulkHeader, kBulkBody };
+  enum class ParseState : std::uint8_t { kType, kInline, kCount, kBulkHeader, kBulkBody };
   // The location of one argument within the request's bytes.
   struct Extent {
     std::size_t offset;
@@ -151,22 +151,22 @@ class RequestParser {
 
   Status parse_request(std::string_view request);
   Status parse_inline(std::string_view request);
-  Status parse_count(std::string_view request);
+  Status parse_argument_count(std::string_view request);
   Status parse_bulk_header(std::string_view request);
   Status parse_bulk_body(std::string_view request);
   bool split_inline(std::string_view line);
   bool append_token(std::string_view line, std::size_t& at);
-  void append_quoted(std::string_view line, std::size_t& at, char quote);
+  void append_quoted_char(std::string_view line, std::size_t& at, char quote);
   void finish_multibulk(std::string_view request) {
-    args_.resize(extents_.size());
-    for (std::size_t i = 0; i < extents_.size(); ++i) {
-      args_[i] = std::string_view(request.data() + extents_[i].offset, extents_[i].size);
+    args_.resize(arg_extents_.size());
+    for (std::size_t i = 0; i < arg_extents_.size(); ++i) {
+      args_[i] = std::string_view(request.data() + arg_extents_[i].offset, arg_extents_[i].size);
     }
   }
   void begin_request() {
-    step_ = Step::kType;
-    position_ = scanned_ = total_size_ = 0;
-    extents_.clear();
+    state_ = ParseState::kType;
+    position_ = line_scan_offset_ = total_size_ = 0;
+    arg_extents_.clear();
   }
   void free_large_buffers();
   Status fail(std::string error) {
@@ -179,20 +179,20 @@ class RequestParser {
   static constexpr std::int64_t kMaxUntrustedSizeBytes = 16'384;
 
   Limits limits_;
-  bool trusted_ = true;
+  bool is_trusted_ = true;
   // The state of an incomplete request. Positions are offsets from its first byte, so they stay
   // valid when the buffer moves.
-  Step step_ = Step::kType;
-  std::size_t position_ = 0;  // the next byte to parse
-  std::size_t scanned_ = 0;   // where the search for the end of the line continues
-  std::size_t missing_args_ = 0;
+  ParseState state_ = ParseState::kType;
+  std::size_t position_ = 0;          // the next byte to parse
+  std::size_t line_scan_offset_ = 0;  // where the search for the end of the line continues
+  std::size_t remaining_args_ = 0;
   std::size_t bulk_size_ = 0;
   std::size_t total_size_ = 0;
-  std::vector<Extent> extents_;
+  std::vector<Extent> arg_extents_;
   // The results of the last parse().
-  std::size_t consumed_ = 0;
+  std::size_t consumed_bytes_ = 0;
   std::vector<std::string_view> args_;
-  std::string unquoted_;
+  std::string unquoted_text_;
   std::string error_;
 };
 
@@ -219,23 +219,25 @@ class Writer {
   // error". CR and LF become spaces.
   void error(std::string_view text) { line('-', text); }
   // Writes `number` as a signed 64-bit integer (spec: Integers).
-  void integer(std::integral auto number) { header(':', static_cast<std::int64_t>(number)); }
+  void integer(std::integral auto number) { write_header(':', static_cast<std::int64_t>(number)); }
   // Writes a binary-safe string (spec: Bulk strings).
-  void bulk(std::string_view bytes) { bulk_string('$', bytes); }
+  void bulk(std::string_view bytes) { write_bulk('$', bytes); }
 
   // Writes a null (spec: Nulls). RESP2 gets a null bulk string.
-  void null() { out_ += resp3() ? "_\r\n" : "$-1\r\n"; }
+  void null() { out_ += is_resp3() ? "_\r\n" : "$-1\r\n"; }
   // Writes a null in place of an array (spec: Nulls). RESP2 gets a null array.
-  void null_array() { out_ += resp3() ? "_\r\n" : "*-1\r\n"; }
+  void null_array() { out_ += is_resp3() ? "_\r\n" : "*-1\r\n"; }
 
   // Begins an array (spec: Arrays). Write its `count` elements next.
-  void array(std::size_t count) { aggregate('*', count); }
+  void array(std::size_t count) { write_aggregate_header('*', count); }
   // Begins a map (spec: Maps). Write its `count` key-value pairs next. RESP2 gets a flat array.
-  void map(std::size_t count) { resp3() ? aggregate('%', count) : aggregate('*', 2 * count); }
+  void map(std::size_t count) {
+    is_resp3() ? write_aggregate_header('%', count) : write_aggregate_header('*', 2 * count);
+  }
   // Begins a set (spec: Sets). Write its `count` elements next. RESP2 gets an array.
-  void set(std::size_t count) { aggregate(resp3() ? '~' : '*', count); }
+  void set(std::size_t count) { write_aggregate_header(is_resp3() ? '~' : '*', count); }
   // Begins a push message (spec: Pushes). Write its `count` elements next. RESP2 gets an array.
-  void push(std::size_t count) { aggregate(resp3() ? '>' : '*', count); }
+  void push(std::size_t count) { write_aggregate_header(is_resp3() ? '>' : '*', count); }
   // Writes one key of a map and its value, both as bulk strings.
   void field(std::string_view name, std::string_view value) {
     bulk(name);
@@ -250,8 +252,8 @@ class Writer {
   // then the reply. In RESP2, which has no attributes, it writes nothing and returns false: omit
   // the pairs then.
   [[nodiscard]] bool attribute(std::size_t count) {
-    if (!resp3()) return false;
-    aggregate('|', count);
+    if (!is_resp3()) return false;
+    write_aggregate_header('|', count);
     return true;
   }
 
@@ -260,19 +262,19 @@ class Writer {
   // Writes a double as number_text() formats it (spec: Doubles). RESP2 gets a bulk string.
   void double_number(double number);
   // Writes a decimal integer of any length (spec: Big numbers). RESP2 gets a bulk string.
-  void big_number(std::string_view decimal) { resp3() ? line('(', decimal) : bulk(decimal); }
+  void big_number(std::string_view decimal) { is_resp3() ? line('(', decimal) : bulk(decimal); }
   // Writes a text to be shown as it is (spec: Verbatim strings). `format` is "txt" or "mkd"; one
   // that does not have three bytes becomes "txt". RESP2 gets a bulk string.
   void verbatim(std::string_view format, std::string_view text) {
-    if (!resp3()) return bulk(text);
-    header('=', static_cast<std::int64_t>(text.size() + 4));
+    if (!is_resp3()) return bulk(text);
+    write_header('=', static_cast<std::int64_t>(text.size() + 4));
     out_.append(format.size() == 3 ? format : "txt").append(":").append(text).append("\r\n");
   }
   // Writes a binary-safe error (spec: Bulk errors). RESP2 gets a simple error.
-  void bulk_error(std::string_view text) { resp3() ? bulk_string('!', text) : error(text); }
+  void bulk_error(std::string_view text) { is_resp3() ? write_bulk('!', text) : error(text); }
 
  private:
-  [[nodiscard]] bool resp3() const { return protocol_ == Protocol::kResp3; }
+  [[nodiscard]] bool is_resp3() const { return protocol_ == Protocol::kResp3; }
   void line(char type, std::string_view text) {
     out_ += type;
     const std::size_t begin = out_.size();
@@ -280,7 +282,7 @@ class Writer {
     for (char& c : std::span(out_).subspan(begin)) c = c == '\r' || c == '\n' ? ' ' : c;
     out_ += "\r\n";
   }
-  void header(char type, std::int64_t number) {
+  void write_header(char type, std::int64_t number) {
     std::array<char, 24> bytes;  // room for the type byte, a sign, 19 digits and CR LF
     bytes[0] = type;
     char* end = std::to_chars(bytes.data() + 1, bytes.data() + bytes.size(), number).ptr;
@@ -288,9 +290,11 @@ class Writer {
     *end++ = '\n';
     out_.append(bytes.data(), end);
   }
-  void aggregate(char type, std::size_t count) { header(type, static_cast<std::int64_t>(count)); }
-  void bulk_string(char type, std::string_view bytes) {
-    header(type, static_cast<std::int64_t>(bytes.size()));
+  void write_aggregate_header(char type, std::size_t count) {
+    write_header(type, static_cast<std::int64_t>(count));
+  }
+  void write_bulk(char type, std::string_view bytes) {
+    write_header(type, static_cast<std::int64_t>(bytes.size()));
     // Reserve space for everything at once, so that the string grows at most once.
     const std::size_t size = out_.size() + bytes.size() + 2;
     if (size > out_.capacity()) out_.reserve(std::max(size, 2 * out_.capacity()));
@@ -348,7 +352,7 @@ class ReplyParser {
   // exceeds the limits; all later calls then fail, too.
   Status parse(std::string_view unconsumed);
   // Returns how many bytes to drop from the front of the buffer after parse(), whatever its status.
-  [[nodiscard]] std::size_t consumed() const { return consumed_; }
+  [[nodiscard]] std::size_t consumed() const { return consumed_bytes_; }
   // Returns the reply that parse() has completed. The reply is valid until the next parse().
   [[nodiscard]] const Value& value() const { return value_; }
   // Moves the completed reply out of the parser. value() is a RESP null afterwards.
@@ -360,7 +364,7 @@ class ReplyParser {
   // An aggregate (such as an array or a map) whose elements have not all been parsed yet.
   struct OpenAggregate {
     Value value = {};
-    std::size_t missing_elements = 0;
+    std::size_t remaining_elements = 0;
     bool is_attribute = false;
     std::vector<Value> attributes = {};  // attributes received for the next element
   };
@@ -369,14 +373,14 @@ class ReplyParser {
   Status parse_line(char type, std::string_view text);
   Status parse_text(Kind kind, std::string_view text) {
     if (!try_add_size(text.size())) return fail("reply too large");
-    return add({.kind = kind, .text = std::string(text)});
+    return add_element({.kind = kind, .text = std::string(text)});
   }
   Status parse_integer_reply(std::string_view text);
   Status parse_double(std::string_view text);
-  Status open_bulk(char type, std::string_view text) {
+  Status parse_bulk_header(char type, std::string_view text) {
     if (text == "?") return fail("streamed types are not supported");
     const auto size = parse_integer(text);
-    if (type == '$' && size == -1) return add({});
+    if (type == '$' && size == -1) return add_element({});
     if (!size || *size < (type == '=' ? 4 : 0)) return fail("invalid bulk length");
     if (!try_add_size(static_cast<std::uint64_t>(*size))) return fail("reply too large");
     bulk_size_ = static_cast<std::size_t>(*size);
@@ -386,20 +390,20 @@ class ReplyParser {
   Status open_aggregate(char type, std::string_view text);
   Status parse_bulk_body(std::string_view unconsumed);
   // Adds a complete value to the innermost open aggregate.
-  Status add(Value value) {
+  Status add_element(Value value) {
     OpenAggregate& parent = open_aggregates_.back();
     value.attributes = std::exchange(parent.attributes, {});
     parent.value.elements.push_back(std::move(value));
-    --parent.missing_elements;
+    --parent.remaining_elements;
     return close_finished_aggregate();
   }
   // If the innermost open aggregate has all its elements, closes it and adds it to its parent.
   Status close_finished_aggregate() {
-    if (open_aggregates_.size() == 1 || open_aggregates_.back().missing_elements > 0)
+    if (open_aggregates_.size() == 1 || open_aggregates_.back().remaining_elements > 0)
       return Status::kComplete;
     OpenAggregate done = std::move(open_aggregates_.back());
     open_aggregates_.pop_back();
-    if (!done.is_attribute) return add(std::move(done.value));
+    if (!done.is_attribute) return add_element(std::move(done.value));
     std::ranges::move(done.value.elements, std::back_inserter(open_aggregates_.back().attributes));
     return Status::kComplete;
   }
@@ -419,13 +423,13 @@ class ReplyParser {
   // The stack of unfinished aggregates in the current reply. The bottom of the stack is a
   // placeholder whose only element will be the reply.
   std::vector<OpenAggregate> open_aggregates_;
-  std::size_t scanned_ = 0;
+  std::size_t line_scan_offset_ = 0;
   std::optional<std::size_t> bulk_size_;
   char bulk_type_ = 0;
   std::size_t total_size_ = 0;
   std::size_t total_elements_ = 0;
   // The results of the last parse().
-  std::size_t consumed_ = 0;
+  std::size_t consumed_bytes_ = 0;
   Value value_;
   std::string error_;
 };
@@ -498,13 +502,13 @@ enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 // ---- Bodies: RequestParser ------------------------------------------------------------------
 
 inline Status RequestParser::parse(std::string_view unconsumed) {
-  consumed_ = 0;
+  consumed_bytes_ = 0;
   if (!error_.empty()) return Status::kError;
-  if (step_ == Step::kType) free_large_buffers();
+  if (state_ == ParseState::kType) free_large_buffers();
   for (;;) {
-    const Status status = parse_request(unconsumed.substr(consumed_));
+    const Status status = parse_request(unconsumed.substr(consumed_bytes_));
     if (status != Status::kComplete) return status;
-    consumed_ += position_;
+    consumed_bytes_ += position_;
     begin_request();
     if (!args_.empty()) return Status::kComplete;
   }
@@ -512,14 +516,15 @@ inline Status RequestParser::parse(std::string_view unconsumed) {
 
 inline Status RequestParser::parse_request(std::string_view request) {
   if (request.empty()) return Status::kIncomplete;
-  if (step_ == Step::kType) step_ = request[0] == '*' ? Step::kCount : Step::kInline;
-  if (step_ == Step::kInline) return parse_inline(request);
-  if (step_ == Step::kCount) {
-    const Status status = parse_count(request);
+  if (state_ == ParseState::kType)
+    state_ = request[0] == '*' ? ParseState::kCount : ParseState::kInline;
+  if (state_ == ParseState::kInline) return parse_inline(request);
+  if (state_ == ParseState::kCount) {
+    const Status status = parse_argument_count(request);
     if (status != Status::kComplete) return status;
   }
-  while (missing_args_ > 0) {
-    const bool in_header = step_ == Step::kBulkHeader;
+  while (remaining_args_ > 0) {
+    const bool in_header = state_ == ParseState::kBulkHeader;
     const Status status = in_header ? parse_bulk_header(request) : parse_bulk_body(request);
     if (status != Status::kComplete) return status;
   }
@@ -527,22 +532,22 @@ inline Status RequestParser::parse_request(std::string_view request) {
   return Status::kComplete;
 }
 
-inline Status RequestParser::parse_count(std::string_view request) {
-  const LineEnd end = find_crlf(request, 0, limits_.max_inline_size_bytes, scanned_);
+inline Status RequestParser::parse_argument_count(std::string_view request) {
+  const LineEnd end = find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
   if (end == LineEnd::kNotYet) return Status::kIncomplete;
   if (end == LineEnd::kTooLong) return fail("ERR Protocol error: too big mbulk count string");
   if (end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid multibulk length");
-  const auto count = parse_integer(request.substr(1, scanned_ - 1));
+  const auto count = parse_integer(request.substr(1, line_scan_offset_ - 1));
   if (!count || *count > std::numeric_limits<std::int32_t>::max()) {
     return fail("ERR Protocol error: invalid multibulk length");
   }
-  if (!trusted_ && *count > kMaxUntrustedArguments) {
+  if (!is_trusted_ && *count > kMaxUntrustedArguments) {
     return fail("ERR Protocol error: unauthenticated multibulk length");
   }
   if (std::cmp_greater(*count, limits_.max_arguments)) return fail("ERR request too large");
-  missing_args_ = *count > 0 ? static_cast<std::size_t>(*count) : 0;
-  position_ = scanned_ += 2;
-  step_ = Step::kBulkHeader;
+  remaining_args_ = *count > 0 ? static_cast<std::size_t>(*count) : 0;
+  position_ = line_scan_offset_ += 2;
+  state_ = ParseState::kBulkHeader;
   return Status::kComplete;
 }
 
@@ -551,13 +556,14 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   if (request[position_] != '$') {
     return fail("ERR Protocol error: expected '$', got " + quoted_byte(request[position_]));
   }
-  const LineEnd end = find_crlf(request, position_, limits_.max_inline_size_bytes, scanned_);
+  const LineEnd end =
+      find_crlf(request, position_, limits_.max_inline_size_bytes, line_scan_offset_);
   if (end == LineEnd::kNotYet) return Status::kIncomplete;
   if (end == LineEnd::kTooLong) return fail("ERR Protocol error: too big bulk count string");
   if (end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid bulk length");
-  const auto size = parse_integer(request.substr(position_ + 1, scanned_ - position_ - 1));
+  const auto size = parse_integer(request.substr(position_ + 1, line_scan_offset_ - position_ - 1));
   if (!size || *size < 0) return fail("ERR Protocol error: invalid bulk length");
-  if (!trusted_ && *size > kMaxUntrustedSizeBytes) {
+  if (!is_trusted_ && *size > kMaxUntrustedSizeBytes) {
     return fail("ERR Protocol error: unauthenticated bulk length");
   }
   if (total_size_ + static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes) {
@@ -565,8 +571,8 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   }
   bulk_size_ = static_cast<std::size_t>(*size);
   total_size_ += bulk_size_;
-  position_ = scanned_ + 2;
-  step_ = Step::kBulkBody;
+  position_ = line_scan_offset_ + 2;
+  state_ = ParseState::kBulkBody;
   return Status::kComplete;
 }
 
@@ -577,19 +583,19 @@ inline Status RequestParser::parse_bulk_body(std::string_view request) {
   const std::string_view line_end = request.substr(std::min(end, request.size()), 2);
   if (line_end.empty() || line_end == "\r") return Status::kIncomplete;
   if (line_end != "\r\n") return fail("ERR Protocol error: expected CRLF after bulk string");
-  extents_.push_back({position_, bulk_size_});
-  position_ = scanned_ = end + 2;
-  --missing_args_;
-  step_ = Step::kBulkHeader;
+  arg_extents_.push_back({position_, bulk_size_});
+  position_ = line_scan_offset_ = end + 2;
+  --remaining_args_;
+  state_ = ParseState::kBulkHeader;
   return Status::kComplete;
 }
 
 // Parses an inline command, which ends with LF or CR LF (processInlineBuffer in Redis).
 inline Status RequestParser::parse_inline(std::string_view request) {
   const std::string_view line = request.substr(0, limits_.max_inline_size_bytes + 1);
-  const std::size_t end = line.find('\n', scanned_);
+  const std::size_t end = line.find('\n', line_scan_offset_);
   if (end == std::string_view::npos) {
-    scanned_ = line.size();
+    line_scan_offset_ = line.size();
     if (line.size() <= limits_.max_inline_size_bytes) return Status::kIncomplete;
     return fail("ERR Protocol error: too big inline request");
   }
@@ -606,18 +612,18 @@ inline Status RequestParser::parse_inline(std::string_view request) {
 
 // Splits an inline command into args_. Returns false if its quotes are unbalanced. Follows
 // sdssplitargs in Redis, except that NUL is an ordinary character. Removing quotes never makes the
-// text longer, so unquoted_ is allocated once and the views into it stay valid.
+// text longer, so unquoted_text_ is allocated once and the views into it stay valid.
 inline bool RequestParser::split_inline(std::string_view line) {
   args_.clear();
-  unquoted_.clear();
+  unquoted_text_.clear();
   const bool quoted = line.find_first_of("\"'") != std::string_view::npos;
-  if (quoted) unquoted_.reserve(line.size());
+  if (quoted) unquoted_text_.reserve(line.size());
   std::size_t at = line.find_first_not_of(kBlanks);
   while (at != std::string_view::npos) {
     if (quoted) {
-      const std::size_t first = unquoted_.size();
+      const std::size_t first = unquoted_text_.size();
       if (!append_token(line, at)) return false;
-      args_.push_back(std::string_view(unquoted_).substr(first));
+      args_.push_back(std::string_view(unquoted_text_).substr(first));
     } else {
       const std::size_t end = std::min(line.find_first_of(kTokenEnds, at), line.size());
       args_.push_back(line.substr(at, end - at));
@@ -638,9 +644,9 @@ inline bool RequestParser::append_token(std::string_view line, std::size_t& at) 
     if (quote == 0 && (c == '"' || c == '\'')) {
       quote = c;
     } else if (quote == 0) {
-      unquoted_ += c;
+      unquoted_text_ += c;
     } else if (c != quote) {
-      append_quoted(line, at, quote);
+      append_quoted_char(line, at, quote);
     } else {
       ++at;
       return at == line.size() || kBlanks.find(line[at]) != std::string_view::npos;
@@ -652,12 +658,12 @@ inline bool RequestParser::append_token(std::string_view line, std::size_t& at) 
 // Parses one character inside quotes, and leaves `at` at its last byte. Double quotes allow the
 // escapes \n \r \t \b \a \xHH, and a backslash before any other character stands for that
 // character. Single quotes allow only \'.
-inline void RequestParser::append_quoted(std::string_view line, std::size_t& at, char quote) {
+inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& at, char quote) {
   constexpr std::string_view names = "nrtba";
   constexpr std::string_view bytes = "\n\r\t\b\a";
   const bool escapes = line[at] == '\\' && at + 1 < line.size();
   if (!escapes || (quote == '\'' && line[at + 1] != '\'')) {
-    unquoted_ += line[at];
+    unquoted_text_ += line[at];
     return;
   }
   const char name = line[++at];
@@ -665,31 +671,31 @@ inline void RequestParser::append_quoted(std::string_view line, std::size_t& at,
     unsigned code = 0;
     const char* const digits = line.data() + at + 1;
     if (std::from_chars(digits, digits + 2, code, 16).ptr == digits + 2) {
-      unquoted_ += static_cast<char>(code);
+      unquoted_text_ += static_cast<char>(code);
       at += 2;
       return;
     }
   }
   const std::size_t escape_index = quote == '"' ? names.find(name) : std::string_view::npos;
-  unquoted_ += escape_index == std::string_view::npos ? name : bytes[escape_index];
+  unquoted_text_ += escape_index == std::string_view::npos ? name : bytes[escape_index];
 }
 
 inline void RequestParser::free_large_buffers() {
   if (args_.capacity() > kKeptArguments) std::vector<std::string_view>().swap(args_);
-  if (extents_.capacity() > kKeptArguments) std::vector<Extent>().swap(extents_);
-  if (unquoted_.capacity() > kKeptInlineSizeBytes) std::string().swap(unquoted_);
+  if (arg_extents_.capacity() > kKeptArguments) std::vector<Extent>().swap(arg_extents_);
+  if (unquoted_text_.capacity() > kKeptInlineSizeBytes) std::string().swap(unquoted_text_);
 }
 
 // ---- Bodies: Writer -------------------------------------------------------------------------
 
 inline void Writer::boolean(bool value) {
-  if (!resp3()) return integer(value ? 1 : 0);
+  if (!is_resp3()) return integer(value ? 1 : 0);
   out_ += value ? "#t\r\n" : "#f\r\n";
 }
 
 inline void Writer::double_number(double number) {
   const std::string text = number_text(number);
-  resp3() ? line(',', text) : bulk(text);
+  is_resp3() ? line(',', text) : bulk(text);
 }
 
 // Writes a scalar completely, or the header of an aggregate.
@@ -734,11 +740,11 @@ inline void append_command(std::string& out, std::initializer_list<std::string_v
 // ---- Bodies: ReplyParser --------------------------------------------------------------------
 
 inline Status ReplyParser::parse(std::string_view unconsumed) {
-  consumed_ = 0;
+  consumed_bytes_ = 0;
   if (!error_.empty()) return Status::kError;
-  if (open_aggregates_.empty()) open_aggregates_.push_back({.missing_elements = 1});
-  while (open_aggregates_.front().missing_elements > 0) {
-    const Status status = parse_element(unconsumed.substr(consumed_));
+  if (open_aggregates_.empty()) open_aggregates_.push_back({.remaining_elements = 1});
+  while (open_aggregates_.front().remaining_elements > 0) {
+    const Status status = parse_element(unconsumed.substr(consumed_bytes_));
     if (status != Status::kComplete) return status;
   }
   value_ = std::move(open_aggregates_.front().value.elements.front());
@@ -755,23 +761,23 @@ inline Status ReplyParser::parse_element(std::string_view unconsumed) {
   if (std::string_view("+-:$*_#,(!=%~>|").find(unconsumed[0]) == std::string_view::npos) {
     return fail("unknown reply type " + quoted_byte(unconsumed[0]));
   }
-  const LineEnd end = find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, scanned_);
+  const LineEnd end = find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, line_scan_offset_);
   if (end == LineEnd::kNotYet) return Status::kIncomplete;
   if (end == LineEnd::kTooLong) return fail("too big line");
   if (end == LineEnd::kNoLineFeed) return fail("expected LF after CR");
-  const std::string_view text = unconsumed.substr(1, scanned_ - 1);
-  consumed_ += scanned_ + 2;
-  scanned_ = 0;
+  const std::string_view text = unconsumed.substr(1, line_scan_offset_ - 1);
+  consumed_bytes_ += line_scan_offset_ + 2;
+  line_scan_offset_ = 0;
   return parse_line(unconsumed[0], text);
 }
 
 inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '+' || type == '-') return parse_text(static_cast<Kind>(type), text);
-  if (type == '$' || type == '!' || type == '=') return open_bulk(type, text);
+  if (type == '$' || type == '!' || type == '=') return parse_bulk_header(type, text);
   if (type == ':') return parse_integer_reply(text);
-  if (type == '_') return text.empty() ? add({}) : fail("invalid null");
-  if (type == '#' && text == "t") return add({.kind = Kind::kBoolean, .integer = 1});
-  if (type == '#' && text == "f") return add({.kind = Kind::kBoolean, .integer = 0});
+  if (type == '_') return text.empty() ? add_element({}) : fail("invalid null");
+  if (type == '#' && text == "t") return add_element({.kind = Kind::kBoolean, .integer = 1});
+  if (type == '#' && text == "f") return add_element({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
   if (type == '(') return parse_text(Kind::kBigNumber, text);  // Lua may send non-digits
@@ -786,7 +792,7 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
 inline Status ReplyParser::parse_integer_reply(std::string_view text) {
   const auto number = parse_integer(without_plus(text));
   if (!number) return fail("invalid integer");
-  return add({.kind = Kind::kInteger, .integer = *number});
+  return add_element({.kind = Kind::kInteger, .integer = *number});
 }
 
 inline Status ReplyParser::parse_double(std::string_view text) {
@@ -802,7 +808,7 @@ inline Status ReplyParser::parse_double(std::string_view text) {
   const double number = std::strtod(copy.c_str(), &stop);
   if (copy.empty() || stop != copy.c_str() + copy.size()) return fail("invalid double");
 #endif
-  return add({.kind = Kind::kDouble, .number = number});
+  return add_element({.kind = Kind::kDouble, .number = number});
 }
 
 inline Status ReplyParser::parse_bulk_body(std::string_view unconsumed) {
@@ -812,31 +818,31 @@ inline Status ReplyParser::parse_bulk_body(std::string_view unconsumed) {
   }
   if (unconsumed.size() < *bulk_size_ + 2) return Status::kIncomplete;
   const std::string_view bytes = unconsumed.substr(0, *bulk_size_);
-  consumed_ += bytes.size() + 2;
+  consumed_bytes_ += bytes.size() + 2;
   bulk_size_.reset();
   if (bulk_type_ != '=') {
-    return add({.kind = static_cast<Kind>(bulk_type_), .text = std::string(bytes)});
+    return add_element({.kind = static_cast<Kind>(bulk_type_), .text = std::string(bytes)});
   }
   if (bytes[3] != ':') return fail("invalid verbatim string");
-  return add({.kind = Kind::kVerbatim,
-              .format = {bytes[0], bytes[1], bytes[2]},
-              .text = std::string(bytes.substr(4))});
+  return add_element({.kind = Kind::kVerbatim,
+                      .format = {bytes[0], bytes[1], bytes[2]},
+                      .text = std::string(bytes.substr(4))});
 }
 
 inline Status ReplyParser::open_aggregate(char type, std::string_view text) {
   if (text == "?") return fail("streamed types are not supported");
   const auto count = parse_integer(text);
-  if (type == '*' && count == -1) return add({.kind = Kind::kNullArray});
+  if (type == '*' && count == -1) return add_element({.kind = Kind::kNullArray});
   if (!count || *count < 0) return fail("invalid aggregate length");
   const std::uint64_t elements_per_item = type == '%' || type == '|' ? 2 : 1;
   const std::size_t elements_left = limits_.max_arguments - total_elements_;
   if (static_cast<std::uint64_t>(*count) > elements_left / elements_per_item)
     return fail("too many elements");
   if (open_aggregates_.size() > limits_.max_nesting) return fail("aggregates nested too deeply");
-  OpenAggregate open{.missing_elements = static_cast<std::size_t>(*count) * elements_per_item,
+  OpenAggregate open{.remaining_elements = static_cast<std::size_t>(*count) * elements_per_item,
                      .is_attribute = type == '|'};
   open.value.kind = static_cast<Kind>(type);
-  total_elements_ += open.missing_elements;
+  total_elements_ += open.remaining_elements;
   open_aggregates_.push_back(std::move(open));
   return close_finished_aggregate();
 }

@@ -160,7 +160,7 @@ class Store final : public Storage {
     queue_.add(identity_);
   }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
-  void set_ends_on_damage(bool ends) override { ends_on_damage_ = ends; }
+  void set_ends_on_damage(bool ends) override { fails_on_corruption_ = ends; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns `why` with advice for the operator, and with the error if marking failed.
   [[nodiscard]] std::string reject_data(const std::string& why) override {
@@ -193,7 +193,7 @@ class Store final : public Storage {
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.read();
     stats.free_disk_bytes = database_.space().free_bytes();
-    const std::uint64_t since_ms = unsynced_since_ms_;
+    const std::uint64_t since_ms = oldest_unsynced_write_ms_;
     if (since_ms != 0) stats.unsynced_age_ms = BootClock().now_ms() - since_ms;
     return stats;
   }
@@ -252,14 +252,14 @@ class Store final : public Storage {
   [[nodiscard]] bool disk_nearly_low() const override { return database_.space().is_nearly_low(); }
   // Builds a snapshot of the group's applied data and `membership` (§7), replacing the previous
   // snapshot. Calls `done` on another thread with the snapshot's metadata, or with an Error.
-  void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
+  void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
     return snapshots_->newest(group);
   }
   // Opens the snapshot that ends at `index`. Calls `done` on a pool thread with a reader, or with
   // an Error if the snapshot is gone or unreadable.
-  void open_snapshot(GroupId group, Index index, Opened done) override {
+  void open_snapshot(GroupId group, Index index, OpenCallback done) override {
     pool_.post(
         [this, group, index, done = std::move(done)] { done(snapshots_->read(group, index)); });
   }
@@ -307,27 +307,27 @@ class Store final : public Storage {
   explicit Store(StoreOptions options) : database_(std::move(options)) {}
 
   // The storage thread
-  void run_storage() {
+  void run_storage_thread() {
     name_this_thread("seshat-storage");
     Round round;
-    while (queue_.take(round, write_due_)) {
-      write_due_ = SteadyClock::now() + StoreWriter::kNever;
-      if (!failed()) do_round(round);  // a failed store discards its work
+    while (queue_.take(round, next_wakeup_at_)) {
+      next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
+      if (!failed()) process_queued_work(round);  // a failed store discards its work
     }
-    if (!failed()) advance_durable_mark(unmarked_sequence_);
-    if (!failed() && !waiting_cuts_.empty()) write_last_cuts();
+    if (!failed()) advance_durable_mark(pending_durable_mark_);
+    if (!failed() && !waiting_compactions_.empty()) finish_compactions_at_shutdown();
   }
-  void do_round(Round& round);
+  void process_queued_work(Round& round);
   [[nodiscard]] bool write_log(Round& round);
   // Marks the store as failed after a write error. Waits for a running sync first, so that a sync
   // failure that caused the write error is reported instead.
-  void fail_write(const std::string& what) {
+  void fail_after_write_error(const std::string& what) {
     const std::lock_guard after_the_sync(sync_call_mutex_);
     fail(what);
   }
   // Adds the log compactions in `round` to `batch`. The changes of the deleted entries were written
   // to RocksDB earlier, so the sync of `batch` makes those changes durable, too.
-  [[nodiscard]] Result<void> add_cuts(Round& round, rocksdb::WriteBatch& batch) {
+  [[nodiscard]] Result<void> add_log_compactions(Round& round, rocksdb::WriteBatch& batch) {
     for (Cut& cut : round.cuts) {
       Group& group = *cut.group;
       const Result<bool> was_cut = group.log.cut(cut.to, batch);
@@ -338,28 +338,29 @@ class Store final : public Storage {
     return {};
   }
   // Completes the waiting log compactions at shutdown, after writing the applied state they need.
-  void write_last_cuts() {
+  void finish_compactions_at_shutdown() {
     for (Group& group : groups_) {
       writer_.finish(group);
       const rocksdb::Status status = writer_.write_now(database_, group);
       if (!status.ok())
-        return fail_write("applied changes could not be written: " + status.ToString());
+        return fail_after_write_error("applied changes could not be written: " + status.ToString());
     }
     Round round;
-    round.cuts = take_ready_cuts({});
+    round.cuts = take_ready_compactions({});
     if (write_log(round)) advance_durable_mark(sync(round));
   }
   // Adds `new_cuts` to the waiting log compactions. Removes and returns the compactions that may
   // run now, because the changes of their entries are in RocksDB.
-  [[nodiscard]] std::vector<Cut> take_ready_cuts(std::vector<Cut> new_cuts) {
+  [[nodiscard]] std::vector<Cut> take_ready_compactions(std::vector<Cut> new_cuts) {
     for (Cut& cut : new_cuts) {
       cut.to = std::min(cut.to, Index{cut.group->applied});
-      waiting_cuts_.push_back(cut);
+      waiting_compactions_.push_back(cut);
     }
     const auto waits = [](const Cut& cut) { return cut.to > Index{cut.group->written}; };
-    const auto ready = std::stable_partition(waiting_cuts_.begin(), waiting_cuts_.end(), waits);
-    std::vector<Cut> cuts(ready, waiting_cuts_.end());
-    waiting_cuts_.erase(ready, waiting_cuts_.end());
+    const auto ready =
+        std::stable_partition(waiting_compactions_.begin(), waiting_compactions_.end(), waits);
+    std::vector<Cut> cuts(ready, waiting_compactions_.end());
+    waiting_compactions_.erase(ready, waiting_compactions_.end());
     return cuts;
   }
   void install(Install& work);
@@ -370,16 +371,15 @@ class Store final : public Storage {
   // entries at once, so this thread must no longer use the state machine or its write batch.
   void apply_to_machine(Group& group, std::vector<raft::Entry> entries,
                         const AwaitedEntries& awaited) {
-    std::unique_lock apply_permit(apply_limit_, std::defer_lock);
+    std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
     if (group.kind == GroupKind::kData) apply_permit.lock();
     const Stopwatch watch;
-    Result<std::vector<Outcome>> outcomes =
-        group.apply_from_disk(entries, awaited, readers_, [&] { return writer_.write_out(group); });
+    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(
+        entries, awaited, reader_pool_, [&] { return writer_.write_out(group); });
     apply_permit = {};
     // The changes exist in 3 copies: in the batch, the write buffer and the row cache.
-    caches_.make_room_for_write(group.changed_bytes,
-                                3);
-    const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
+    cache_limits_.make_room_for_write(group.changed_bytes, 3);
+    const auto delay = StoreCompactor::apply_delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);
     record_apply(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
@@ -388,7 +388,8 @@ class Store final : public Storage {
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
     reports_.end_batch(false);
     writer_.wait_for_room(database_, group);
-    counters_.update([&](StoreStats& stats) { stats.delayed_us += std::uint64_t(delay.count()); });
+    counters_.update(
+        [&](StoreStats& stats) { stats.apply_delay_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
   }
   void record_apply(Group& group, const Stopwatch& watch) {
@@ -426,21 +427,21 @@ class Store final : public Storage {
     }
     return status.ok();
   }
-  void finish_cut(const Cut& cut) {
+  void finish_log_compaction(const Cut& cut) {
     const Index first = cut.to + 1;
     cut.group->log.on_cut_durable(first);
     counters_.count(&StoreStats::log_cuts);
     reports_.report([&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
-    reclaim_later(*cut.group);
+    queue_log_space_reclaim(*cut.group);
   }
   // Queues a job that frees the disk space of compacted log entries. At most one job per group is
   // queued, so that these jobs do not hold up snapshot builds on the same thread.
-  void reclaim_later(Group& group) {
-    if (group.reclaim_queued.exchange(true)) return;
+  void queue_log_space_reclaim(Group& group) {
+    if (group.is_log_reclaim_queued.exchange(true)) return;
     slow_pool_.post([this, &group] {
-      group.reclaim_queued = false;
-      if (failed() || stopping_) return;
-      counters_.count(&StoreStats::reclaims);
+      group.is_log_reclaim_queued = false;
+      if (failed() || is_stopping_) return;
+      counters_.count(&StoreStats::log_reclaim_passes);
       group.reclaim_log();
     });
   }
@@ -451,13 +452,13 @@ class Store final : public Storage {
     if (!failed()) sync_durable_mark();
     if (!failed()) housekeeping_.update_dead_databases();
     if (!failed()) housekeeping_.free_when_idle(counters_.read());
-    meter_->measure();
-    caches_.adapt_to_memory_use();
+    stats_meter_->measure();
+    cache_limits_.adapt_to_memory_use();
   }
   // Queues background work that is skipped if the store fails or stops first.
   void post_unless_stopping(std::function<void()> work) {
     slow_pool_.post([this, work = std::move(work)] {
-      if (!failed() && !stopping_) work();
+      if (!failed() && !is_stopping_) work();
     });
   }
   void sync_durable_mark() {
@@ -497,17 +498,17 @@ class Store final : public Storage {
 
   NodeIdentity identity_;  // only the event loop uses it
   std::atomic<bool> is_new_{true};
-  std::atomic<bool> ends_on_damage_{true};
+  std::atomic<bool> fails_on_corruption_{true};
 
   std::mutex open_groups_mutex_;  // held while groups are added
   StoreQueue queue_;
 
   // Used by the storage thread
-  std::vector<Cut> waiting_cuts_;  // these wait for applied changes to reach RocksDB
-  SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
+  std::vector<Cut> waiting_compactions_;  // these wait for applied changes to reach RocksDB
+  SteadyClock::time_point next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
   // The synced RocksDB sequence number that is not yet recorded in the durable mark file, or 0.
-  std::uint64_t unmarked_sequence_ = 0;
-  SteadyClock::time_point mark_due_;
+  std::uint64_t pending_durable_mark_ = 0;
+  SteadyClock::time_point next_durable_mark_at_;
 
   // Used by the housekeeping thread
   StoreHousekeeping housekeeping_{database_, groups_, [this](std::function<void()> work) {
@@ -519,22 +520,22 @@ class Store final : public Storage {
   // Held from the start of a WAL sync until it is reported. Also guards the durable mark file.
   std::mutex sync_call_mutex_;
 
-  StoreReports reports_;  // delivers events to the owner's StoreEvents
-  std::atomic<bool> stopping_{false};  // long-running work should end early
+  StoreReports reports_;                  // delivers events to the owner's StoreEvents
+  std::atomic<bool> is_stopping_{false};  // long-running work should end early
 
   StoreCounters counters_;
   // When the oldest log write that is not durable yet began, by BootClock; 0: there is none.
-  std::atomic<std::uint64_t> unsynced_since_ms_{0};
-  std::optional<StoreMeter> meter_;  // measures disk and memory use; set by open()
-  CacheLimits caches_{database_, groups_};
+  std::atomic<std::uint64_t> oldest_unsynced_write_ms_{0};
+  std::optional<StoreMeter> stats_meter_;  // measures disk and memory use; set by open()
+  CacheLimits cache_limits_{database_, groups_};
 
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
   StoreWriter writer_;
   StoreCompactor compactor_{database_, groups_, [this] { return snapshots_->has_checkpoint(); }};
   WorkPool pool_;  // threads for log fetches, long reads and snapshot transfers
-  WorkPool readers_;
-  WorkLimit apply_limit_{kMaxApplyingShards};
+  WorkPool reader_pool_;
+  WorkLimit concurrent_apply_limit_{kMaxApplyingShards};
   WorkPool slow_pool_;  // one thread for long work without a deadline
 };
 
@@ -551,7 +552,7 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   Result<void> opened = database.open([&store](const std::string& what) { store.fail(what); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
-  store.ends_on_damage_ = database.options().ends_on_damage;
+  store.fails_on_corruption_ = database.options().ends_on_damage;
   store.is_new_ = database.has_no_group_data();
   for (const GroupId id : database.options().groups) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
@@ -561,14 +562,14 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   store.snapshots_ =
       std::make_unique<SnapshotDirectory>(*database.options().env, database.dir().snapshots());
   if (Result<void> listed = store.snapshots_->open(); !listed) return listed.error();
-  store.meter_.emplace(database, store.groups_, store.counters_);
-  store.meter_->measure();
+  store.stats_meter_.emplace(database, store.groups_, store.counters_);
+  store.stats_meter_->measure();
   return new_store;
 }
 
 inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   const std::lock_guard one_at_a_time(open_groups_mutex_);
-  if (stopping_) return Error{"the storage is stopping"};
+  if (is_stopping_) return Error{"the storage is stopping"};
   std::vector<GroupId> missing;
   std::size_t shards = 0;
   for (const GroupInfo& group : groups) {
@@ -593,7 +594,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     }
     auto group = std::make_unique<Group>(
         info, database_, [this, id = info.id](const rocksdb::Status& status) {
-          if (ends_on_damage_)
+          if (fails_on_corruption_)
             fail("group " + std::to_string(id.value) + " could not be read: " + status.ToString());
         });
     if (Result<void> loaded = group->load(); !loaded) return loaded;
@@ -625,10 +626,10 @@ inline void Store::start(StoreEvents& events) {
          queue_.wake_storage();
        },
        [this](const rocksdb::Status& status) {
-         fail_write("applied changes could not be written: " + status.ToString());
+         fail_after_write_error("applied changes could not be written: " + status.ToString());
        }});
-  readers_.start(database_.options().reader_threads, "seshat-reader");
-  storage_thread_ = std::thread([this] { run_storage(); });
+  reader_pool_.start(database_.options().reader_threads, "seshat-reader");
+  storage_thread_ = std::thread([this] { run_storage_thread(); });
   for (Group& group : groups_) group.applier.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
                              [this] { run_housekeeping(); });
@@ -650,7 +651,7 @@ inline Store::~Store() {
 inline void Store::stop() {
   {
     const std::lock_guard no_new_groups(open_groups_mutex_);
-    stopping_ = true;
+    is_stopping_ = true;
   }
   for (Group& group : groups_) group.applier.stop();
   queue_.stop();
@@ -662,7 +663,7 @@ inline void Store::stop() {
   // Cancel manual compactions, which could keep slow_pool_ from stopping for minutes.
   if (database_.is_open()) db().DisableManualCompaction();
   slow_pool_.stop();
-  readers_.stop();
+  reader_pool_.stop();
   pool_.stop();
 }
 
@@ -674,7 +675,8 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const AwaitedEntries& awaited) {
   Group& group = find(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
-  if (id == kSystemGroup || failed() || writer_.is_full(group) || StoreCompactor::is_behind(group))
+  if (id == kSystemGroup || failed() || writer_.is_full(group) ||
+      StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
   const Stopwatch watch;
   std::optional<std::vector<Outcome>> outcomes = group.apply_in_memory(entries, awaited);
@@ -684,11 +686,11 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
 
 inline void Store::read_from_disk(GroupId id, DiskRead how,
                                   std::function<void(const OrderedMap&)> work) {
-  if (how == DiskRead::kFrozen) {
+  if (how == DiskRead::kSnapshotScan) {
     return freeze(
         id, [work = std::move(work)](const auto& map) { map ? work(*map) : work(FailedMap()); });
   }
-  (how == DiskRead::kBrief ? readers_ : pool_)
+  (how == DiskRead::kFewLookups ? reader_pool_ : pool_)
       .post([this, &group = find(id), how, work = std::move(work)] {
         if (how == DiskRead::kScan && !writer_.write_out(group)) return work(FailedMap());
         const std::shared_ptr<const StoreGeneration> generation = group.data.now();
@@ -712,7 +714,7 @@ inline void Store::compact(const CompactCallback& done) {
     for (Group& group : groups_) {
       if (writer_.write_out(group)) writer_.wait_for_sweep(group);
     }
-    if (stopping_ || sync({}) == 0) return done(Error{"the node is stopping"});
+    if (is_stopping_ || sync({}) == 0) return done(Error{"the node is stopping"});
     housekeeping_.update_dead_databases();
     housekeeping_.flush_all();
     compactor_.compact_all(done);
@@ -721,34 +723,34 @@ inline void Store::compact(const CompactCallback& done) {
 
 // ---- The storage thread -------------------------------------------------------------------------
 
-inline void Store::do_round(Round& round) {
-  round.cuts = take_ready_cuts(std::move(round.cuts));
+inline void Store::process_queued_work(Round& round) {
+  round.cuts = take_ready_compactions(std::move(round.cuts));
   if (!round.writes.empty() || !round.cuts.empty() || round.identity) {
-    unmarked_sequence_ = write_log(round) ? sync(round) : 0;
+    pending_durable_mark_ = write_log(round) ? sync(round) : 0;
     if (!round.writes.empty()) reports_.end_batch(!round.install && queue_.is_idle());
   }
   if (round.install && !failed()) install(*round.install);
-  if (!failed()) write_due_ = writer_.start_due_writes(database_, groups_);
-  if (unmarked_sequence_ == 0) return;
-  if (const auto now = SteadyClock::now(); now >= mark_due_) {
-    advance_durable_mark(std::exchange(unmarked_sequence_, 0));
-    mark_due_ = now + kDurableMarkInterval;
+  if (!failed()) next_wakeup_at_ = writer_.start_due_writes(database_, groups_);
+  if (pending_durable_mark_ == 0) return;
+  if (const auto now = SteadyClock::now(); now >= next_durable_mark_at_) {
+    advance_durable_mark(std::exchange(pending_durable_mark_, 0));
+    next_durable_mark_at_ = now + kDurableMarkInterval;
   } else {
-    write_due_ = std::min(write_due_, mark_due_);
+    next_wakeup_at_ = std::min(next_wakeup_at_, next_durable_mark_at_);
   }
 }
 
 // Writes the queued work in `round` as one RocksDB batch, without a sync. Returns false on failure.
 inline bool Store::write_log(Round& round) {
-  caches_.make_room_for_write(round.largest_entry_bytes(), kCopiesOfRequest);
+  cache_limits_.make_room_for_write(round.largest_entry_bytes(), kCopiesOfRequest);
   rocksdb::WriteBatch batch(round.size_bytes());
   rocksdb::Status status;
-  if (Result<void> cut = add_cuts(round, batch); !cut) {
+  if (Result<void> cut = add_log_compactions(round, batch); !cut) {
     fail(cut.error().text);
     return false;
   }
   std::uint64_t none = 0;
-  unsynced_since_ms_.compare_exchange_strong(none, BootClock().now_ms());
+  oldest_unsynced_write_ms_.compare_exchange_strong(none, BootClock().now_ms());
   for (const LogWrite& work : round.writes) {
     if (status.ok()) status = work.group->log.add(work.write, batch);
   }
@@ -759,7 +761,7 @@ inline bool Store::write_log(Round& round) {
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;  // entries are in key order
   if (status.ok()) status = database_.write(options, batch);
-  if (!status.ok()) fail_write("the log could not be written: " + status.ToString());
+  if (!status.ok()) fail_after_write_error("the log could not be written: " + status.ToString());
   counters_.count(&StoreStats::batches);
   return status.ok();
 }
@@ -777,10 +779,11 @@ inline void Store::install(Install& work) {
   rocksdb::WriteBatch batch;
   rocksdb::Status status = group.install(*work.generation, *state, batch);
   if (status.ok()) status = database_.write(rocksdb::WriteOptions(), batch);
-  if (!status.ok()) return fail_write("a snapshot could not be installed: " + status.ToString());
+  if (!status.ok())
+    return fail_after_write_error("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
   group.log.on_restart_durable(state->applied_index + 1);
-  group.applied = group.applied_durable = state->applied_index.value;
+  group.applied = group.durable_applied_index = state->applied_index.value;
   writer_.set_written(group, state->applied_index);
   is_new_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
@@ -788,7 +791,7 @@ inline void Store::install(Install& work) {
     database_.drop(old->family());
   });
   group.machine->committed();
-  reclaim_later(group);
+  queue_log_space_reclaim(group);
   counters_.count(&StoreStats::snapshots_installed);
   has_unsynced_data_ = true;  // makes housekeeping sync again and record the synced position
   reports_.report([&](StoreEvents& events) { events.on_installed(group.id, *state); });
@@ -804,17 +807,17 @@ inline std::uint64_t Store::sync(const Round& round) {
   std::array<std::uint64_t, kMaxGroups> applied{};
   for (const Group& group : groups_) applied[group.id.value] = group.written;
   if (!sync_wal_locked()) return 0;
-  if (!round.writes.empty() || !round.cuts.empty()) unsynced_since_ms_ = 0;
+  if (!round.writes.empty() || !round.cuts.empty()) oldest_unsynced_write_ms_ = 0;
   counters_.count(&StoreStats::syncs);
   for (Group& group : groups_) {
-    if (applied[group.id.value] > group.applied_durable)
-      group.applied_durable = applied[group.id.value];
+    if (applied[group.id.value] > group.durable_applied_index)
+      group.durable_applied_index = applied[group.id.value];
   }
   if (!round.writes.empty()) is_new_ = false;
-  for (const auto& last : round.last_writes()) {
+  for (const auto& last : round.last_write_ids()) {
     reports_.report([&](StoreEvents& events) { events.on_synced(last.first, last.second); });
   }
-  for (const Cut& cut : round.cuts) finish_cut(cut);
+  for (const Cut& cut : round.cuts) finish_log_compaction(cut);
   return sequence;
 }
 
@@ -823,8 +826,8 @@ inline std::uint64_t Store::sync(const Round& round) {
 // Reads log entries on a pool thread. This is safe because the entries are already applied, so they
 // are on disk and can't change.
 inline void Store::fetch(GroupId id, raft::Fetch fetch) {
-  pool_.post_first([this, &group = find(id), fetch] {
-    Result<StoreLog::Fetched> fetched = group.log.read(fetch);
+  pool_.post_to_front([this, &group = find(id), fetch] {
+    Result<StoreLog::FetchedEntries> fetched = group.log.read(fetch);
     if (!fetched) {  // a node that can't read its log must not lead
       return fail("group " + std::to_string(group.id.value) + ": " + fetched.error().text);
     }
@@ -836,7 +839,7 @@ inline void Store::fetch(GroupId id, raft::Fetch fetch) {
 
 // ---- Snapshots ----------------------------------------------------------------------------------
 
-inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Built done) {
+inline void Store::build_snapshot(GroupId id, ClusterMembership membership, BuildCallback done) {
   slow_pool_.post(
       [this, &group = find(id), membership = std::move(membership), done = std::move(done)] {
         if (failed()) return done(Error{"no snapshot was built, because the storage has failed"});
@@ -846,12 +849,12 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
         }
         const auto generation = group.data.now();
         Result<SnapshotMetadata> built = snapshots_->build(
-            db(), group.id, *generation, membership, [this] { return sync_wal(); }, stopping_);
+            db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
         if (built) {
           counters_.update([&](StoreStats& stats) {
             ++stats.snapshots_built;
-            stats.last_build_ms = watch.elapsed_us() / 1000;
-            stats.build_times.add(watch.elapsed_us());
+            stats.last_snapshot_build_ms = watch.elapsed_us() / 1000;
+            stats.snapshot_build_times.add(watch.elapsed_us());
           });
         }
         done(std::move(built));

@@ -53,7 +53,7 @@ inline constexpr std::string_view kNotAvailable =
 
 // A PEM file that the configuration names.
 struct File {
-  std::string key;  // name of the setting that holds the path, for error messages
+  std::string key;   // name of the setting that holds the path, for error messages
   std::string path;  // empty: no file
 };
 
@@ -89,7 +89,7 @@ class Context {
   // Makes a server refuse clients whose list of ALPN protocols lacks `name`. Clients without ALPN
   // are accepted. Call it after load(). `name` must outlive the context.
   void require_protocol(const char* name);
-  // Returns a warning if our certificate was within kWarningDays of its expiry at load().
+  // Returns a warning if our certificate was within kExpiryWarningDays of its expiry at load().
   [[nodiscard]] std::optional<Fault> expiry_warning() const { return expiry_warning_; }
   // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
   [[nodiscard]] std::int64_t expires_at_secs() const { return expires_at_secs_; }
@@ -99,7 +99,7 @@ class Context {
   [[nodiscard]] NativeContext* native() const { return native_.get(); }
   [[nodiscard]] Role role() const { return role_; }
 
-  static constexpr int kWarningDays = 14;
+  static constexpr int kExpiryWarningDays = 14;
 
  private:
   [[nodiscard]] std::optional<Fault> use_certificate(const Files& files);
@@ -142,12 +142,12 @@ class Session {
   void close();
 
   // Returns whether the handshake is complete. Any thread may call it.
-  [[nodiscard]] bool is_established() const { return established_; }
+  [[nodiscard]] bool is_established() const { return is_established_; }
   // Returns whether the session was closed or has failed, so that no more data can be decrypted.
-  [[nodiscard]] bool has_ended() const { return closed_ || failed_; }
+  [[nodiscard]] bool has_ended() const { return is_closed_ || has_failed_; }
   // Returns why the session has failed, or an empty string if it has not.
   [[nodiscard]] std::string problem() const {
-    return failed_.load(std::memory_order_acquire) ? problem_ : std::string();
+    return has_failed_.load(std::memory_order_acquire) ? failure_reason_ : std::string();
   }
 
  private:
@@ -155,20 +155,20 @@ class Session {
   [[nodiscard]] bool do_handshake();
   void fail_with_openssl_error();
   void fail(std::string problem) {
-    if (failed_) return;
-    problem_ = std::move(problem);
-    failed_.store(true, std::memory_order_release);
+    if (has_failed_) return;
+    failure_reason_ = std::move(problem);
+    has_failed_.store(true, std::memory_order_release);
   }
 
   std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_;
   std::string input_;  // received bytes for OpenSSL to read
   [[maybe_unused]] std::size_t input_offset_ = 0;
   std::string output_;
-  std::atomic<bool> established_{false};
-  std::atomic<bool> closed_{false};
-  std::atomic<bool> failed_{false};
-  // Why the session has failed. It is written once, before failed_ is set.
-  std::string problem_;
+  std::atomic<bool> is_established_{false};
+  std::atomic<bool> is_closed_{false};
+  std::atomic<bool> has_failed_{false};
+  // Why the session has failed. It is written once, before has_failed_ is set.
+  std::string failure_reason_;
 
   friend struct NetworkBuffers;
 };
@@ -290,7 +290,7 @@ inline std::optional<Fault> Context::use_certificate(const Files& files) {
   if (ASN1_TIME_diff(&days, &secs, nullptr, X509_get0_notAfter(own)) == 1) {
     expires_at_secs_ = std::time(nullptr) + std::int64_t{days} * 86'400 + secs;
   }
-  std::time_t warning_time = std::time(nullptr) + std::time_t{kWarningDays} * 86'400;
+  std::time_t warning_time = std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
   if (X509_cmp_time(X509_get0_notAfter(own), &warning_time) < 0) {
     expiry_warning_ = Fault{certificate, "the certificate expires on " +
                                              detail::text_of(X509_get0_notAfter(own)) +
@@ -411,7 +411,7 @@ inline Session::~Session() = default;
 
 template <class Bytes>
 Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t& end) {
-  if (failed_) return Status::kFailed;
+  if (has_failed_) return Status::kFailed;
   input_.assign(sealed);
   input_offset_ = 0;
   const bool was_established = is_established();
@@ -426,8 +426,8 @@ Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t
       continue;
     }
     const int why = SSL_get_error(native_.get(), done);
-    closed_ = why == SSL_ERROR_ZERO_RETURN;
-    is_ok = closed_ || why == SSL_ERROR_WANT_READ;
+    is_closed_ = why == SSL_ERROR_ZERO_RETURN;
+    is_ok = is_closed_ || why == SSL_ERROR_WANT_READ;
     if (!is_ok) fail_with_openssl_error();
     break;
   }
@@ -440,14 +440,14 @@ Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t
     is_ok = false;
   }
   if (!is_ok) return Status::kFailed;
-  return closed_ ? Status::kClosed : Status::kOpen;
+  return is_closed_ ? Status::kClosed : Status::kOpen;
 }
 
 inline bool Session::do_handshake() {
   ERR_clear_error();
   const int done = SSL_do_handshake(native_.get());
   if (done == 1) {
-    established_ = true;
+    is_established_ = true;
     return true;
   }
   if (SSL_get_error(native_.get(), done) == SSL_ERROR_WANT_READ) return true;
@@ -456,13 +456,13 @@ inline bool Session::do_handshake() {
 }
 
 inline void Session::close() {
-  if (!is_established() || failed_) return;
+  if (!is_established() || has_failed_) return;
   ERR_clear_error();
   (void)SSL_shutdown(native_.get());
 }
 
 inline bool Session::seal(std::string& bytes) {
-  if (failed_) return false;
+  if (has_failed_) return false;
   // Reserve room for the overhead of each TLS record (22 bytes in TLS 1.3).
   output_.reserve(output_.size() + bytes.size() + (bytes.size() / kRecordSizeBytes + 1) * 32);
   std::size_t written = 0;
@@ -478,7 +478,7 @@ inline bool Session::seal(std::string& bytes) {
 namespace detail {
 
 // Returns a plain explanation of a common OpenSSL error, or else OpenSSL's own text.
-inline std::string explain(int reason, long verify_result) {
+inline std::string explain_tls_error(int reason, long verify_result) {
   switch (reason) {
     case SSL_R_HTTP_REQUEST:
     case SSL_R_HTTPS_PROXY_REQUEST:
@@ -514,7 +514,7 @@ inline std::string explain(int reason, long verify_result) {
 
 inline void Session::fail_with_openssl_error() {
   const int reason = ERR_GET_REASON(ERR_peek_last_error());
-  fail(detail::explain(reason, SSL_get_verify_result(native_.get())));
+  fail(detail::explain_tls_error(reason, SSL_get_verify_result(native_.get())));
 }
 
 #else  // without OpenSSL, load() always fails, so there are no sessions

@@ -56,7 +56,7 @@ class GoldenReplica final : private Batch {
   // Returns a hash of the changes. It leaves out the version of the state's record, which is a matter of
   // each node.
   std::uint64_t commit() {
-    std::uint64_t hash = kFnv1aStart;
+    std::uint64_t hash = kFnv1aOffsetBasis;
     for (const auto& [key, value] : changes_) {
       hash = fnv1a(key + (value ? "=" + value->substr(key == kDataStateKey ? 2 : 0) : "-"), hash);
       rows_[key] = value;

@@ -39,7 +39,7 @@ void check_requests(const acl::User& user, const std::vector<UserRequest>& reque
     check(verdict.denial == in_script.denial && verdict.argument == in_script.argument,
           "a script may do something else than its user");
     check(verdict.argument < request.size(), "an argument was refused that does not exist");
-    check(!own.allow_everything() || verdict.is_allowed(), "all is allowed, but not this");
+    check(!own.allows_everything() || verdict.is_allowed(), "all is allowed, but not this");
   }
 }
 

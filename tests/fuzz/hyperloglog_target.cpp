@@ -30,19 +30,19 @@ void hyperloglog(std::string_view input) {
   if (!HyperLogLog::has_valid_header(value.view())) return;
   const auto before = registers_of(value.view());
   HyperLogLog counter(value.view());
-  const HyperLogLog::Change change = counter.add(element.view());
+  const HyperLogLog::UpdateResult change = counter.add(element.view());
   const auto after = registers_of(counter.bytes());
   if (before == nullptr) return;
-  check(change != HyperLogLog::Change::kDamaged && after != nullptr,
+  check(change != HyperLogLog::UpdateResult::kDamaged && after != nullptr,
         "a sound value must stay sound");
-  check((change == HyperLogLog::Change::kChanged) == (*before != *after),
+  check((change == HyperLogLog::UpdateResult::kChanged) == (*before != *after),
         "a change must change a register, and nothing else may");
   (void)estimated_count(*after);
-  check(counter.add(element.view()) == HyperLogLog::Change::kNone, "an element counts once");
+  check(counter.add(element.view()) == HyperLogLog::UpdateResult::kNone, "an element counts once");
   check(counter.make_dense() && *registers_of(counter.bytes()) == *after,
         "the dense value must have the same registers");
   HyperLogLog merged;
-  check(merged.raise_to(*after, false) && *registers_of(merged.bytes()) == *after,
+  check(merged.merge_registers(*after, false) && *registers_of(merged.bytes()) == *after,
         "merging must lead to the same registers");
 }
 

@@ -53,9 +53,9 @@ inline FirstPacket packet_in(std::string_view bytes) {
   if (size > bytes.size()) return {};
   const auto code = static_cast<std::uint32_t>(number_at(bytes, 4));
   const std::string body(bytes.substr(8, size - 8));
-  if (code == pgwire::kTlsCode) return {Kind::kTls, size};
-  if (code == pgwire::kGssCode) return {Kind::kGss, size};
-  if (code == pgwire::kCancelCode) return {Kind::kCancel, size, 0, {}, body};
+  if (code == pgwire::kTlsRequestCode) return {Kind::kTls, size};
+  if (code == pgwire::kGssRequestCode) return {Kind::kGss, size};
+  if (code == pgwire::kCancelRequestCode) return {Kind::kCancel, size, 0, {}, body};
   const auto parameters = parameters_in(body);
   if (code / 65536 != 3 || !parameters) return {Kind::kInvalid};
   return {Kind::kStartup, size, code, *parameters};
@@ -117,7 +117,7 @@ inline void check_scanner(std::string_view stream, std::size_t longest_piece, Ch
       check(next != messages.end() && next->end == received - rest.size(), "a wrong boundary");
       check(scanner.type() == next->type, "a wrong type");
       check(scanner.body() == next->body.substr(0, kept_bytes), "a wrong body");
-      check(scanner.is_cut() == (next->body.size() > kept_bytes), "is_cut() is wrong");
+      check(scanner.is_truncated() == (next->body.size() > kept_bytes), "is_cut() is wrong");
       check(scanner.is_between_messages(), "a complete message has not ended");
     }
     check(rest.empty() && scanner.body().size() <= kept_bytes, "bytes are left, or too many kept");

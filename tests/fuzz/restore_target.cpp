@@ -58,7 +58,7 @@ void restore_value(std::string_view input) {
   Replica replica;
   if (!change(replica, {"restore", "a", "0", payload})) return;
   const std::string dump = text_of(replica.run({"dump", "a"}));
-  const auto type = backup::RdbElements::type_of(static_cast<std::uint8_t>(input[0]), 0);
+  const auto type = backup::RdbElementReader::type_of(static_cast<std::uint8_t>(input[0]), 0);
   if (dump.empty() && type == backup::Type::kExpiringHash) return;  // all its fields have expired
   check(!dump.empty(), "a value that was restored does not exist");
   check(change(replica, {"restore", "b", "0", dump}), "a value can't be restored again");

@@ -332,7 +332,7 @@ inline bool Administrator::is_settled(GroupId group) {
     if (placement == nullptr || !placement->map() || !placement->is_placed(group) ||
         !placement->map()->leaving.empty())
       return false;
-    wanted = {placement->planned(group)->replicas, {}, {}};
+    wanted = {placement->map_entry(group)->replicas, {}, {}};
     const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);
     if (wanted.voters.size() != count || !std::ranges::includes(voters_, wanted.voters))
       return false;

@@ -179,7 +179,7 @@ class Checks {
   [[nodiscard]] const raft::Configuration& founders(const Group& group) const {
     return group.founders ? *group.founders : founders_;
   }
-  void follow_map(const Records& system);
+  void reconcile_members(const Records& system);
   void check_vote(Group& group, const raft::Message& message);
   void look_at_log(Group& group, NodeId node, const raft::Raft& raft);
   void know_entry(Group& group, const raft::Entry& entry, const std::vector<raft::Entry>& log);
@@ -501,7 +501,7 @@ inline void Checks::look_at_commit(Group& group, GroupId id, NodeId node, const 
            });
     }
     apply(group, id, entry);
-    if (id == kSystemGroup) follow_map(group.records);
+    if (id == kSystemGroup) reconcile_members(group.records);
     if (id == kSystemGroup && !has_direct_changes_) check_successor(group.records);
     if (id == kSystemGroup && !has_direct_changes_) check_leaving(group.records);
     ++world_.counters().entries;
@@ -628,7 +628,7 @@ inline void Checks::apply(Group& group, GroupId id, const raft::Entry& entry) {
   if (group.states.size() % 8 == 0) check_index_of(id, group.records);
 }
 
-inline void Checks::follow_map(const Records& system) {
+inline void Checks::reconcile_members(const Records& system) {
   const std::optional<Move> before = map_.move;
   map_ = read_shard_map(RecordMap(system))->value_or(map_);
   for (const GroupInfo& shard : map_.shards) {
@@ -764,7 +764,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     must(records.contains(row), "expiry index", "a key that expires is not in the index");
   }
   for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    must(counts[i] == counts_of(state, i), "database",
+    must(counts[i] == database_state_of(state, i), "database",
          [&] { return "database " + std::to_string(i) + " has other keys than it counts"; });
   }
   must(rows == ending && state.key_count == keys, "expiry index", [&] {

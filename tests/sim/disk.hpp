@@ -89,7 +89,7 @@ class ChangeBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return scan_with_changes(RecordMap(records_), changes_in(latest_), from, to, visit);
+    return scan_with_changes(RecordMap(records_), change_finder_for(latest_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     latest_[std::string(key)] = std::string(value);

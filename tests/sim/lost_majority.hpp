@@ -38,7 +38,7 @@ class LostMajority final : private StorageObserver {
     expect_reshard();
     expect_served(kept);
     ++counters.recoveries;
-    if (plan.losses.include_old_data()) ++counters.refused_recoveries;
+    if (plan.losses.includes_old_data()) ++counters.refused_recoveries;
   }
 
  private:
@@ -84,7 +84,7 @@ class LostMajority final : private StorageObserver {
 
   void write(const RecoveryPlan& plan) {
     image_.identity = plan.identity;
-    for (const auto& [id, entry] : plan.last_entries) {
+    for (const auto& [id, entry] : plan.entries_to_append) {
       Mutation mutation;
       mutation.log.push_back({id, {0, raft::HardState{entry.term, {}, entry.index}, {entry}}});
       image_.change(mutation);
@@ -135,9 +135,9 @@ class LostMajority final : private StorageObserver {
     for (const auto& [key, value] : kept) {
       if (key.find(" account{") != key.npos) sum += std::stoll(value.substr(2));
     }
-    must(
-        sum == 0 || !has_whole_logs_ || plan.losses.include_old_data() || !plan.losses.torn.empty(),
-        "recovery", "the accounts have the sum " + std::to_string(sum) + ", without a warning");
+    must(sum == 0 || !has_whole_logs_ || plan.losses.includes_old_data() ||
+             !plan.losses.torn.empty(),
+         "recovery", "the accounts have the sum " + std::to_string(sum) + ", without a warning");
     return kept;
   }
 
@@ -176,7 +176,7 @@ class LostMajority final : private StorageObserver {
       node_->tick();
       sessions_->turn();
       node_->end_iteration();
-      sessions_->note_election(node_->await_leader());
+      sessions_->note_election(node_->check_pending_elections());
       if (node_->end_write_pause()) sessions_->resume_writes();
     }
   }

@@ -279,7 +279,7 @@ inline void Process::flush() {
   node_->set_short_of_cpu(shortage_.chance(environment_.scenario.short_of_cpu_permille));
   sessions_->turn();
   node_->end_iteration();
-  sessions_->note_election(node_->await_leader());
+  sessions_->note_election(node_->check_pending_elections());
   if (node_->end_write_pause()) sessions_->resume_writes();
   sessions_->turn();
   node_->end_iteration();
@@ -323,7 +323,7 @@ inline void Process::tick() {
   ticked_at_ms_ = machine_.clock.now_ms();
   watch_.ticked();
   node_->tick();
-  sessions_->note_election(node_->await_leader());
+  sessions_->note_election(node_->check_pending_elections());
   look();
 }
 

@@ -180,7 +180,7 @@ inline void Sessions::serve(SessionRequest request) {
 }
 
 inline void Sessions::turn() {
-  remote_reads_.forget_answered();
+  remote_reads_.free_answered_reads();
   (void)serve_blocked();
   while (std::exchange(attention_, false)) {
     for (auto& [id, client] : clients_) {

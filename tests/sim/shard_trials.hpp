@@ -60,7 +60,7 @@ inline void ShardTrials::fill_log() {
 }
 
 inline void ShardTrials::hold_back_preferred_leader() {
-  constexpr std::uint64_t kSteadyUs = PreferredLeaders::kSteadyMs * kMillisecond;
+  constexpr std::uint64_t kSteadyUs = PreferredLeaders::kMinHealthyMs * kMillisecond;
   const Topology topology = cluster_.process(await_leader())->node().view().topology();
   const NodeId preferred =
       std::ranges::find(topology.shards, shard_, &ClusterShard::id)->preferred_leader;

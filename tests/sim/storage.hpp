@@ -92,7 +92,7 @@ class SimulatedStorage final : public Storage {
       Records records;
       RecordMap map{records};
     };
-    read_from_disk(group, DiskRead::kFrozen, [this, group, done](const OrderedMap&) {
+    read_from_disk(group, DiskRead::kSnapshotScan, [this, group, done](const OrderedMap&) {
       const auto copy = std::make_shared<Copy>(written(group).records);
       done({copy, &copy->map});
     });
@@ -114,9 +114,9 @@ class SimulatedStorage final : public Storage {
   void cut_log(GroupId group, Index to) override;
   void write_soon(GroupId /*group*/) override { write_out_after(random_.between(50, 5000)); }
   [[nodiscard]] bool disk_low() const override { return false; }
-  void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
+  void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override;
-  void open_snapshot(GroupId group, Index index, Opened done) override;
+  void open_snapshot(GroupId group, Index index, OpenCallback done) override;
   void remove_snapshot(GroupId group, Index index) override;
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override;
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
@@ -552,7 +552,8 @@ inline std::uint64_t SimulatedStorage::log_size_until(GroupId group, Index last)
 }
 
 // The snapshot is stored only when it is complete.
-inline void SimulatedStorage::build_snapshot(GroupId id, ClusterMembership membership, Built done) {
+inline void SimulatedStorage::build_snapshot(GroupId id, ClusterMembership membership,
+                                             BuildCallback done) {
   after(stretched(random_.scattered(kMillisecond, 300 * kMillisecond)),
         [this, id, membership = std::move(membership), done = std::move(done)] {
           if (failed_) return done(Error{"the storage has failed"});
@@ -571,7 +572,7 @@ inline std::optional<SnapshotMetadata> SimulatedStorage::newest_snapshot(GroupId
   return stored == nullptr ? std::nullopt : std::optional(stored->metadata);
 }
 
-inline void SimulatedStorage::open_snapshot(GroupId group, Index index, Opened done) {
+inline void SimulatedStorage::open_snapshot(GroupId group, Index index, OpenCallback done) {
   after(stretched(random_.between(50, 2000)), [this, group, index, done = std::move(done)] {
     const StoredSnapshot* stored = shelf_.find(group);
     if (stored == nullptr || stored->metadata.snapshot.last_included_index != index) {

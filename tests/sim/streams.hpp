@@ -330,7 +330,7 @@ inline void SimulatedNetwork::hear_answer(const Packet& packet, const HelloReply
   if (environment_.scenario.network.bytes_per_ms != 0) {
     peer.link = std::make_unique<PeerLink>(PeerQueueLimits{}, 1);
     peer.link->up(now_ms());
-    peer.link->open_window();
+    peer.link->enable_send_window();
   }
   peer.dial_delay_ms = kDialMinMs;
   events_.on_peer_up(packet.from, reply.self);
@@ -436,7 +436,7 @@ inline void SimulatedNetwork::send_from_link(NodeId id, Peer& peer) {
   if (!peer.link || peer.out == 0) return;
   for (std::size_t size_bytes = 0; std::optional<Frame> frame = peer.link->take(size_bytes);)
     environment_.packets.send({self_, id, peer.out, *std::move(frame), true, 0, size_bytes});
-  if (std::optional<Frame> copies = peer.link->take_copies(now_ms()))
+  if (std::optional<Frame> copies = peer.link->take_urgent_copies(now_ms()))
     send_frame(id, peer.out, *std::move(copies));
 }
 

@@ -125,7 +125,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   }
   [[nodiscard]] const OrderedMap& cached(GroupId) const override { return memory; }
   void read_from_disk(GroupId, DiskRead how, std::function<void(const OrderedMap&)> work) override {
-    if (how == DiskRead::kFrozen) return work(frozen);
+    if (how == DiskRead::kSnapshotScan) return work(frozen);
     disk_reads.push_back(std::move(work));
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return version; }

@@ -233,7 +233,7 @@ class CountingMachine final : public StateMachine {
 // Reads on the store's pool, and waits for it. After start().
 inline void read_disk(Store& store, GroupId group, std::function<void(const OrderedMap&)> read) {
   std::promise<void> done;
-  store.read_from_disk(group, DiskRead::kLive, [&](const OrderedMap& map) {
+  store.read_from_disk(group, DiskRead::kManyLookups, [&](const OrderedMap& map) {
     read(map);
     done.set_value();
   });

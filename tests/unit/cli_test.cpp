@@ -259,7 +259,7 @@ TEST_CASE("what is given to a subcommand arrives", "[cli]") {
   CHECK(options->json);
   CHECK(options->timeout_ms == 2000);
   CHECK_FALSE(options->help);
-  CHECK(parsed("status", {"--all"})->all);
+  CHECK(parsed("status", {"--all"})->shows_all_groups);
 }
 
 TEST_CASE("bad usage is told before anybody is asked", "[cli]") {
@@ -286,8 +286,8 @@ TEST_CASE("bad usage is told before anybody is asked", "[cli]") {
 TEST_CASE("what is given to backup and restore arrives", "[cli]") {
   const auto regular = parsed("backup", {"--every", "90m", "--keep=24", "folder"});
   REQUIRE(regular);
-  CHECK(regular->every_secs == 5400);
-  CHECK(regular->keep == 24);
+  CHECK(regular->backup_interval_secs == 5400);
+  CHECK(regular->backups_to_keep == 24);
   CHECK(regular->argument == "folder");
   const auto check = parsed("backup", {"verify", "verify"});
   REQUIRE(check);
@@ -295,10 +295,10 @@ TEST_CASE("what is given to backup and restore arrives", "[cli]") {
   CHECK(parsed("backup", {"-"})->argument == "-");
   const auto into = parsed("restore", {"file", "--into", "h:1", "--force"});
   REQUIRE(into);
-  CHECK((into->into_cluster && into->force && into->address == HostPort{"h", 1}));
+  CHECK((into->targets_running_cluster && into->force && into->address == HostPort{"h", 1}));
   const auto fresh = parsed("restore", {"file", "--data-dir", "dir", "--id", "3"});
   REQUIRE(fresh);
-  CHECK((!fresh->into_cluster && fresh->data_dir == "dir" && fresh->id == 3));
+  CHECK((!fresh->targets_running_cluster && fresh->data_dir == "dir" && fresh->id == 3));
 }
 
 TEST_CASE("wrong usage of backup and restore is explained", "[cli]") {
@@ -327,7 +327,8 @@ TEST_CASE("backups from the future are deleted before the one that was just made
   const auto name = [&](std::chrono::minutes later) {
     return cli::detail::backup_name(now + later);
   };
-  CHECK(cli::detail::oldest_first({name(60min), name(0min), name(-60min), name(120min)}, now) ==
+  CHECK(cli::detail::sorted_oldest_first({name(60min), name(0min), name(-60min), name(120min)},
+                                         now) ==
         std::vector{name(60min), name(120min), name(-60min), name(0min)});
 }
 

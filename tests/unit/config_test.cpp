@@ -195,7 +195,7 @@ TEST_CASE("each integer takes both ends of its range and nothing beyond, from ev
   for (const Key& key : seshat::config::keys()) {
     if (key.type != KeyType::kInteger) continue;
     const std::string path(key.path);
-    const std::string wanted = "must be " + seshat::config::expectation(key);
+    const std::string wanted = "must be " + seshat::config::valid_values_text(key);
     const auto complaints = [&](std::int64_t number) {
       const std::string text = std::to_string(number);
       const std::string name(key.name());
@@ -911,7 +911,7 @@ TEST_CASE("each rule between two integers holds at its edge and breaks one beyon
     const Key& right = *seshat::config::find_key(limit.right);
     Config config;
     const auto bound = std::get<std::int64_t>(right.get(config)) * limit.percent / 100;
-    const std::int64_t most = limit.strictly ? bound - 1 : bound;
+    const std::int64_t most = limit.is_strict ? bound - 1 : bound;
     const auto breaks = [&](std::int64_t number) {
       left.set(config, number);
       const auto broken = seshat::config::broken_rules(config, {});

@@ -15,7 +15,7 @@ TEST_CASE("the shares of files never exceed the limit, and the store is served f
   for (std::size_t limit = program + 66; limit < 20'000; limit += 1 + limit / 100) {
     INFO(limit);
     const FileShares shares = file_shares(config, limit);
-    REQUIRE(program + shares.without_clients() + shares.clients == limit);
+    REQUIRE(program + shares.total_without_clients() + shares.clients == limit);
     REQUIRE((limit < 256 || shares.store >= FileShares::kSafeStoreFiles));
   }
 }

@@ -186,7 +186,7 @@ TEST_CASE(
   CHECK_FALSE(taken({}, {{"watch", "key"}}));
   CHECK(taken({}, {{"keys", "*"}}));
   CHECK_FALSE(taken({}, {{"script", "kill"}}));
-  CHECK_FALSE(taken(std::vector<WatchedKey>(TransactionQueue::kMaxWatched + 1), {}));
+  CHECK_FALSE(taken(std::vector<WatchedKey>(TransactionQueue::kMaxWatchedKeys + 1), {}));
   CHECK(taken({}, std::vector<Queued>(10, {"get", "key"})));
   CHECK_FALSE(taken({}, std::vector<Queued>(20, {"get", "key"})));  // more than a request may bring
   CHECK_FALSE(kv::is_proposable(operation(OperationType::kTransaction, {"1", "key"}), limits));

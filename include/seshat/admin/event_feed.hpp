@@ -42,22 +42,22 @@ class EventFeed {
     constexpr std::string_view kBegin = "data: ";
     constexpr std::string_view kEnd = "\n\n";
     const std::lock_guard lock(mutex_);
-    const std::uint64_t number = next_event_++;
+    const std::uint64_t number = next_event_number_++;
     // Drop the event if the buffer is full. All later events are dropped too until the next take(),
     // which keeps the event numbers in a batch contiguous.
-    arriving_bytes_ += kBegin.size() + line.size() + kEnd.size();
-    if (arriving_bytes_ > kMaxBatchBytes) return;
-    if (arriving_.empty()) arriving_.push_back({{}, number, number});
-    arriving_.back().text.append(kBegin).append(line).append(kEnd);
-    arriving_.back().end_event = number + 1;
+    incoming_bytes_ += kBegin.size() + line.size() + kEnd.size();
+    if (incoming_bytes_ > kMaxBatchBytes) return;
+    if (incoming_batches_.empty()) incoming_batches_.push_back({{}, number, number});
+    incoming_batches_.back().text.append(kBegin).append(line).append(kEnd);
+    incoming_batches_.back().end_event = number + 1;
   }
 
   // Marks the start of an overview, a series of events that describe the whole current state. A new
   // stream starts reading at the latest overview.
   void begin_overview() {
     const std::lock_guard lock(mutex_);
-    if (arriving_bytes_ > kMaxBatchBytes) return;
-    arriving_.push_back({{}, next_event_, next_event_, true});
+    if (incoming_bytes_ > kMaxBatchBytes) return;
+    incoming_batches_.push_back({{}, next_event_number_, next_event_number_, true});
   }
 
   // ---- The reader
@@ -66,19 +66,19 @@ class EventFeed {
     std::vector<Batch> arrived;
     {
       const std::lock_guard lock(mutex_);
-      arrived.swap(arriving_);
-      arriving_bytes_ = 0;
+      arrived.swap(incoming_batches_);
+      incoming_bytes_ = 0;
     }
     for (Batch& batch : arrived) add(std::move(batch));
     return !arrived.empty();
   }
 
   // Adds an empty comment line of the server-sent events protocol, to keep idle connections alive.
-  void add_keepalive() { add({":\n\n", end_event_, end_event_}); }
+  void add_keepalive() { add({":\n\n", end_event_number_, end_event_number_}); }
 
   void clear() {
     (void)take();
-    first_batch_ = end();
+    first_batch_number_ = end_batch_number();
     batches_.clear();
   }
 
@@ -87,7 +87,7 @@ class EventFeed {
     std::string text;               // server-sent events: "data: {...}\n\n"
     std::uint64_t first_event = 0;  // sequence number of the first event
     std::uint64_t end_event = 0;    // sequence number of the last event, plus 1
-    bool is_overview = false;  // the batch begins with events that describe the whole state
+    bool is_overview = false;       // the batch begins with events that describe the whole state
   };
 
  public:
@@ -96,15 +96,16 @@ class EventFeed {
     friend class EventFeed;
     std::shared_ptr<const Batch> batch_;  // the batch being read; null in a new cursor
     std::size_t offset_ = 0;              // read position in the text of `batch_`
-    std::uint64_t next_batch_ = 0;
-    std::uint64_t next_event_ = 0;
+    std::uint64_t next_batch_number_ = 0;
+    std::uint64_t next_event_number_ = 0;
   };
 
   // Returns the cursor for a new stream. It points at the latest overview (a description of the
   // whole state), or at the end of the feed if that overview was already discarded.
   [[nodiscard]] Cursor begin() const {
     Cursor cursor;
-    cursor.next_batch_ = overview_batch_ >= first_batch_ ? overview_batch_ : end();
+    cursor.next_batch_number_ =
+        overview_batch_number_ >= first_batch_number_ ? overview_batch_number_ : end_batch_number();
     return cursor;
   }
 
@@ -121,36 +122,38 @@ class EventFeed {
   }
 
  private:
-  [[nodiscard]] std::uint64_t end() const { return first_batch_ + batches_.size(); }
+  [[nodiscard]] std::uint64_t end_batch_number() const {
+    return first_batch_number_ + batches_.size();
+  }
 
   void add(Batch batch) {
-    if (batch.is_overview) overview_batch_ = end();
-    end_event_ = batch.end_event;
+    if (batch.is_overview) overview_batch_number_ = end_batch_number();
+    end_event_number_ = batch.end_event;
     batches_.push_back(std::make_shared<const Batch>(std::move(batch)));
     if (batches_.size() <= kMaxBatches) return;
     batches_.pop_front();
-    ++first_batch_;
+    ++first_batch_number_;
   }
 
   // Moves `cursor` to the next batch, or to a notice about missed events. Returns false at the end
   // of the feed.
   [[nodiscard]] bool advance(Cursor& cursor) const {
-    std::uint64_t next = cursor.next_batch_;
-    if (next < first_batch_)
-      next = std::max(overview_batch_, first_batch_);  // the stream fell behind
-    if (next == end()) return false;
-    const std::shared_ptr<const Batch>& batch = batches_[next - first_batch_];
+    std::uint64_t next = cursor.next_batch_number_;
+    if (next < first_batch_number_)
+      next = std::max(overview_batch_number_, first_batch_number_);  // the stream fell behind
+    if (next == end_batch_number()) return false;
+    const std::shared_ptr<const Batch>& batch = batches_[next - first_batch_number_];
     const bool is_new = cursor.batch_ == nullptr;
     cursor.offset_ = 0;
-    cursor.next_batch_ = next;
-    if (!is_new && batch->first_event > cursor.next_event_) {
+    cursor.next_batch_number_ = next;
+    if (!is_new && batch->first_event > cursor.next_event_number_) {
       const std::uint64_t missed =
-          batch->first_event - std::exchange(cursor.next_event_, batch->first_event);
+          batch->first_event - std::exchange(cursor.next_event_number_, batch->first_event);
       cursor.batch_ = std::make_shared<const Batch>(Batch{missed_events_notice(missed)});
       return true;
     }
-    ++cursor.next_batch_;
-    cursor.next_event_ = batch->end_event;
+    ++cursor.next_batch_number_;
+    cursor.next_event_number_ = batch->end_event;
     cursor.batch_ = batch;
     return true;
   }
@@ -161,17 +164,17 @@ class EventFeed {
   }
 
   std::mutex mutex_;  // guards the next three members
-  std::vector<Batch> arriving_;
-  std::size_t arriving_bytes_ = 0;
-  std::uint64_t next_event_ = 0;
+  std::vector<Batch> incoming_batches_;
+  std::size_t incoming_bytes_ = 0;
+  std::uint64_t next_event_number_ = 0;
 
   // Only the reader's thread uses the members below.
   std::deque<std::shared_ptr<const Batch>> batches_;
-  std::uint64_t first_batch_ = 0;     // sequence number of the oldest batch in `batches_`
+  std::uint64_t first_batch_number_ = 0;  // sequence number of the oldest batch in `batches_`
   // Sequence number of the latest batch that describes the whole state. That batch may already have
   // been removed from `batches_`.
-  std::uint64_t overview_batch_ = 0;
-  std::uint64_t end_event_ = 0;       // sequence number after the last event in `batches_`
+  std::uint64_t overview_batch_number_ = 0;
+  std::uint64_t end_event_number_ = 0;  // sequence number after the last event in `batches_`
 };
 
 }  // namespace seshat

@@ -65,11 +65,11 @@ namespace seshat {
 //
 //   open() ──> MHD_Response ── read() ──> browser
 //                                │ ^
-//     suspended: has read all    v │ serve(): new events, or a comment after kKeepaliveInterval
+//     suspended: has read all    v │ deliver_events(): new events, or a comment after kKeepaliveInterval
 //
 // The events are server-sent events
 // (https://html.spec.whatwg.org/multipage/server-sent-events.html). A browser that reads nothing
-// for kMaxStallMs is disconnected. Until then it keeps its buffers, and misses events
+// for kStallTimeout is disconnected. Until then it keeps its buffers, and misses events
 // (admin/event_feed.hpp).
 class EventStreams {
  public:
@@ -78,7 +78,8 @@ class EventStreams {
 
   // Creates an empty set of streams. It calls listen(true) when it needs events to be written to
   // feed(), and listen(false) when it no longer does.
-  explicit EventStreams(std::function<void(bool)> listen) : listen_(std::move(listen)) {}
+  explicit EventStreams(std::function<void(bool)> listen)
+      : set_events_enabled_(std::move(listen)) {}
   EventStreams(const EventStreams&) = delete;
   EventStreams& operator=(const EventStreams&) = delete;
 
@@ -91,10 +92,10 @@ class EventStreams {
   // each read, so that variable must live as long as the connection.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& deadline) {
-    if (!std::exchange(is_listening_, true)) {
+    if (!std::exchange(is_collecting_events_, true)) {
       feed_.clear();
       last_event_at_ = Clock::now();
-      listen_(true);
+      set_events_enabled_(true);
     }
     (void)::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kSocketBufferBytes,
                        sizeof(kSocketBufferBytes));
@@ -105,14 +106,14 @@ class EventStreams {
     return response;
   }
 
-  // Delivers new events to the streams. Call it no later than next_serve_time().
-  void serve() {
+  // Delivers new events to the streams. Call it no later than next_delivery_time().
+  void deliver_events() {
     const Clock::time_point now = Clock::now();
-    if (!is_listening_ || now < served_at_ + kDeliveryInterval) return;
-    served_at_ = now;
-    if (streams_.empty() && now > last_stream_at_ + kLinger) {
-      is_listening_ = false;
-      return listen_(false);
+    if (!is_collecting_events_ || now < last_delivery_at_ + kDeliveryInterval) return;
+    last_delivery_at_ = now;
+    if (streams_.empty() && now > last_stream_closed_at_ + kLingerAfterLastStream) {
+      is_collecting_events_ = false;
+      return set_events_enabled_(false);
     }
     if (feed_.take()) {
       last_event_at_ = now;
@@ -125,13 +126,13 @@ class EventStreams {
     resume_all();
   }
 
-  [[nodiscard]] std::optional<Clock::time_point> next_serve_time() const {
-    if (!is_listening_) return std::nullopt;
-    return served_at_ + kDeliveryInterval;
+  [[nodiscard]] std::optional<Clock::time_point> next_delivery_time() const {
+    if (!is_collecting_events_) return std::nullopt;
+    return last_delivery_at_ + kDeliveryInterval;
   }
 
   // Sets the deadline of every stream to now, so that the server disconnects them.
-  void end_all() {
+  void expire_all_streams() {
     resume_all();
     for (Stream& stream : streams_) stream.deadline = Clock::now();
   }
@@ -148,9 +149,9 @@ class EventStreams {
   static constexpr std::chrono::milliseconds kDeliveryInterval{100};
   // How long events are still collected after the last stream has closed. This keeps browsers that
   // reconnect repeatedly from causing extra work on the event loop.
-  static constexpr std::chrono::milliseconds kLinger{2000};
+  static constexpr std::chrono::milliseconds kLingerAfterLastStream{2000};
   static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
-  static constexpr std::chrono::milliseconds kMaxStallMs{60'000};
+  static constexpr std::chrono::milliseconds kStallTimeout{60'000};
   static constexpr std::size_t kBlockBytes = 8 * 1024;
   // Size of the kernel's send buffer for one stream. By default it can grow to several MB.
   static constexpr int kSocketBufferBytes = 64 * 1024;
@@ -169,7 +170,7 @@ class EventStreams {
   static ssize_t read(void* stream, std::uint64_t /*position*/, char* out, std::size_t size) {
     constexpr std::string_view kPreamble = "retry: 1000\n\n";  // browsers reconnect after 1 s
     auto& self = *static_cast<Stream*>(stream);
-    self.deadline = Clock::now() + kMaxStallMs;
+    self.deadline = Clock::now() + kStallTimeout;
     if (!std::exchange(self.has_sent_preamble, true)) {
       return static_cast<ssize_t>(kPreamble.copy(out, size));
     }
@@ -184,24 +185,24 @@ class EventStreams {
   static void close(void* stream) {
     EventStreams& owner = static_cast<Stream*>(stream)->owner;
     owner.streams_.remove_if([&](const Stream& other) { return &other == stream; });
-    owner.last_stream_at_ = Clock::now();
+    owner.last_stream_closed_at_ = Clock::now();
   }
 
-  const std::function<void(bool)> listen_;
+  const std::function<void(bool)> set_events_enabled_;
   EventFeed feed_;
   std::list<Stream> streams_;
-  bool is_listening_ = false;
-  Clock::time_point served_at_;
+  bool is_collecting_events_ = false;
+  Clock::time_point last_delivery_at_;
   Clock::time_point last_event_at_;
-  Clock::time_point last_stream_at_;
+  Clock::time_point last_stream_closed_at_;
 };
 
 class HttpServer final : public HttpEndpoint {
  public:
   explicit HttpServer(Options options)
-      : listener_(options.listener),
+      : listener_fd_(options.listener),
         request_metrics_(std::move(options.request_metrics)),
-        max_time_(options.max_time),
+        max_connection_time_(options.max_connection_time),
         max_connections_(options.max_connections),
         access_(std::move(options.access)),
         tls_(std::move(options.tls)),
@@ -213,7 +214,8 @@ class HttpServer final : public HttpEndpoint {
     is_stopping_ = true;
     wake();
     if (thread_.joinable()) thread_.join();
-    for (const Client* client : waiting_) MHD_resume_connection(client->connection);
+    for (const Client* client : clients_awaiting_metrics_)
+      MHD_resume_connection(client->connection);
     streams_.resume_all();
     if (daemon_ != nullptr) MHD_stop_daemon(daemon_);
     if (wake_fd_ >= 0) ::close(wake_fd_);
@@ -224,7 +226,7 @@ class HttpServer final : public HttpEndpoint {
 
   [[nodiscard]] Result<void> start() {
     if (Result<void> started = start_daemon(); !started) {
-      ::close(listener_);
+      ::close(listener_fd_);
       return started;
     }
 #if __has_include(<sys/eventfd.h>)
@@ -237,10 +239,10 @@ class HttpServer final : public HttpEndpoint {
   // ---- Any thread
 
   void publish(std::shared_ptr<const ServerMetrics> metrics) override {
-    Published next{std::move(metrics), Clock::now()};
+    PublishedMetrics next{std::move(metrics), Clock::now()};
     {
       const std::lock_guard lock(mutex_);
-      std::swap(published_, next);
+      std::swap(incoming_metrics_, next);
     }
     wake();
   }
@@ -264,7 +266,7 @@ class HttpServer final : public HttpEndpoint {
   void set_tls(HttpsFiles tls) override {
     {
       const std::lock_guard lock(mutex_);
-      new_tls_ = std::move(tls);
+      new_tls_files_ = std::move(tls);
     }
     wake();
   }
@@ -280,8 +282,9 @@ class HttpServer final : public HttpEndpoint {
     UnauthenticatedConnections::Id id;
     MHD_Connection* connection;
     MHD_socket socket;
-    Clock::time_point deadline;                           // when the client is disconnected
-    std::optional<Clock::time_point> waiting_since = {};  // set if the request had to wait
+    Clock::time_point deadline;  // when the client is disconnected
+    std::optional<Clock::time_point> metrics_wait_started_at =
+        {};  // set if the request had to wait
   };
   struct ResponseDeleter {
     void operator()(MHD_Response* response) const { MHD_destroy_response(response); }
@@ -290,9 +293,9 @@ class HttpServer final : public HttpEndpoint {
     unsigned status = 0;
     std::unique_ptr<MHD_Response, ResponseDeleter> response;
   };
-  struct Published {
+  struct PublishedMetrics {
     std::shared_ptr<const ServerMetrics> metrics;
-    Clock::time_point at;
+    Clock::time_point published_at;
   };
 
   // ---- The server's thread
@@ -311,9 +314,9 @@ class HttpServer final : public HttpEndpoint {
     add(MHD_OPTION_HTTPS_MEM_KEY, tls_.private_key);
     add(MHD_OPTION_HTTPS_MEM_TRUST, tls_.authority);
     files.push_back({MHD_OPTION_END, 0, nullptr});
-    daemon_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &HttpServer::notify_request, this,  //
-                               MHD_OPTION_LISTEN_SOCKET, listener_,                            //
-                               MHD_OPTION_NOTIFY_CONNECTION, &HttpServer::notify_connection, this,
+    daemon_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &HttpServer::on_request, this,  //
+                               MHD_OPTION_LISTEN_SOCKET, listener_fd_,                     //
+                               MHD_OPTION_NOTIFY_CONNECTION, &HttpServer::on_connection_event, this,
                                MHD_OPTION_CONNECTION_LIMIT, static_cast<unsigned>(max_connections_),
                                MHD_OPTION_CONNECTION_MEMORY_LIMIT, kMaxRequestBytes,
                                MHD_OPTION_ARRAY, files.data(), MHD_OPTION_END);
@@ -325,20 +328,21 @@ class HttpServer final : public HttpEndpoint {
 
   // Restarts libmicrohttpd if set_tls() has supplied new TLS files. The caller of set_tls() has
   // validated the files. If the restart fails anyway, the endpoint stops.
-  void use_new_tls() {
+  void apply_new_tls_files() {
     {
       const std::lock_guard lock(mutex_);
-      if (!new_tls_) return;
-      tls_ = *std::exchange(new_tls_, std::nullopt);
+      if (!new_tls_files_) return;
+      tls_ = *std::exchange(new_tls_files_, std::nullopt);
       access_.needs_certificate = !tls_.authority.empty();
     }
-    for (const Client* client : waiting_) MHD_resume_connection(client->connection);
-    waiting_.clear();
+    for (const Client* client : clients_awaiting_metrics_)
+      MHD_resume_connection(client->connection);
+    clients_awaiting_metrics_.clear();
     streams_.resume_all();
-    listener_ = MHD_quiesce_daemon(daemon_);
+    listener_fd_ = MHD_quiesce_daemon(daemon_);
     MHD_stop_daemon(daemon_);
     if (start_daemon()) return;
-    ::close(listener_);
+    ::close(listener_fd_);
     is_stopping_ = true;
   }
 
@@ -346,17 +350,17 @@ class HttpServer final : public HttpEndpoint {
     name_this_thread("seshat-http");
     while (!is_stopping_) {
       const bool has_waited = wait();
-      use_new_tls();
+      apply_new_tls_files();
       if (is_stopping_) return;
-      take_published();
-      resume_waiting();
+      take_published_metrics();
+      resume_waiting_clients();
       if (has_new_password_.exchange(false)) end_streams();
-      streams_.serve();
+      streams_.deliver_events();
       // Run libmicrohttpd after resuming connections, so that it serves them at once.
       const unsigned wait_ms = has_waited ? 0 : std::min(max_wait_ms(), 20U);
       (void)MHD_run_wait(daemon_, static_cast<std::int32_t>(wait_ms));
       disconnect_overdue_clients();
-      make_room();
+      evict_excess_clients();
     }
   }
 
@@ -387,9 +391,9 @@ class HttpServer final : public HttpEndpoint {
           std::min(wait_ms, static_cast<MHD_UNSIGNED_LONG_LONG>(std::max<std::int64_t>(left, 0)));
     };
     for (const Client& client : clients_) limit_wait_to(client.deadline);
-    if (const auto deadline = streams_.next_serve_time()) limit_wait_to(*deadline);
-    if (!waiting_.empty()) {
-      limit_wait_to(*waiting_.front()->waiting_since +
+    if (const auto deadline = streams_.next_delivery_time()) limit_wait_to(*deadline);
+    if (!clients_awaiting_metrics_.empty()) {
+      limit_wait_to(*clients_awaiting_metrics_.front()->metrics_wait_started_at +
                     std::chrono::milliseconds(kMetricsTimeoutMs));
     }
     return static_cast<unsigned>(std::min<MHD_UNSIGNED_LONG_LONG>(wait_ms, kMaxWaitMs));
@@ -401,19 +405,19 @@ class HttpServer final : public HttpEndpoint {
 #endif
   }
 
-  void take_published() {
+  void take_published_metrics() {
     const std::lock_guard lock(mutex_);
-    if (published_.metrics == nullptr) return;
-    latest_ = std::exchange(published_, {});
+    if (incoming_metrics_.metrics == nullptr) return;
+    latest_metrics_ = std::exchange(incoming_metrics_, {});
     has_requested_metrics_ = false;
-    responses_.clear();
+    cached_responses_.clear();
   }
 
-  void resume_waiting() {
+  void resume_waiting_clients() {
     const Clock::time_point now = Clock::now();
-    std::erase_if(waiting_, [&](const Client* client) {
+    std::erase_if(clients_awaiting_metrics_, [&](const Client* client) {
       const bool has_timed_out =
-          now >= *client->waiting_since + std::chrono::milliseconds(kMetricsTimeoutMs);
+          now >= *client->metrics_wait_started_at + std::chrono::milliseconds(kMetricsTimeoutMs);
       if (!has_timed_out && !has_metrics_for(*client, now)) return false;
       MHD_resume_connection(client->connection);
       return true;
@@ -428,15 +432,15 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void end_streams() {
-    streams_.end_all();
+    streams_.expire_all_streams();
     disconnect_overdue_clients();
   }
 
   // Disconnects clients until a quarter of the connection limit is free, because libmicrohttpd
   // stops accepting at the limit.
-  void make_room() {
-    while (unauthenticated_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
-      const std::optional<UnauthenticatedConnections::Id> id = unauthenticated_.next_to_close();
+  void evict_excess_clients() {
+    while (evictable_clients_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
+      const std::optional<UnauthenticatedConnections::Id> id = evictable_clients_.next_to_close();
       if (!id) return;
       disconnect(*std::ranges::find(clients_, *id, &Client::id));
     }
@@ -445,16 +449,17 @@ class HttpServer final : public HttpEndpoint {
   // Shuts the client's socket down. libmicrohttpd then reads EOF and closes the connection.
   void disconnect(Client& client) {
     (void)::shutdown(client.socket, SHUT_RDWR);
-    client.deadline = Clock::now() + max_time_;
-    unauthenticated_.remove(client.id);
-    if (std::erase(waiting_, &client) != 0) MHD_resume_connection(client.connection);
+    client.deadline = Clock::now() + max_connection_time_;
+    evictable_clients_.remove(client.id);
+    if (std::erase(clients_awaiting_metrics_, &client) != 0)
+      MHD_resume_connection(client.connection);
   }
 
   // ---- Requests
 
   // Adds or removes a client. libmicrohttpd calls this when a connection opens or closes.
-  static void notify_connection(void* self, MHD_Connection* connection, void** context,
-                                MHD_ConnectionNotificationCode code) {
+  static void on_connection_event(void* self, MHD_Connection* connection, void** context,
+                                  MHD_ConnectionNotificationCode code) {
     auto& server = *static_cast<HttpServer*>(self);
     if (code == MHD_CONNECTION_NOTIFY_STARTED) {
       *context = &server.add_client(connection);
@@ -468,15 +473,16 @@ class HttpServer final : public HttpEndpoint {
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     const sockaddr* from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    unauthenticated_.add(++last_id_, host_bytes(from));
-    return clients_.emplace_back(Client{last_id_, connection, socket, Clock::now() + max_time_});
+    evictable_clients_.add(++last_client_id_, host_bytes(from));
+    return clients_.emplace_back(
+        Client{last_client_id_, connection, socket, Clock::now() + max_connection_time_});
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
     // Wake the server's thread if a full server gets a free slot: libmicrohttpd stops accepting at
     // its connection limit, and resumes only when it runs again.
     if (clients_.size() >= max_connections_) wake();
-    unauthenticated_.remove(id);
+    evictable_clients_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });
   }
 
@@ -491,10 +497,9 @@ class HttpServer final : public HttpEndpoint {
 
   // Handles a request. libmicrohttpd calls this first with the headers, then with each chunk of the
   // body, and finally to get the response. The body is ignored.
-  static MHD_Result notify_request(void* self, MHD_Connection* connection, const char* url,
-                                   const char* method, const char* /*version*/,
-                                   const char* /*upload*/, std::size_t* upload_bytes,
-                                   void** request) {
+  static MHD_Result on_request(void* self, MHD_Connection* connection, const char* url,
+                               const char* method, const char* /*version*/, const char* /*upload*/,
+                               std::size_t* upload_bytes, void** request) {
     const bool has_only_headers = std::exchange(*request, self) == nullptr;
     if (has_only_headers && std::string_view(method) == "GET") return MHD_YES;
     if (!has_only_headers && std::exchange(*upload_bytes, 0) != 0) return MHD_YES;
@@ -543,15 +548,15 @@ class HttpServer final : public HttpEndpoint {
     }
     if (page->needs != Page::Needs::kMetrics) {
       const Response response =
-          page->is_stream() ? open_stream(client) : show_without_metrics(*page, access);
+          page->is_stream() ? open_stream(client) : render_without_metrics(*page, access);
       if (response.response == nullptr) return MHD_NO;
       if (page->audience == Page::Audience::kMembers) allow_origin(response, request.origin);
       return send(client, response);
     }
     const bool has_metrics = has_metrics_for(client, Clock::now());
-    if (!has_metrics && !client.waiting_since) {
-      client.waiting_since = Clock::now();
-      waiting_.push_back(&client);
+    if (!has_metrics && !client.metrics_wait_started_at) {
+      client.metrics_wait_started_at = Clock::now();
+      clients_awaiting_metrics_.push_back(&client);
       MHD_suspend_connection(client.connection);
       if (!std::exchange(has_requested_metrics_, true)) request_metrics_();
       return MHD_YES;
@@ -567,34 +572,35 @@ class HttpServer final : public HttpEndpoint {
     if (streams_.count() >= std::min(EventStreams::kMaxStreams, max_connections_ / 2)) {
       return make_response({503, "too many event streams are open\n"}, pages::kText);
     }
-    unauthenticated_.remove(client.id);
+    evictable_clients_.remove(client.id);
     Response response{200, {}};
     response.response.reset(streams_.open(client.connection, client.socket, client.deadline));
-    if (response.response != nullptr) add_headers(response, pages::kEvents);
+    if (response.response != nullptr) add_common_headers(response, pages::kEvents);
     return response;
   }
 
   [[nodiscard]] bool has_metrics_for(const Client& client, Clock::time_point now) const {
-    return latest_.metrics != nullptr && latest_.at + std::chrono::milliseconds(kMaxMetricsAgeMs) >=
-                                             client.waiting_since.value_or(now);
+    return latest_metrics_.metrics != nullptr &&
+           latest_metrics_.published_at + std::chrono::milliseconds(kMaxMetricsAgeMs) >=
+               client.metrics_wait_started_at.value_or(now);
   }
 
   // Returns the response for a page that needs metrics. It is cached until new metrics arrive.
   [[nodiscard]] const Response& show(const Page& page, bool has_metrics) {
     AdminView view;
-    view.metrics = has_metrics ? latest_.metrics.get() : nullptr;
+    view.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
     view.has_started = loop_ran_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_metrics) {
       return no_metrics_response_ = make_response(page.show(view), page.content_type);
     }
-    Response& response = responses_[&page];
+    Response& response = cached_responses_[&page];
     if (response.response == nullptr) {
       response = make_response(page.show(view), page.content_type);
     }
     return response;
   }
 
-  [[nodiscard]] Response show_without_metrics(const Page& page, const HttpAccess& access) {
+  [[nodiscard]] Response render_without_metrics(const Page& page, const HttpAccess& access) {
     AdminView view;
     const std::uint64_t loop_ran_at_ms = loop_ran_at_ms_.load(std::memory_order_relaxed);
     view.has_started = loop_ran_at_ms != 0;
@@ -617,7 +623,7 @@ class HttpServer final : public HttpEndpoint {
     Response made{answer.status, {}};
     made.response.reset(
         MHD_create_response_from_buffer(body.size(), body.data(), MHD_RESPMEM_MUST_COPY));
-    add_headers(made, answer.status == 200 ? type : pages::kText);
+    add_common_headers(made, answer.status == 200 ? type : pages::kText);
     if (answer.status == 401) add_header(made, "WWW-Authenticate", "Basic realm=\"seshat\"");
     if (answer.status == 405) add_header(made, "Allow", "GET");
     if (!answer.content_policy.empty()) {
@@ -632,7 +638,7 @@ class HttpServer final : public HttpEndpoint {
 
   // Adds the headers that all responses have. Keep-alive is off, so that the lifetime of a
   // connection can be limited.
-  static void add_headers(const Response& response, std::string_view type) {
+  static void add_common_headers(const Response& response, std::string_view type) {
     add_header(response, "Content-Type", type);
     add_header(response, "Cache-Control", "no-store");
     add_header(response, "X-Content-Type-Options", "nosniff");
@@ -647,9 +653,9 @@ class HttpServer final : public HttpEndpoint {
     add_header(response, "Access-Control-Allow-Credentials", "true");
   }
 
-  int listener_;
+  int listener_fd_;
   const std::function<void()> request_metrics_;
-  const std::chrono::milliseconds max_time_;
+  const std::chrono::milliseconds max_connection_time_;
   const std::size_t max_connections_;
   MHD_Daemon* daemon_ = nullptr;
   int wake_fd_ = -1;
@@ -660,20 +666,20 @@ class HttpServer final : public HttpEndpoint {
 
   std::mutex mutex_;  // guards the next three members
   HttpAccess access_;
-  Published published_;
-  std::optional<HttpsFiles> new_tls_;
+  PublishedMetrics incoming_metrics_;
+  std::optional<HttpsFiles> new_tls_files_;
 
   // Only the server's thread uses the members below.
   HttpsFiles tls_;
   BootClock clock_;
   std::list<Client> clients_;
   UnauthenticatedConnections
-      unauthenticated_;  // all clients except event streams and disconnected ones
-  UnauthenticatedConnections::Id last_id_ = 0;
-  std::vector<Client*> waiting_;  // clients that wait for metrics, oldest first
-  Published latest_;
-  bool has_requested_metrics_ = false;         // metrics were requested and have not arrived
-  std::map<const Page*, Response> responses_;  // responses rendered from `latest_`
+      evictable_clients_;  // all clients except event streams and disconnected ones
+  UnauthenticatedConnections::Id last_client_id_ = 0;
+  std::vector<Client*> clients_awaiting_metrics_;  // clients that wait for metrics, oldest first
+  PublishedMetrics latest_metrics_;
+  bool has_requested_metrics_ = false;                // metrics were requested and have not arrived
+  std::map<const Page*, Response> cached_responses_;  // responses rendered from `latest_metrics_`
   Response no_metrics_response_;
   EventStreams streams_;
   AccessTokens tokens_;

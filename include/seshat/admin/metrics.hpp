@@ -41,8 +41,8 @@
 namespace seshat {
 
 struct CommandMetrics {
-  std::string_view name;  // points into the command table, which is never freed
-  Histogram took;  // durations of the command's calls
+  std::string_view name;     // points into the command table, which is never freed
+  Histogram took;            // durations of the command's calls
   std::uint64_t failed = 0;  // number of calls that replied with an error
 
   void add(const CommandMetrics& other) {
@@ -67,7 +67,8 @@ struct ServerMetrics {
   std::uint64_t requests_in_flight = 0;
   std::uint64_t keyspace_hits = 0;
   std::uint64_t keyspace_misses = 0;
-  std::uint64_t subscribed_names = 0;    // channels, patterns and shard channels with subscribers
+  std::uint64_t subscribed_channels_and_patterns =
+      0;                                 // channels, patterns and shard channels with subscribers
   std::uint64_t messages_delivered = 0;  // Pub/Sub messages sent to clients of this node
 
   std::uint64_t clients = 0;
@@ -110,7 +111,7 @@ inline std::string number_text(double value) {
 //   # HELP requests_total Completed requests
 //   # TYPE requests_total counter
 //   requests_total{command="get"} 42
-class Exposition {
+class PrometheusWriter {
  public:
   struct Label {
     std::string_view name;
@@ -119,11 +120,11 @@ class Exposition {
   using Labels = std::initializer_list<Label>;
 
   // Upper bounds of the histogram buckets. An entry n means 2^n µs, so they span 16 µs to 8.4 s.
-  static constexpr std::array<std::size_t, 16> kBounds = {4,  6,  7,  8,  9,  10, 11, 12,
-                                                          13, 14, 15, 16, 17, 19, 21, 23};
-  static constexpr std::size_t kSeriesPerHistogram = kBounds.size() + 3;
+  static constexpr std::array<std::size_t, 16> kBucketExponents = {4,  6,  7,  8,  9,  10, 11, 12,
+                                                                   13, 14, 15, 16, 17, 19, 21, 23};
+  static constexpr std::size_t kSeriesPerHistogram = kBucketExponents.size() + 3;
 
-  explicit Exposition(std::string& out) : out_(out) {}
+  explicit PrometheusWriter(std::string& out) : out_(out) {}
 
   // Begins a metric, to which the following samples belong. `type` is counter, gauge or histogram.
   // `name` must stay valid until begin() is called again.
@@ -132,31 +133,38 @@ class Exposition {
     out_.append("# HELP ").append(name).append(" ").append(help).append("\n");
     out_.append("# TYPE ").append(name).append(" ").append(type).append("\n");
   }
-  void sample(Labels labels, std::uint64_t value) { line("", labels, "", std::to_string(value)); }
-  void sample(Labels labels, double value) { line("", labels, "", number_text(value)); }
+  void sample(Labels labels, std::uint64_t value) {
+    write_sample_line("", labels, "", std::to_string(value));
+  }
+  void sample(Labels labels, double value) {
+    write_sample_line("", labels, "", number_text(value));
+  }
 
   // Writes a histogram in seconds: one series for each bucket, plus the sum and the count.
   void histogram(Labels labels, const Histogram& durations) {
-    for (const std::size_t exponent : kBounds) {
+    for (const std::size_t exponent : kBucketExponents) {
       const double bound = static_cast<double>(std::uint64_t{1} << exponent) / 1e6;
-      line("_bucket", labels, number_text(bound), std::to_string(durations.count_below(exponent)));
+      write_sample_line("_bucket", labels, number_text(bound),
+                        std::to_string(durations.count_below(exponent)));
     }
     const std::string count = std::to_string(durations.count());
-    line("_bucket", labels, "+Inf", count);
-    line("_sum", labels, "", number_text(static_cast<double>(durations.sum_us()) / 1e6));
-    line("_count", labels, "", count);
+    write_sample_line("_bucket", labels, "+Inf", count);
+    write_sample_line("_sum", labels, "",
+                      number_text(static_cast<double>(durations.sum_us()) / 1e6));
+    write_sample_line("_count", labels, "", count);
   }
 
   // Writes a metric that has one sample and no labels.
   template <class Value>
-  void single(std::string_view name, std::string_view type, std::string_view help, Value value) {
+  void write_unlabeled(std::string_view name, std::string_view type, std::string_view help,
+                       Value value) {
     begin(name, type, help);
     sample({}, value);
   }
 
  private:
-  void line(std::string_view suffix, Labels labels, std::string_view bound,
-            std::string_view value) {
+  void write_sample_line(std::string_view suffix, Labels labels, std::string_view bound,
+                         std::string_view value) {
     out_.append(name_).append(suffix);
     char separator = '{';
     const auto add = [&](std::string_view name, std::string_view text) {
@@ -189,31 +197,32 @@ inline double process_cpu_secs() {
 #endif
 }
 
-inline constexpr std::size_t kMaxGroups = 10;
-inline constexpr std::size_t kMaxPeers = 50;
-inline constexpr std::size_t kMaxCommands = 150;
+inline constexpr std::size_t kMaxLabeledGroups = 10;
+inline constexpr std::size_t kMaxLabeledPeers = 50;
+inline constexpr std::size_t kMaxLabeledCommands = 150;
 
 // Check that the page stays below kMaxSeries time series. Each command has two counters and a
 // histogram, each peer has a histogram, and each Raft group has six gauges. All other metrics
 // together have fewer than 200 series.
-static_assert((kMaxCommands + 2) * (2 + Exposition::kSeriesPerHistogram) +
-                  (kMaxPeers + 1) * Exposition::kSeriesPerHistogram + (kMaxGroups + 1) * 6 + 200 <
+static_assert((kMaxLabeledCommands + 2) * (2 + PrometheusWriter::kSeriesPerHistogram) +
+                  (kMaxLabeledPeers + 1) * PrometheusWriter::kSeriesPerHistogram +
+                  (kMaxLabeledGroups + 1) * 6 + 200 <
               kMaxSeries);
 
 template <class Metrics>
-struct Labeled {
+struct LabeledMetrics {
   std::string label;
   Metrics metrics;
 };
 
 // Returns the `max_count` items with the largest `size`, plus the sum of the rest, labeled "other".
 template <class Metrics, class Size>
-std::vector<Labeled<Metrics>> keep_busiest(std::vector<Labeled<Metrics>> all, std::size_t max_count,
-                                           Size size) {
+std::vector<LabeledMetrics<Metrics>> keep_busiest(std::vector<LabeledMetrics<Metrics>> all,
+                                                  std::size_t max_count, Size size) {
   if (all.size() <= max_count) return all;
   std::ranges::stable_sort(all, std::greater(),
-                           [&](const Labeled<Metrics>& one) { return size(one.metrics); });
-  Labeled<Metrics> others{"other", {}};
+                           [&](const LabeledMetrics<Metrics>& one) { return size(one.metrics); });
+  LabeledMetrics<Metrics> others{"other", {}};
   for (std::size_t i = max_count; i < all.size(); ++i) others.metrics.add(all[i].metrics);
   all.resize(max_count);
   all.push_back(std::move(others));
@@ -223,11 +232,14 @@ std::vector<Labeled<Metrics>> keep_busiest(std::vector<Labeled<Metrics>> all, st
 class MetricsPage {
  public:
   MetricsPage(const ServerMetrics& metrics, std::string& out)
-      : metrics_(metrics), node_(metrics.node), id_(std::to_string(node_.id.value)), page_(out) {
+      : metrics_(metrics),
+        node_(metrics.node),
+        node_id_label_(std::to_string(node_.id.value)),
+        page_(out) {
     for (const GroupMetrics& group : node_.groups) {
       groups_.push_back({std::to_string(group.id.value), group});
     }
-    groups_ = keep_busiest(std::move(groups_), kMaxGroups,
+    groups_ = keep_busiest(std::move(groups_), kMaxLabeledGroups,
                            [](const GroupMetrics& group) { return group.commit_index; });
   }
 
@@ -256,31 +268,32 @@ class MetricsPage {
     page_.begin("storage_num_keys", "gauge",
                 "Keys, including expired ones that were not removed yet");
     for (const auto& [label, group] : groups_) {
-      if (label != "0") page_.sample({{"node_id", id_}, {"shard", label}}, group.keys);
+      if (label != "0") page_.sample({{"node_id", node_id_label_}, {"shard", label}}, group.keys);
     }
   }
 
   void write_requests() {
-    std::vector<Labeled<CommandMetrics>> commands;
+    std::vector<LabeledMetrics<CommandMetrics>> commands;
     commands.reserve(metrics_.commands.size());
     for (const CommandMetrics& command : metrics_.commands) {
       commands.push_back({std::string(command.name), command});
     }
-    commands = keep_busiest(std::move(commands), kMaxCommands,
+    commands = keep_busiest(std::move(commands), kMaxLabeledCommands,
                             [](const CommandMetrics& command) { return command.took.count(); });
     page_.begin("requests_total", "counter",
                 "Answered requests; those refused before a command ran count as command=unknown");
     for (const auto& [label, command] : commands) {
-      page_.sample({{"node_id", id_}, {"command", label}, {"status", "ok"}},
+      page_.sample({{"node_id", node_id_label_}, {"command", label}, {"status", "ok"}},
                    command.took.count() - command.failed);
-      page_.sample({{"node_id", id_}, {"command", label}, {"status", "error"}}, command.failed);
+      page_.sample({{"node_id", node_id_label_}, {"command", label}, {"status", "error"}},
+                   command.failed);
     }
-    page_.sample({{"node_id", id_}, {"command", "unknown"}, {"status", "error"}},
+    page_.sample({{"node_id", node_id_label_}, {"command", "unknown"}, {"status", "error"}},
                  metrics_.refused_requests);
     page_.begin("request_duration_seconds", "histogram",
                 "From the arrival of a request to its reply; writes wait for a majority");
     for (const auto& [label, command] : commands) {
-      page_.histogram({{"node_id", id_}, {"command", label}}, command.took);
+      page_.histogram({{"node_id", node_id_label_}, {"command", label}}, command.took);
     }
     gauge("requests_in_flight", "Requests that wait for the disk or for other nodes",
           metrics_.requests_in_flight);
@@ -288,7 +301,7 @@ class MetricsPage {
     counter("seshat_keyspace_misses_total", "Keys that reads have not found",
             metrics_.keyspace_misses);
     gauge("seshat_subscribed_names", "Channels and patterns with subscribers on this node",
-          metrics_.subscribed_names);
+          metrics_.subscribed_channels_and_patterns);
     counter("seshat_messages_delivered_total", "Published messages, for each client that got one",
             metrics_.messages_delivered);
     counter("seshat_keys_expired_total", "Expired keys that this node has removed as the leader",
@@ -317,12 +330,13 @@ class MetricsPage {
             sum_of_groups(&GroupMetrics::leader_changes));
     counter("seshat_state_differences_total",
             "How often other nodes had written other data than this node", node_.state_differences);
-    std::vector<Labeled<Histogram>> peers;
+    std::vector<LabeledMetrics<Histogram>> peers;
     peers.reserve(node_.round_trips.size());
     for (const auto& [peer, times] : node_.round_trips) {
       peers.push_back({std::to_string(peer.value), times});
     }
-    peers = keep_busiest(std::move(peers), kMaxPeers, [](const Histogram& h) { return h.count(); });
+    peers = keep_busiest(std::move(peers), kMaxLabeledPeers,
+                         [](const Histogram& h) { return h.count(); });
     page_.begin("seshat_peer_round_trip_time_seconds", "histogram",
                 "From a heartbeat of this leader to the reply of a peer");
     for (const auto& [label, times] : peers) page_.histogram({{"to", label}}, times);
@@ -344,7 +358,7 @@ class MetricsPage {
       lease_left_ms =
           lease_left_ms == 0 ? group.lease_left_ms : std::min(lease_left_ms, group.lease_left_ms);
     }
-    page_.single(
+    page_.write_unlabeled(
         "seshat_lease_remaining_seconds", "gauge",
         "How long this leader may answer reads alone; the shortest of its groups; 0: it may "
         "not, or leads none",
@@ -354,13 +368,14 @@ class MetricsPage {
   void write_store() {
     const StoreStats& store = node_.store;
     page_.begin("storage_db_size_bytes", "gauge", "The size of all data, logs and snapshots");
-    page_.sample({{"node_id", id_}}, store.size_bytes);
+    page_.sample({{"node_id", node_id_label_}}, store.size_bytes);
     const auto histogram = [&](std::string_view name, std::string_view help,
                                const Histogram& times) {
       page_.begin(name, "histogram", help);
       page_.histogram({}, times);
     };
-    histogram("storage_snapshot_duration_seconds", "Building a snapshot", store.build_times);
+    histogram("storage_snapshot_duration_seconds", "Building a snapshot",
+              store.snapshot_build_times);
     histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log", store.sync_times);
     histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
               store.apply_times);
@@ -373,9 +388,9 @@ class MetricsPage {
     gauge("seshat_last_backup_timestamp_seconds",
           "The moment of the last complete backup, since 1970; 0: none", node_.last_backup_secs);
     counter("seshat_rocksdb_compactions_total", "Compactions that have ended", store.compactions);
-    page_.single("seshat_rocksdb_stall_seconds_total", "counter",
-                 "How long writes to RocksDB had to wait for compactions",
-                 static_cast<double>(store.stalled_us + store.delayed_us) / 1e6);
+    page_.write_unlabeled("seshat_rocksdb_stall_seconds_total", "counter",
+                          "How long writes to RocksDB had to wait for compactions",
+                          static_cast<double>(store.write_stall_us + store.apply_delay_us) / 1e6);
     counter("seshat_rocksdb_block_cache_hits_total", "Blocks that were found in memory",
             store.block_cache_hits);
     counter("seshat_rocksdb_block_cache_misses_total", "Blocks that were read from disk",
@@ -404,9 +419,9 @@ class MetricsPage {
           sql.is_primary ? 1 : 0);
     gauge("seshat_sql_primary_node", "The id of the node with the primary; 0: none", sql.primary);
     gauge("seshat_sql_commits_wait", "1 if commits wait here until a majority has a copy",
-          sql.commits_wait ? 1 : 0);
+          sql.are_commits_blocked ? 1 : 0);
     gauge("seshat_sql_archive_fails", "1 if this node can't archive WAL",
-          sql.archive_fails ? 1 : 0);
+          sql.is_archiving_failing ? 1 : 0);
     gauge("seshat_sql_archive_lag_seconds",
           "How long committed WAL has waited for this node's archive", sql.archive_lag_secs);
     counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
@@ -443,8 +458,8 @@ class MetricsPage {
           memory.used_bytes);
     gauge("process_resident_memory_bytes", "Memory of this process, with cached files",
           memory.resident_bytes);
-    page_.single("process_cpu_seconds_total", "counter", "CPU time of this process",
-                 process_cpu_secs());
+    page_.write_unlabeled("process_cpu_seconds_total", "counter", "CPU time of this process",
+                          process_cpu_secs());
     gauge("process_start_time_seconds", "When this process started, since 1970",
           metrics_.started_at_secs);
     page_.begin("seshat_certificate_expiry_timestamp_seconds", "gauge",
@@ -463,7 +478,7 @@ class MetricsPage {
                        std::uint64_t GroupMetrics::* value) {
     page_.begin(name, type, help);
     for (const auto& [label, group] : groups_) {
-      page_.sample({{"node_id", id_}, {"raft_group", label}}, group.*value);
+      page_.sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*value);
     }
   }
 
@@ -474,17 +489,17 @@ class MetricsPage {
   }
 
   void counter(std::string_view name, std::string_view help, std::uint64_t value) {
-    page_.single(name, "counter", help, value);
+    page_.write_unlabeled(name, "counter", help, value);
   }
   void gauge(std::string_view name, std::string_view help, std::uint64_t value) {
-    page_.single(name, "gauge", help, value);
+    page_.write_unlabeled(name, "gauge", help, value);
   }
 
   const ServerMetrics& metrics_;
   const NodeMetrics& node_;
-  const std::string id_;
-  std::vector<Labeled<GroupMetrics>> groups_;
-  Exposition page_;
+  const std::string node_id_label_;
+  std::vector<LabeledMetrics<GroupMetrics>> groups_;
+  PrometheusWriter page_;
 };
 
 }  // namespace admin_detail

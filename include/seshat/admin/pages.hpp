@@ -138,7 +138,7 @@ inline HttpAnswer live(const AdminView& view) {
 
 inline HttpAnswer health(const AdminView& view) {
   if (view.metrics == nullptr) return no_metrics(view);
-  const std::string& reason = view.metrics->node.no_majority;
+  const std::string& reason = view.metrics->node.no_majority_reason;
   return reason.empty() ? HttpAnswer{200, "a majority is reachable\n"} : unavailable(reason);
 }
 
@@ -223,7 +223,7 @@ inline bool is_own_origin(std::string_view origin, std::string_view host) {
 }
 
 // Parses an origin such as "http://host:port". The port defaults to 80, or 443 for HTTPS.
-inline std::optional<HostPort> address_of(std::string_view origin) {
+inline std::optional<HostPort> parse_origin(std::string_view origin) {
   const std::size_t scheme = origin.find("://");
   if (scheme == std::string_view::npos) return std::nullopt;
   const std::string address(origin.substr(scheme + 3));
@@ -232,8 +232,8 @@ inline std::optional<HostPort> address_of(std::string_view origin) {
 }
 
 // Returns whether `origin` is one of `members`. All loopback hosts count as equal.
-inline bool is_member(std::string_view origin, const std::vector<std::string>& members) {
-  const std::optional<HostPort> from = address_of(origin);
+inline bool is_member_origin(std::string_view origin, const std::vector<std::string>& members) {
+  const std::optional<HostPort> from = parse_origin(origin);
   return from && std::ranges::any_of(members, [&](const std::string& member) {
            const std::optional<HostPort> address = split_address(member);
            return address && address->port == from->port &&
@@ -251,7 +251,7 @@ inline bool is_cross_site_without_cors(const HttpRequest& request) {
 
 // Decodes "user:password" from a header such as "Basic dXNlcjpwYXNzd29yZA==" (RFC 7617). Returns an
 // empty string for other headers.
-inline std::string credentials_of(std::string_view header) {
+inline std::string decode_basic_auth(std::string_view header) {
   constexpr std::string_view kScheme = "basic ";
   constexpr std::string_view kDigits =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -282,7 +282,7 @@ inline std::string credentials_of(std::string_view header) {
   if (request.method != "GET") return HttpAnswer{405, "only GET is allowed\n"};
   const bool knows_password =
       !access.password.empty() &&
-      constant_time_equals(admin_detail::credentials_of(request.authorization),
+      constant_time_equals(admin_detail::decode_basic_auth(request.authorization),
                            "default:" + access.password);
   if (!knows_password && !request.host.empty() &&
       !admin_detail::is_own_host(request.host, access.host_names)) {
@@ -293,7 +293,7 @@ inline std::string credentials_of(std::string_view header) {
   const bool may_be_member = page != nullptr && page->audience == Page::Audience::kMembers;
   const bool is_allowed =
       request.origin.empty() || admin_detail::is_own_origin(request.origin, request.host) ||
-      (may_be_member && admin_detail::is_member(request.origin, access.members));
+      (may_be_member && admin_detail::is_member_origin(request.origin, access.members));
   if (!is_allowed || (may_be_member && admin_detail::is_cross_site_without_cors(request))) {
     return HttpAnswer{403, "pages of other web sites may not use this endpoint\n"};
   }

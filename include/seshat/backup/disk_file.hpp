@@ -225,7 +225,7 @@ class Spool {
       file_ = *std::move(file);
     }
     ::lseek(file_.fd(), static_cast<off_t>(size_bytes_), SEEK_SET);
-    Result<void> written = write_all(file_.fd(), bytes, kName);
+    Result<void> written = write_all(file_.fd(), bytes, kNameInErrors);
     if (written) size_bytes_ += bytes.size();
     return written;
   }
@@ -233,7 +233,7 @@ class Spool {
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     ::lseek(file_.fd(), static_cast<off_t>(read_bytes_), SEEK_SET);
     Result<std::size_t> got =
-        read_up_to(file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kName);
+        read_up_to(file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kNameInErrors);
     if (got) read_bytes_ += *got;
     return got;
   }
@@ -242,7 +242,7 @@ class Spool {
   [[nodiscard]] std::uint64_t unread_bytes() const { return size_bytes_ - read_bytes_; }
 
  private:
-  static constexpr const char* kName = "a temporary file (TMPDIR names its directory)";
+  static constexpr const char* kNameInErrors = "a temporary file (TMPDIR names its directory)";
 
   FileHandle file_;
   std::uint64_t size_bytes_ = 0;

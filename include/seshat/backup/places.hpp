@@ -38,7 +38,7 @@ class InputFile {
     const Result<std::size_t> got = input.read(beginning.data(), beginning.size());
     if (!got) return Error{location + ": " + got.error().text};
     if (*got == 0 && input.rclone_) return Error{location + ": " += Rclone::kNotFound};
-    input.beginning_ = beginning.substr(0, *got);
+    input.first_bytes_ = beginning.substr(0, *got);
     input.read_bytes_ = 0;
     return input;
   }
@@ -46,7 +46,7 @@ class InputFile {
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     const std::size_t buffered_bytes =
-        read_bytes_ < beginning_.size() ? beginning_.copy(into, size, read_bytes_) : 0;
+        read_bytes_ < first_bytes_.size() ? first_bytes_.copy(into, size, read_bytes_) : 0;
     Result<std::size_t> got =
         rclone_ ? rclone_->read(into + buffered_bytes, size - buffered_bytes)
                 : read_up_to(file_.fd(), into + buffered_bytes, size - buffered_bytes, name_);
@@ -58,15 +58,16 @@ class InputFile {
   // Restarts reading at the first byte. To read a pipe or a URL twice, also call rewind() before
   // the first read(). That call copies the input to a temporary file.
   [[nodiscard]] Result<void> rewind() {
-    if (Result<void> copied = size_bytes_ == 0 ? spool() : Result<void>(); !copied) return copied;
+    if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
+      return copied;
     read_bytes_ = 0;
-    if (::lseek(file_.fd(), static_cast<off_t>(beginning_.size()), SEEK_SET) >= 0) return {};
+    if (::lseek(file_.fd(), static_cast<off_t>(first_bytes_.size()), SEEK_SET) >= 0) return {};
     return detail::file_error(name_, "can't be read again");
   }
 
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the first 16 bytes of the file, which identify its format.
-  [[nodiscard]] std::string_view beginning() const { return beginning_; }
+  [[nodiscard]] std::string_view beginning() const { return first_bytes_; }
   // Returns the size of the file, or 0 if it is unknown.
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
   // Returns how many bytes were read since open() or the last rewind().
@@ -75,7 +76,7 @@ class InputFile {
  private:
   explicit InputFile(std::string name) : name_(std::move(name)) {}
 
-  [[nodiscard]] Result<void> spool() {
+  [[nodiscard]] Result<void> copy_to_temporary_file() {
     Result<FileHandle> copy = temporary_file();
     if (!copy) return copy.error();
     for (std::array<char, 65'536> bytes{};;) {
@@ -94,7 +95,7 @@ class InputFile {
   std::string name_;
   FileHandle file_;
   std::unique_ptr<Rclone> rclone_;
-  std::string beginning_;
+  std::string first_bytes_;
   std::uint64_t size_bytes_ = 0;
   std::uint64_t read_bytes_ = 0;
 };

@@ -117,7 +117,8 @@ class Rclone {
   [[nodiscard]] Result<void> write(std::string_view bytes) {
     while (!bytes.empty()) {
       const ssize_t size = ::send(socket_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL);
-      if (size < 0 && errno != EINTR) return finish() ? Error{"rclone has ended early"} : result_;
+      if (size < 0 && errno != EINTR)
+        return finish() ? Error{"rclone has ended early"} : exit_result_;
       if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
     }
     return {};
@@ -125,18 +126,18 @@ class Rclone {
 
   // Closes rclone's input, and waits for it to exit. Returns an error if it has failed.
   [[nodiscard]] Result<void> finish() {
-    if (pid_ == 0) return result_;
+    if (pid_ == 0) return exit_result_;
     ::shutdown(socket_.fd(), SHUT_WR);
     int status = -1;
     while (::waitpid(pid_, &status, 0) < 0 && errno == EINTR) {
     }
     pid_ = 0;
     const int code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
-    if (code != 0) result_ = Error{"rclone has failed: " + last_error_message()};
-    if (code == 3 || code == 4) result_ = Error{std::string(kNotFound)};
+    if (code != 0) exit_result_ = Error{"rclone has failed: " + last_error_message()};
+    if (code == 3 || code == 4) exit_result_ = Error{std::string(kNotFound)};
     if (code == 127)
-      result_ = Error{"a URL needs the program rclone: install it, or name a local file"};
-    return result_;
+      exit_result_ = Error{"a URL needs the program rclone: install it, or name a local file"};
+    return exit_result_;
   }
 
  private:
@@ -154,7 +155,7 @@ class Rclone {
   FileHandle socket_;
   FileHandle stderr_file_;
   pid_t pid_ = 0;  // 0: the process has exited
-  Result<void> result_;
+  Result<void> exit_result_;
 };
 
 }  // namespace seshat::backup

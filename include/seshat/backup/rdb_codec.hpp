@@ -61,7 +61,7 @@ inline constexpr std::uint8_t kRdbLibrary = 245;
 
 // ---- Packed strings -----------------------------------------------------------------------------
 
-inline constexpr std::uint8_t kEndOfPacked = 0xff;
+inline constexpr std::uint8_t kPackedEndMarker = 0xff;
 
 inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
   const std::uint64_t size_bytes = read_little_endian(in.take(4));
@@ -116,7 +116,7 @@ inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
   (void)in.take(6);
   while (!in.is_damaged()) {
     const std::uint8_t first = in.byte();
-    if (first == kEndOfPacked) return;
+    if (first == kPackedEndMarker) return;
     std::size_t size_bytes = 0;
     out.push_back(listpack_element(in, first, size_bytes));
     (void)in.take(static_cast<std::uint64_t>(backlen_size_bytes(size_bytes)));
@@ -151,7 +151,7 @@ inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
   (void)in.take(10);
   while (!in.is_damaged()) {
     const std::uint8_t before = in.byte();
-    if (before == kEndOfPacked) return;
+    if (before == kPackedEndMarker) return;
     if (before == 0xfe) (void)in.take(4);
     out.push_back(ziplist_element(in));
   }
@@ -162,7 +162,7 @@ inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
   (void)in.take(1);
   for (bool is_value = false; !in.is_damaged(); is_value = !is_value) {
     const std::uint8_t first = in.byte();
-    if (first == kEndOfPacked) return;
+    if (first == kPackedEndMarker) return;
     const std::uint64_t length = first == 0xfe ? read_little_endian(in.take(4)) : first;
     const std::uint8_t unused_bytes = is_value ? in.byte() : std::uint8_t{0};
     out.emplace_back(in.take(length));
@@ -186,7 +186,7 @@ class Listpack {
       append_little_endian(elements_, size, 4);
     }
     elements_ += string;
-    end_element(elements_.size() - before);
+    append_backlen(elements_.size() - before);
   }
 
   void add_integer(std::int64_t number) {
@@ -197,7 +197,7 @@ class Listpack {
       elements_ += '\xf4';
       append_little_endian(elements_, static_cast<std::uint64_t>(number), 8);
     }
-    end_element(elements_.size() - before);
+    append_backlen(elements_.size() - before);
   }
 
   // Appends all elements of `other`.
@@ -220,7 +220,7 @@ class Listpack {
   // Ends a listpack element with its "backlen" field, which stores the element's size for reading
   // backwards. The field has 7 bits per byte, most significant first. All bytes but the first have
   // the highest bit set.
-  void end_element(std::size_t size_bytes) {
+  void append_backlen(std::size_t size_bytes) {
     const int bytes = backlen_size_bytes(size_bytes);
     for (int i = bytes - 1; i >= 0; --i) {
       const std::size_t bits = size_bytes >> (7 * i) & 127;
@@ -295,12 +295,12 @@ class RdbInput {
   explicit RdbInput(Read read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
       : read_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
-  [[nodiscard]] bool is_valid() const { return !problem_; }
+  [[nodiscard]] bool is_valid() const { return !first_error_; }
   // Returns the first error. Call it only if !is_valid().
-  [[nodiscard]] const Error& problem() const { return *problem_; }
+  [[nodiscard]] const Error& problem() const { return *first_error_; }
 
   void fail(Error problem) {
-    if (!problem_) problem_ = std::move(problem);
+    if (!first_error_) first_error_ = std::move(problem);
   }
 
   void fail_damaged(std::string_view why) {
@@ -330,7 +330,7 @@ class RdbInput {
   }
 
   [[nodiscard]] std::uint8_t read_byte() {
-    const std::string_view byte = take_some(1);
+    const std::string_view byte = take_up_to(1);
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
   }
 
@@ -365,14 +365,14 @@ class RdbInput {
       return fail_damaged("a string has an impossible length");
     }
     while (size_bytes > 0 && is_valid()) {
-      const std::string_view chunk = take_some(size_bytes);
+      const std::string_view chunk = take_up_to(size_bytes);
       out += chunk;
       size_bytes -= chunk.size();
     }
   }
 
   void skip_bytes(std::uint64_t size_bytes) {
-    while (size_bytes > 0 && is_valid()) size_bytes -= take_some(size_bytes).size();
+    while (size_bytes > 0 && is_valid()) size_bytes -= take_up_to(size_bytes).size();
   }
 
   void skip_string() {
@@ -386,7 +386,7 @@ class RdbInput {
   }
 
   // Returns whether the input is at its end. It may have to refill the buffer to find out.
-  [[nodiscard]] bool find_end() {
+  [[nodiscard]] bool reached_end() {
     if (is_valid() && consumed_bytes_ == buffer_.size()) refill();
     return consumed_bytes_ == buffer_.size();
   }
@@ -440,7 +440,7 @@ class RdbInput {
 
   // Consumes and returns 1 to `at_most` bytes, or none after an error. The returned view is valid
   // until the next read from this input.
-  [[nodiscard]] std::string_view take_some(std::uint64_t at_most) {
+  [[nodiscard]] std::string_view take_up_to(std::uint64_t at_most) {
     constexpr std::uint64_t kWorkPerRead = 20;
     count_work(kWorkPerRead);
     if (is_valid() && consumed_bytes_ == buffer_.size()) refill();
@@ -467,7 +467,7 @@ class RdbInput {
 
   Read read_;
   const std::uint64_t max_string_size_bytes_;
-  std::optional<Error> problem_;
+  std::optional<Error> first_error_;
   std::string buffer_;
   std::size_t consumed_bytes_ = 0;     // bytes of `buffer_` that were consumed
   std::size_t checksummed_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
@@ -510,7 +510,7 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
 
 // Appends the RDB header of a collection with `count` elements. RDB stores the expiry of a hash
 // field as (time - base + 1), so this writes a base of 1 ms, which leaves the times unchanged.
-inline void begin_rdb_elements(Type type, std::uint64_t count, std::string& out) {
+inline void append_rdb_collection_header(Type type, std::uint64_t count, std::string& out) {
   if (type == Type::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);
 }

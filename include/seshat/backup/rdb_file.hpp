@@ -150,7 +150,7 @@ class RdbReader final : public Source {
   // had keys of unsupported types, it returns an error instead of false, unless skip_unsupported()
   // was called.
   [[nodiscard]] Result<bool> next(Record& record) override {
-    while (input_.is_valid() && !has_ended_) {
+    while (input_.is_valid() && !has_read_eof_) {
       if (elements_) {
         if (next_elements(record)) return true;
         continue;
@@ -171,7 +171,7 @@ class RdbReader final : public Source {
       input_.read_string(key_);
       const std::optional<std::uint64_t> expires_at_ms =
           std::exchange(expires_at_ms_, std::nullopt);
-      if (RdbElements::type_of(code, version_)) {
+      if (RdbElementReader::type_of(code, version_)) {
         elements_.emplace(input_, code, version_);
         elements_expire_at_ms_ = expires_at_ms;
         continue;
@@ -219,10 +219,10 @@ class RdbReader final : public Source {
     input_.read_string(value_);
     if (key_ == "redis-ver" || key_ == "valkey-ver" || key_ == "seshat-ver") info_.version = value_;
     if (key_ != "ctime") return;
-    constexpr std::uint64_t kLatestSecs = std::uint64_t{1} << 40;
+    constexpr std::uint64_t kMaxTimestampSecs = std::uint64_t{1} << 40;
     std::uint64_t made_at_secs = 0;
     (void)std::from_chars(value_.data(), value_.data() + value_.size(), made_at_secs);
-    if (made_at_secs < kLatestSecs) info_.taken_at_ms = made_at_secs * 1000;
+    if (made_at_secs < kMaxTimestampSecs) info_.taken_at_ms = made_at_secs * 1000;
   }
 
   // Reads the data that follows the opcode `code`, such as an expiry time or a database number.
@@ -270,7 +270,7 @@ class RdbReader final : public Source {
 
   void read_end() {
     constexpr unsigned kFirstVersionWithChecksum = 5;
-    has_ended_ = true;
+    has_read_eof_ = true;
     if (version_ >= kFirstVersionWithChecksum) {
       const std::uint64_t computed = input_.checksum();
       const std::uint64_t stored = input_.read_little_endian(8);
@@ -278,7 +278,7 @@ class RdbReader final : public Source {
         return input_.fail_damaged("its checksum is wrong");
       }
     }
-    if (input_.is_valid() && !input_.find_end()) {
+    if (input_.is_valid() && !input_.reached_end()) {
       input_.fail_damaged("something follows the end of the dump");
     }
   }
@@ -317,10 +317,10 @@ class RdbReader final : public Source {
   std::optional<std::uint64_t> expires_at_ms_;  // expiry time of the next key
   std::string key_;
   std::string value_;
-  std::optional<RdbElements> elements_;  // set while the current key has unread elements
+  std::optional<RdbElementReader> elements_;  // set while the current key has unread elements
   std::optional<std::uint64_t> elements_expire_at_ms_;
   UnsupportedTypes unsupported_types_;
-  bool has_ended_ = false;
+  bool has_read_eof_ = false;
 };
 
 class RdbWriter final : public Sink {
@@ -383,7 +383,7 @@ class RdbWriter final : public Sink {
     if (!record.continues()) {
       begin_key(record);
       missing_elements_ = elements.total();
-      begin_rdb_elements(record.type, elements.total(), buffer_);
+      append_rdb_collection_header(record.type, elements.total(), buffer_);
     }
     for (Element element; elements.next(element); --missing_elements_) {
       if (missing_elements_ == 0)

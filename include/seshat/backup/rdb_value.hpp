@@ -83,11 +83,11 @@ namespace rdb_stream_detail {
 class NodeElements {
  public:
   explicit NodeElements(std::vector<std::string> elements) : elements_(std::move(elements)) {}
-  [[nodiscard]] bool failed() const { return failed_; }
-  [[nodiscard]] bool is_at_end() const { return at_ >= elements_.size(); }
+  [[nodiscard]] bool failed() const { return has_failed_; }
+  [[nodiscard]] bool is_at_end() const { return next_index_ >= elements_.size(); }
   [[nodiscard]] std::string_view next() {
-    if (!is_at_end()) return elements_[at_++];
-    failed_ = true;
+    if (!is_at_end()) return elements_[next_index_++];
+    has_failed_ = true;
     return {};
   }
   // Reads an integer. Negative ones (id deltas) wrap modulo 2^64, as in Redis.
@@ -95,21 +95,21 @@ class NodeElements {
     const std::string_view text = next();
     const bool is_negative = text.starts_with('-');
     const auto number = parse_number<std::uint64_t>(text.substr(is_negative ? 1 : 0));
-    failed_ = failed_ || !number;
+    has_failed_ = has_failed_ || !number;
     return is_negative ? 0 - number.value_or(0) : number.value_or(0);
   }
   // Reads a count, and fails if it exceeds the number of elements in the node.
   [[nodiscard]] std::uint64_t count() {
     const std::uint64_t count = number();
     if (count <= elements_.size()) return count;
-    failed_ = true;
+    has_failed_ = true;
     return 0;
   }
 
  private:
   std::vector<std::string> elements_;
-  std::size_t at_ = 0;
-  bool failed_ = false;
+  std::size_t next_index_ = 0;
+  bool has_failed_ = false;
 };
 
 enum EntryFlag : std::uint8_t { kDeleted = 1, kSameFields = 2 };
@@ -151,15 +151,15 @@ class RdbStreamReader {
         read_node();
       } else if (!has_read_metadata_) {
         read_metadata();
-      } else if (pending_left_ > 0) {
-        --pending_left_;
-        read_pending();
+      } else if (pending_entries_left_ > 0) {
+        --pending_entries_left_;
+        read_pending_entry();
       } else if (consumers_left_ > 0) {
         --consumers_left_;
         read_consumer();
       } else if (std::exchange(has_unread_nacks_, false)) {
         consumer_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
-        pending_left_ = input_.read_length();
+        pending_entries_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
         read_group();
@@ -179,7 +179,7 @@ class RdbStreamReader {
   void read_node() {
     std::string bytes;
     input_.read_string(bytes);
-    node_id_ = rdb_stream_detail::parse_raw_id(bytes);
+    node_first_id_ = rdb_stream_detail::parse_raw_id(bytes);
     input_.read_string(bytes);
     std::vector<std::string> elements;
     if (!input_.unpack(unpack_listpack, bytes, elements)) return fail();
@@ -195,9 +195,9 @@ class RdbStreamReader {
   void read_entry(rdb_stream_detail::NodeElements& in) {
     const std::uint64_t flags = in.number();
     const std::uint64_t time_ms = in.number();
-    const EntryId id{node_id_.time_ms + time_ms, node_id_.sequence + in.number()};
+    const EntryId id{node_first_id_.time_ms + time_ms, node_first_id_.sequence + in.number()};
     const std::string id_text = text_of(id);
-    StreamPart part = entry_part(id_text);
+    StreamPart part = stream_entry_part(id_text);
     const bool has_same_fields = (flags & rdb_stream_detail::kSameFields) != 0;
     const std::uint64_t count = has_same_fields ? fields_.size() : in.count();
     for (std::uint64_t i = 0; i < count; ++i) {
@@ -210,7 +210,7 @@ class RdbStreamReader {
     if (id <= last_id_ || part.size() < 4) return fail();
     add(part);
     last_id_ = id;
-    ++entries_;
+    ++entry_count_;
   }
 
   void read_metadata() {
@@ -226,9 +226,9 @@ class RdbStreamReader {
     }
     groups_left_ = input_.read_length();
     if (!input_.is_valid()) return;
-    if (length != entries_ || last_id < last_id_) return fail();
+    if (length != entry_count_ || last_id < last_id_) return fail();
     if (length == 0) add(empty_stream_part());
-    add(head_part(text_of(last_id), std::to_string(added), deleted_id));
+    add(stream_metadata_part(text_of(last_id), std::to_string(added), deleted_id));
   }
 
   void read_group() {
@@ -239,12 +239,12 @@ class RdbStreamReader {
       entries_read = std::to_string(static_cast<std::int64_t>(input_.read_length()));
     }
     if (!groups_.insert(group_).second) return fail();
-    add(group_part(group_, last_id, entries_read));
-    pending_.clear();
+    add(stream_group_part(group_, last_id, entries_read));
+    pending_entries_.clear();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
       const EntryId id = read_raw_id();
       const std::uint64_t delivered_ms = input_.read_little_endian(8);
-      pending_[id] = {delivered_ms, input_.read_length()};
+      pending_entries_[id] = {delivered_ms, input_.read_length()};
     }
     consumers_left_ = input_.read_length();
     has_unread_nacks_ = type_ >= kStreamOfRedis88;
@@ -253,17 +253,18 @@ class RdbStreamReader {
   void read_consumer() {
     input_.read_string(consumer_);
     const std::string seen_ms = read_time();
-    add(consumer_part(group_, consumer_, seen_ms,
-                      type_ >= kStreamOfRedis72 ? read_time() : seen_ms));
-    pending_left_ = input_.read_length();
+    add(stream_consumer_part(group_, consumer_, seen_ms,
+                             type_ >= kStreamOfRedis72 ? read_time() : seen_ms));
+    pending_entries_left_ = input_.read_length();
   }
 
-  void read_pending() {
+  void read_pending_entry() {
     const EntryId id = read_raw_id();
-    const auto entry = pending_.find(id);
-    if (entry == pending_.end()) return fail();
-    add(pending_part(group_, consumer_, text_of(id), std::to_string(entry->second.delivered_ms),
-                     std::to_string(entry->second.deliveries)));
+    const auto entry = pending_entries_.find(id);
+    if (entry == pending_entries_.end()) return fail();
+    add(stream_pending_entry_part(group_, consumer_, text_of(id),
+                                  std::to_string(entry->second.delivered_ms),
+                                  std::to_string(entry->second.deliveries)));
   }
 
   // Skips the stream's state for idempotent producers (XADD IDMP). It consists of two limits, a
@@ -286,7 +287,7 @@ class RdbStreamReader {
         std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
   }
   void add(const StreamPart& part) {
-    parts_.push_back(write_part(part));
+    parts_.push_back(serialize_stream_part(part));
     input_.count_work(RdbInput::kWorkPerElement * part.size() + parts_.back().size());
   }
   [[nodiscard]] EntryId read_id() { return {input_.read_length(), input_.read_length()}; }
@@ -299,7 +300,7 @@ class RdbStreamReader {
 
   void fail() { input_.fail_damaged("a stream can't be read"); }
 
-  struct Pending {
+  struct PendingEntry {
     std::uint64_t delivered_ms;
     std::uint64_t deliveries;
   };
@@ -309,9 +310,9 @@ class RdbStreamReader {
   std::uint64_t nodes_left_;
   // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::NodeElements> node_;
-  EntryId node_id_;
+  EntryId node_first_id_;
   std::vector<std::string_view> fields_;  // field names shared by the entries of `node_`
-  std::uint64_t entries_ = 0;
+  std::uint64_t entry_count_ = 0;
   EntryId last_id_;
   std::set<std::string> groups_;
   bool has_read_metadata_ = false;
@@ -321,10 +322,10 @@ class RdbStreamReader {
   std::uint64_t groups_left_ = 0;
   // State of the consumer group and the consumer that are being read
   std::string group_;
-  std::map<EntryId, Pending> pending_;
+  std::map<EntryId, PendingEntry> pending_entries_;
   std::uint64_t consumers_left_ = 0;
   std::string consumer_;
-  std::uint64_t pending_left_ = 0;
+  std::uint64_t pending_entries_left_ = 0;
   std::deque<std::string> parts_;  // serialized StreamParts that next() has yet to return
 };
 
@@ -336,14 +337,14 @@ class RdbStreamWriter {
  public:
   // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
   RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_ms, std::string& out)
-      : type_(type), length_(length), seen_ms_(seen_ms) {
+      : type_(type), length_(length), consumer_seen_at_ms_(seen_ms) {
     append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
   // Adds one item of the stream, given as a serialized StreamPart. Entries are buffered, and
   // appended to `out` whenever a listpack is complete. Returns false if `bytes` is damaged.
   [[nodiscard]] bool add(std::string_view bytes, std::string& out) {
-    const std::optional<StreamPart> part = read_part(bytes);
+    const std::optional<StreamPart> part = parse_stream_part(bytes);
     if (!part) return false;
     if (part->front() == "XADD") return (*part)[1] == "MAXLEN" || add_entry(*part, out);
     if (part->front() == "XSETID") return set_metadata(*part);
@@ -369,14 +370,14 @@ class RdbStreamWriter {
  private:
   static constexpr std::uint64_t kEntriesPerNode = 100;
 
-  struct Pending {
+  struct PendingEntry {
     std::uint64_t delivered_ms = 0;
     std::uint64_t deliveries = 0;
   };
   struct Group {
     EntryId last_id;
     std::uint64_t entries_read = 0;  // 2^64 - 1: unknown
-    std::map<EntryId, Pending> pending;
+    std::map<EntryId, PendingEntry> pending_entries;
     std::map<std::string, std::vector<EntryId>, std::less<>> consumers;
   };
 
@@ -384,16 +385,16 @@ class RdbStreamWriter {
     const std::optional<EntryId> id = parse_entry_id(part[1]);
     if (!id || part.size() % 2 != 0 || entry_count_ == length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
-    if (node_entries_ == 0) node_id_ = *id;
+    if (node_entry_count_ == 0) node_first_id_ = *id;
     const std::uint64_t fields = part.size() / 2 - 1;
     node_.add_integer(0);  // flags
-    node_.add_integer(static_cast<std::int64_t>(id->time_ms - node_id_.time_ms));
-    node_.add_integer(static_cast<std::int64_t>(id->sequence - node_id_.sequence));
+    node_.add_integer(static_cast<std::int64_t>(id->time_ms - node_first_id_.time_ms));
+    node_.add_integer(static_cast<std::int64_t>(id->sequence - node_first_id_.sequence));
     node_.add_integer(static_cast<std::int64_t>(fields));
     for (std::size_t i = 2; i < part.size(); ++i) node_.add_string(part[i]);
     node_.add_integer(static_cast<std::int64_t>(4 + 2 * fields));
     ++entry_count_;
-    if (++node_entries_ == kEntriesPerNode || entry_count_ == length_) write_node(out);
+    if (++node_entry_count_ == kEntriesPerNode || entry_count_ == length_) write_node(out);
     return true;
   }
 
@@ -402,14 +403,14 @@ class RdbStreamWriter {
   // field names.
   void write_node(std::string& out) {
     Listpack node;
-    node.add_integer(static_cast<std::int64_t>(node_entries_));
+    node.add_integer(static_cast<std::int64_t>(node_entry_count_));
     for (int i = 0; i < 3; ++i) node.add_integer(0);
     node.append(std::exchange(node_, {}));
     std::string id;
-    rdb_stream_detail::append_raw_id(node_id_, id);
+    rdb_stream_detail::append_raw_id(node_first_id_, id);
     append_rdb_string(id, out);
     append_rdb_string(node.bytes(), out);
-    node_entries_ = 0;
+    node_entry_count_ = 0;
   }
 
   [[nodiscard]] bool set_metadata(const StreamPart& part) {
@@ -441,7 +442,7 @@ class RdbStreamWriter {
     const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
     const auto deliveries = parse_number<std::uint64_t>(part[8]);
     if (!id || !delivered_ms || !deliveries) return false;
-    group->second.pending[*id] = {*delivered_ms, *deliveries};
+    group->second.pending_entries[*id] = {*delivered_ms, *deliveries};
     ids.push_back(*id);
     return true;
   }
@@ -450,8 +451,8 @@ class RdbStreamWriter {
     append_rdb_string(name, out);
     rdb_stream_detail::append_id(group.last_id, out);
     if (type_ != kStreamOfRedis5) append_rdb_length(group.entries_read, out);
-    append_rdb_length(group.pending.size(), out);
-    for (const auto& [id, entry] : group.pending) {
+    append_rdb_length(group.pending_entries.size(), out);
+    for (const auto& [id, entry] : group.pending_entries) {
       rdb_stream_detail::append_raw_id(id, out);
       append_little_endian(out, entry.delivered_ms, 8);
       append_rdb_length(entry.deliveries, out);
@@ -459,8 +460,8 @@ class RdbStreamWriter {
     append_rdb_length(group.consumers.size(), out);
     for (const auto& [consumer, ids] : group.consumers) {
       append_rdb_string(consumer, out);
-      append_little_endian(out, seen_ms_, 8);
-      if (type_ == kStreamOfRedis72) append_little_endian(out, seen_ms_, 8);
+      append_little_endian(out, consumer_seen_at_ms_, 8);
+      if (type_ == kStreamOfRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
       append_rdb_length(ids.size(), out);
       for (const EntryId& id : ids) rdb_stream_detail::append_raw_id(id, out);
     }
@@ -468,11 +469,11 @@ class RdbStreamWriter {
 
   const RdbStreamType type_;
   const std::uint64_t length_;
-  const std::uint64_t seen_ms_;
+  const std::uint64_t consumer_seen_at_ms_;
   std::uint64_t entry_count_ = 0;  // number of entries added so far
   Listpack node_;
-  EntryId node_id_;  // id of the first entry in `node_`
-  std::uint64_t node_entries_ = 0;
+  EntryId node_first_id_;  // id of the first entry in `node_`
+  std::uint64_t node_entry_count_ = 0;
   EntryId first_id_;
   std::optional<EntryId> last_id_;  // the stream's last id; nullopt until set_metadata()
   EntryId max_deleted_id_;
@@ -491,22 +492,22 @@ struct RdbEncoding {
   void (*unpack)(Unpacker& in, std::vector<std::string>& out) = nullptr;
 };
 
-inline constexpr std::uint8_t kTextScores = 3;
-inline constexpr std::uint8_t kBinaryScores = 5;
+inline constexpr std::uint8_t kSortedSetWithTextScores = 3;
+inline constexpr std::uint8_t kSortedSetWithBinaryScores = 5;
 inline constexpr std::uint8_t kQuicklist = 14;
 inline constexpr std::uint8_t kQuicklist2 = 18;
-inline constexpr std::uint8_t kExpiringFields = 22;
+inline constexpr std::uint8_t kHashWithExpiringFields = 22;
 inline constexpr std::uint8_t kFirstTypeWithBaseTime = 24;
 // The highest RDB type byte that means the same in Redis and Valkey.
-inline constexpr std::uint8_t kLastCommonType = 21;
+inline constexpr std::uint8_t kLastTypeSharedWithValkey = 21;
 // RDB format versions from this number on belong to Valkey.
 inline constexpr std::uint64_t kFirstValkeyVersion = 80;
 inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {1, Type::kList},
     {2, Type::kSet},
-    {kTextScores, Type::kSortedSet},
+    {kSortedSetWithTextScores, Type::kSortedSet},
     {4, Type::kHash},
-    {kBinaryScores, Type::kSortedSet},
+    {kSortedSetWithBinaryScores, Type::kSortedSet},
     {9, Type::kHash, unpack_zipmap},
     {10, Type::kList, unpack_ziplist},
     {11, Type::kSet, unpack_intset},
@@ -520,7 +521,7 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {kStreamOfRedis7, Type::kStream},
     {20, Type::kSet, unpack_listpack},
     {kStreamOfRedis72, Type::kStream},
-    {kExpiringFields, Type::kExpiringHash},
+    {kHashWithExpiringFields, Type::kExpiringHash},
     {23, Type::kExpiringHash, unpack_listpack},
     {24, Type::kExpiringHash},
     {25, Type::kExpiringHash, unpack_listpack},
@@ -529,11 +530,11 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
 });
 
 // Reads the elements of an RDB collection or stream, one at a time.
-class RdbElements {
+class RdbElementReader {
  public:
   // Begins to read the next value in `input`. `type` is its RDB type byte, and `version` is the RDB
   // format version.
-  RdbElements(RdbInput& input, std::uint8_t type, std::uint64_t version)
+  RdbElementReader(RdbInput& input, std::uint8_t type, std::uint64_t version)
       : input_(input),
         encoding_(find(type).value_or(RdbEncoding{type, Type::kString})),
         is_valkey_(version >= kFirstValkeyVersion) {
@@ -541,14 +542,15 @@ class RdbElements {
       stream_.emplace(input, type);
       return;
     }
-    if (type >= kFirstTypeWithBaseTime) base_ms_ = input_.read_little_endian(8);
+    if (type >= kFirstTypeWithBaseTime) expiry_base_ms_ = input_.read_little_endian(8);
     const bool has_count = encoding_.unpack == nullptr || type == kQuicklist || type == kQuicklist2;
     items_left_ = has_count ? input_.read_length() : 1;
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
   [[nodiscard]] static std::optional<Type> type_of(std::uint8_t number, std::uint64_t version) {
-    if (version >= kFirstValkeyVersion && number > kLastCommonType && number != kExpiringFields)
+    if (version >= kFirstValkeyVersion && number > kLastTypeSharedWithValkey &&
+        number != kHashWithExpiringFields)
       return std::nullopt;
     const std::optional<RdbEncoding> encoding = find(number);
     return encoding ? std::optional(encoding->type) : std::nullopt;
@@ -562,7 +564,7 @@ class RdbElements {
     if (stream_) {
       if (!stream_->next(name_)) return false;
       element = {name_};
-      element.is_part = true;
+      element.is_stream_part = true;
       return true;
     }
     const bool has_time = type() == Type::kExpiringHash;
@@ -574,8 +576,8 @@ class RdbElements {
       if (!next_string(value_)) fail();
       element.value = value_;
     }
-    if (after_base_ms != 0) element.expires_at_ms = base_ms_ + after_base_ms - 1;
-    if (has_time && !is_time_first) element.expires_at_ms = next_time();
+    if (after_base_ms != 0) element.expires_at_ms = expiry_base_ms_ + after_base_ms - 1;
+    if (has_time && !is_time_first) element.expires_at_ms = read_field_expiry_ms();
     if (type() == Type::kSortedSet) element.score = next_score();
     if (std::isnan(element.score)) fail();
     return input_.is_valid();
@@ -585,7 +587,7 @@ class RdbElements {
   // after an error, or if this batch is the last one. The last batch may be empty.
   [[nodiscard]] bool next_record(std::string& value) {
     value.clear();
-    begin_elements(count_, 0, value);
+    append_elements_header(count_, 0, value);
     for (Element element; value.size() < kTargetRecordSizeBytes; ++count_) {
       if (!next(element)) return false;
       append_element(type(), element, value);
@@ -603,8 +605,8 @@ class RdbElements {
   }
   [[nodiscard]] bool next_string(std::string& out) {
     while (input_.is_valid()) {
-      if (unpacked_index_ < unpacked_.size()) {
-        out = std::move(unpacked_[unpacked_index_++]);
+      if (unpacked_index_ < unpacked_elements_.size()) {
+        out = std::move(unpacked_elements_[unpacked_index_++]);
         return true;
       }
       if (items_left_ == 0) return false;
@@ -620,7 +622,7 @@ class RdbElements {
     return false;
   }
 
-  [[nodiscard]] std::uint64_t next_time() {
+  [[nodiscard]] std::uint64_t read_field_expiry_ms() {
     if (is_valkey_) {
       const auto ms = static_cast<std::int64_t>(input_.read_little_endian(8));
       return ms == -1 ? 0 : static_cast<std::uint64_t>(std::max<std::int64_t>(ms, 1));
@@ -632,9 +634,9 @@ class RdbElements {
   }
 
   [[nodiscard]] double next_score() {
-    if (encoding_.number == kBinaryScores)
+    if (encoding_.number == kSortedSetWithBinaryScores)
       return std::bit_cast<double>(input_.read_little_endian(8));
-    if (encoding_.number == kTextScores) {
+    if (encoding_.number == kSortedSetWithTextScores) {
       constexpr std::uint8_t kNan = 253;
       constexpr std::uint8_t kInfinity = 254;
       const std::uint8_t size_bytes = input_.read_byte();
@@ -655,15 +657,16 @@ class RdbElements {
     return score;
   }
 
-  // Reads the next packed string, such as a listpack, and puts its elements into `unpacked_`.
+  // Reads the next packed string, such as a listpack, and puts its elements into `unpacked_elements_`.
   void unpack_next() {
     unpacked_index_ = 0;
-    unpacked_.clear();
-    constexpr std::uint64_t kIsOneElement = 1;
-    const bool is_single = encoding_.number == kQuicklist2 && input_.read_length() == kIsOneElement;
+    unpacked_elements_.clear();
+    constexpr std::uint64_t kPlainQuicklistNode = 1;
+    const bool is_single =
+        encoding_.number == kQuicklist2 && input_.read_length() == kPlainQuicklistNode;
     input_.read_string(value_);
-    if (is_single) return unpacked_.push_back(value_);
-    if (!input_.unpack(encoding_.unpack, value_, unpacked_)) fail();
+    if (is_single) return unpacked_elements_.push_back(value_);
+    if (!input_.unpack(encoding_.unpack, value_, unpacked_elements_)) fail();
   }
 
   void fail() { input_.fail_damaged("a value can't be read"); }
@@ -671,13 +674,13 @@ class RdbElements {
   RdbInput& input_;
   const RdbEncoding encoding_;
   const bool is_valkey_;
-  std::uint64_t base_ms_ = 1;
+  std::uint64_t expiry_base_ms_ = 1;
   // Number of items still to be read from `input_`. An item is one element, or a container of
   // elements such as a listpack.
   std::uint64_t items_left_ = 0;
   std::uint64_t count_ = 0;
   // The decoded elements of the current listpack, ziplist, intset or zipmap
-  std::vector<std::string> unpacked_;
+  std::vector<std::string> unpacked_elements_;
   std::size_t unpacked_index_ = 0;
   std::string name_;
   std::string value_;
@@ -685,7 +688,7 @@ class RdbElements {
 };
 
 // Returns the RDB format version of a DUMP payload (kv/dumps.hpp), or 0 if it is too short.
-[[nodiscard]] inline std::uint64_t version_of_payload(std::string_view payload) {
+[[nodiscard]] inline std::uint64_t dump_payload_version(std::string_view payload) {
   return payload.size() < 10 ? 0 : read_little_endian(payload.substr(payload.size() - 10, 2));
 }
 
@@ -703,7 +706,7 @@ class UnsupportedTypes {
   void add(std::string_view type, std::string_view key) {
     const auto found = types_.find(type);
     if (found == types_.end()) {
-      types_.emplace(type, Keys{1, quoted_key(key)});
+      types_.emplace(type, KeySummary{1, quoted_key(key)});
     } else {
       ++found->second.count;
     }
@@ -723,11 +726,11 @@ class UnsupportedTypes {
   }
 
  private:
-  struct Keys {
+  struct KeySummary {
     std::uint64_t count = 0;
     std::string example;
   };
-  std::map<std::string, Keys, std::less<>> types_;
+  std::map<std::string, KeySummary, std::less<>> types_;
 };
 
 }  // namespace seshat::backup

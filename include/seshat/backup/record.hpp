@@ -91,9 +91,9 @@ struct Info {
   std::string cluster_id = {};
   std::uint64_t index = 0;  // index of the last log entry that the backup includes
   std::uint64_t term = 0;
-  std::uint64_t taken_at_ms = 0;           // Unix time
-  std::uint64_t key_count = 0;             // approximate number of keys
-  std::string version = {};                // version of the program that made the backup
+  std::uint64_t taken_at_ms = 0;  // Unix time
+  std::uint64_t key_count = 0;    // approximate number of keys
+  std::string version = {};       // version of the program that made the backup
   // The log position of each shard. A sharded cluster uses it instead of `index` and `term`.
   std::vector<ShardPosition> shards = {};
   // Whether the SQL database is in a separate file, as in backups of release 1.0
@@ -102,7 +102,7 @@ struct Info {
   // Whether database 0 is kept in one shard although the cluster has several shards.
   bool keeps_database_0 = false;
   // Whether any database with a number above 15 has keys.
-  bool has_high_databases = false;
+  bool has_databases_above_15 = false;
 
   friend bool operator==(const Info&, const Info&) = default;
 };
@@ -189,7 +189,7 @@ inline void append_varint(std::uint64_t number, std::string& out) {
 }
 
 // Appends `bytes`, prefixed with their size as a varint.
-inline void append_sized(std::string_view bytes, std::string& out) {
+inline void append_length_prefixed(std::string_view bytes, std::string& out) {
   append_varint(bytes.size(), out);
   out += bytes;
 }
@@ -230,7 +230,7 @@ inline void append_record(const Record& record, std::string& out) {
   out += static_cast<char>(record.type);
   append_varint(record.database, out);
   append_varint(expires_at_ms, out);
-  append_sized(record.key, out);
+  append_length_prefixed(record.key, out);
   out += record.value;
 }
 
@@ -277,39 +277,43 @@ using StreamPart = std::vector<std::string_view>;
 
 // Returns the start of the XADD command that recreates a stream entry. The caller appends the
 // entry's fields and values.
-[[nodiscard]] inline StreamPart entry_part(std::string_view id) { return {"XADD", id}; }
+[[nodiscard]] inline StreamPart stream_entry_part(std::string_view id) { return {"XADD", id}; }
 [[nodiscard]] inline StreamPart empty_stream_part() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
-[[nodiscard]] inline StreamPart head_part(std::string_view last_id, std::string_view added,
-                                          std::string_view deleted_id) {
+[[nodiscard]] inline StreamPart stream_metadata_part(std::string_view last_id,
+                                                     std::string_view added,
+                                                     std::string_view deleted_id) {
   return {"XSETID", last_id, "ENTRIESADDED", added, "MAXDELETEDID", deleted_id};
 }
-[[nodiscard]] inline StreamPart group_part(std::string_view group, std::string_view last_id,
-                                           std::string_view entries_read) {
+[[nodiscard]] inline StreamPart stream_group_part(std::string_view group, std::string_view last_id,
+                                                  std::string_view entries_read) {
   return {"XGROUP", "CREATE", group, last_id, "ENTRIESREAD", entries_read};
 }
-[[nodiscard]] inline StreamPart consumer_part(std::string_view group, std::string_view consumer,
-                                              std::string_view seen_ms,
-                                              std::string_view active_ms) {
+[[nodiscard]] inline StreamPart stream_consumer_part(std::string_view group,
+                                                     std::string_view consumer,
+                                                     std::string_view seen_ms,
+                                                     std::string_view active_ms) {
   return {"XGROUP", "CREATECONSUMER", group, consumer, seen_ms, active_ms};
 }
-[[nodiscard]] inline StreamPart pending_part(std::string_view group, std::string_view consumer,
-                                             std::string_view id, std::string_view delivered_ms,
-                                             std::string_view deliveries) {
+[[nodiscard]] inline StreamPart stream_pending_entry_part(std::string_view group,
+                                                          std::string_view consumer,
+                                                          std::string_view id,
+                                                          std::string_view delivered_ms,
+                                                          std::string_view deliveries) {
   return {"XCLAIM",     group,        consumer,   "0",     id,      "TIME",
           delivered_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID"};
 }
 
-[[nodiscard]] inline std::string write_part(const StreamPart& part) {
+[[nodiscard]] inline std::string serialize_stream_part(const StreamPart& part) {
   std::string bytes;
   append_varint(part.size(), bytes);
-  for (const std::string_view word : part) append_sized(word, bytes);
+  for (const std::string_view word : part) append_length_prefixed(word, bytes);
   return bytes;
 }
 
 // Parses a serialized StreamPart, whose views point into `bytes`. Returns nullopt if it is damaged.
-[[nodiscard]] inline std::optional<StreamPart> read_part(std::string_view bytes) {
+[[nodiscard]] inline std::optional<StreamPart> parse_stream_part(std::string_view bytes) {
   constexpr std::size_t kMinWords = 4;
   const auto count = take_varint(bytes);
   if (!count || *count < kMinWords || *count > bytes.size()) return std::nullopt;
@@ -355,14 +359,14 @@ struct Element {
   std::string_view name;        // a hash field, set member, list element or serialized StreamPart
   std::string_view value = {};  // value of a hash field
   double score = 0;
-  bool is_part = false;             // `name` is a serialized StreamPart
+  bool is_stream_part = false;      // `name` is a serialized StreamPart
   std::uint64_t expires_at_ms = 0;  // expiry time of a hash field; 0: never
 
   // Returns the size of the longest argument that a client would send to create this element.
   [[nodiscard]] std::size_t longest_bytes() const {
-    if (!is_part) return std::max(name.size(), value.size());
+    if (!is_stream_part) return std::max(name.size(), value.size());
     std::size_t longest_bytes = 0;
-    for (const std::string_view word : read_part(name).value_or(StreamPart())) {
+    for (const std::string_view word : parse_stream_part(name).value_or(StreamPart())) {
       longest_bytes = std::max(longest_bytes, word.size());
     }
     return longest_bytes;
@@ -372,14 +376,14 @@ struct Element {
 
 // Appends the header that precedes the elements in a record. `before` is how many elements of the
 // collection were in earlier records. `total` is the size of the collection, or 0 if unknown.
-inline void begin_elements(std::uint64_t before, std::uint64_t total, std::string& out) {
+inline void append_elements_header(std::uint64_t before, std::uint64_t total, std::string& out) {
   append_varint(before, out);
   append_varint(total, out);
 }
 
 inline void append_element(Type type, const Element& element, std::string& out) {
-  append_sized(element.name, out);
-  if (is_hash(type)) append_sized(element.value, out);
+  append_length_prefixed(element.name, out);
+  if (is_hash(type)) append_length_prefixed(element.value, out);
   if (type == Type::kExpiringHash) append_varint(element.expires_at_ms, out);
   if (type != Type::kSortedSet) return;
   append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), sizeof(double));
@@ -391,17 +395,17 @@ class Unpacker {
  public:
   // Reads from `packed`. Calls of take() beyond `max_takes` fail, which bounds the work.
   explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
-      : unread_(packed), max_takes_(max_takes) {}
+      : unread_bytes_(packed), max_takes_(max_takes) {}
   [[nodiscard]] std::uint64_t take_count() const { return take_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
-  [[nodiscard]] bool is_at_end() const { return unread_.empty(); }
+  [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   void fail() { is_damaged_ = true; }
 
   [[nodiscard]] std::string_view take(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > unread_.size() || ++take_count_ > max_takes_;
+    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++take_count_ > max_takes_;
     if (is_damaged_) return {};
-    const std::string_view bytes = unread_.substr(0, size);
-    unread_.remove_prefix(size);
+    const std::string_view bytes = unread_bytes_.substr(0, size);
+    unread_bytes_.remove_prefix(size);
     return bytes;
   }
   [[nodiscard]] std::uint8_t byte() {
@@ -409,7 +413,7 @@ class Unpacker {
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
   }
   [[nodiscard]] std::uint64_t varint() {
-    const auto number = take_varint(unread_);
+    const auto number = take_varint(unread_bytes_);
     is_damaged_ = is_damaged_ || !number;
     return number.value_or(0);
   }
@@ -421,7 +425,7 @@ class Unpacker {
   }
 
  private:
-  std::string_view unread_;
+  std::string_view unread_bytes_;
   std::uint64_t max_takes_;
   std::uint64_t take_count_ = 0;
   bool is_damaged_ = false;
@@ -433,11 +437,11 @@ class ElementReader {
       : type_(record.type),
         in_(record.value),
         elements_before_(in_.varint()),
-        total_(in_.varint()) {}
+        total_elements_(in_.varint()) {}
 
   // Returns how many elements of the collection were in earlier records.
   [[nodiscard]] std::uint64_t before() const { return elements_before_; }
-  [[nodiscard]] std::uint64_t total() const { return total_; }
+  [[nodiscard]] std::uint64_t total() const { return total_elements_; }
   [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
 
   // Reads the next element, whose views point into the record. Returns false at the end, or if the
@@ -445,7 +449,7 @@ class ElementReader {
   [[nodiscard]] bool next(Element& element) {
     if (in_.is_at_end() || is_damaged()) return false;
     element = {in_.take(in_.varint())};
-    element.is_part = type_ == Type::kStream;
+    element.is_stream_part = type_ == Type::kStream;
     if (is_hash(type_)) element.value = in_.take(in_.varint());
     if (type_ == Type::kExpiringHash) element.expires_at_ms = in_.varint();
     if (type_ == Type::kSortedSet) {
@@ -458,13 +462,13 @@ class ElementReader {
   Type type_;
   Unpacker in_;
   std::uint64_t elements_before_;
-  std::uint64_t total_;
+  std::uint64_t total_elements_;
 };
 
 // ---- What records contain -----------------------------------------------------------------------
 
 // Statistics about the records of a backup: counts and maximum sizes.
-struct Contents {
+struct RecordStats {
   std::uint64_t key_count = 0;
   std::size_t longest_key_bytes = 0;
   std::size_t longest_value_bytes = 0;  // longest string value or collection element
@@ -473,16 +477,17 @@ struct Contents {
   std::uint64_t user_count = 0;
   // Size of the largest record of a stream. It is tracked separately, because one stream entry can
   // contain many values.
-  std::size_t longest_record_bytes = 0;
+  std::size_t longest_stream_record_bytes = 0;
 };
 
-inline void add_to_contents(const Record& record, Contents& contents) {
+inline void add_to_record_stats(const Record& record, RecordStats& contents) {
   if (record.type == Type::kUser) {
     ++contents.user_count;
     return;
   }
   if (record.type == Type::kStream)
-    contents.longest_record_bytes = std::max(contents.longest_record_bytes, record.value.size());
+    contents.longest_stream_record_bytes =
+        std::max(contents.longest_stream_record_bytes, record.value.size());
   if (record.type == Type::kLibrary) {
     contents.longest_library_bytes = std::max(contents.longest_library_bytes, record.value.size());
     return;
@@ -504,14 +509,14 @@ inline void add_to_contents(const Record& record, Contents& contents) {
 // Reads all records and returns their statistics. Use it to validate a source before copy(),
 // because a source may report damage only at its end. `on_record` is called after each record, with
 // the number of keys so far.
-[[nodiscard]] inline Result<Contents> examine(
+[[nodiscard]] inline Result<RecordStats> collect_record_stats(
     Source& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
-  Contents contents;
+  RecordStats contents;
   for (Record record;;) {
     const Result<bool> more = source.next(record);
     if (!more) return more.error();
     if (!*more) return contents;
-    add_to_contents(record, contents);
+    add_to_record_stats(record, contents);
     if (on_record) on_record(contents.key_count);
   }
 }

@@ -29,10 +29,10 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 // Name of the tar file that `seshat restore` wrote to the directory `sql` in release 1.0. A node
 // that finds this file creates its SQL database from it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
-inline constexpr std::string_view kSealName = "seshat-backup";
+inline constexpr std::string_view kSqlTrailerName = "seshat-backup";
 // Name of the first file in the tar archive of an SQL backup. That file names the folder of the WAL
 // archive that the backup belongs to, and the WAL position at which the backup begins.
-inline constexpr std::string_view kOriginName = "seshat-origin";
+inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.
 [[nodiscard]] inline std::string tar_member(std::string_view name, std::string_view contents) {
@@ -60,30 +60,31 @@ inline constexpr std::string_view kOriginName = "seshat-origin";
 
 // Returns the fixed-size trailer of an SQL backup file. It has the file's checksum, and the time of
 // the key-value backup (`keys`) that the file belongs to.
-[[nodiscard]] inline std::string sql_seal(const Info& keys, std::uint32_t checksum) {
+[[nodiscard]] inline std::string sql_file_trailer(const Info& keys, std::uint32_t checksum) {
   const std::string text = "keys taken at " + std::to_string(keys.taken_at_ms) + " ms, crc32c " +
                            std::to_string(checksum) + "\n";
-  return tar_member(kSealName, text) + std::string(1024, '\0');
+  return tar_member(kSqlTrailerName, text) + std::string(1024, '\0');
 }
 
 // Reads a whole SQL backup file, and passes its bytes to `write`. Returns an error if the file is
 // damaged, or does not belong to the key-value backup that `keys` describes.
 [[nodiscard]] inline Result<void> read_sql_file(
     InputFile& file, const Info& keys, const std::function<Result<void>(std::string_view)>& write) {
-  const std::size_t seal_bytes = sql_seal(keys, 0).size();
+  const std::size_t trailer_bytes = sql_file_trailer(keys, 0).size();
   std::uint32_t checksum = 0;
   std::string bytes;
-  for (bool is_seal = false; !is_seal;) {
+  for (bool is_trailer = false; !is_trailer;) {
     const std::uint64_t left_bytes = file.size_bytes() - file.read_bytes();
-    is_seal = left_bytes <= seal_bytes;
-    bytes.resize(is_seal ? left_bytes : std::min<std::uint64_t>(left_bytes - seal_bytes, 1 << 20));
+    is_trailer = left_bytes <= trailer_bytes;
+    bytes.resize(is_trailer ? left_bytes
+                            : std::min<std::uint64_t>(left_bytes - trailer_bytes, 1 << 20));
     const Result<std::size_t> got = file.read(bytes.data(), bytes.size());
     if (!got) return got.error();
     if (*got != bytes.size()) return Error{file.name() + " has changed while it was read"};
-    if (!is_seal) checksum = crc32c(bytes, checksum);
+    if (!is_trailer) checksum = crc32c(bytes, checksum);
     if (Result<void> written = write(bytes); !written) return written;
   }
-  if (bytes == sql_seal(keys, checksum)) return {};
+  if (bytes == sql_file_trailer(keys, checksum)) return {};
   return Error{file.name() + " is damaged or incomplete, or it belongs to another backup"};
 }
 

@@ -67,7 +67,7 @@ class Acceptors {
   // Starts the thread that accepts connections. `make_room` is called before each connection, and
   // returns whether it may be accepted now.
   void start(const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
-    make_room_ = std::move(make_room);
+    can_accept_ = std::move(make_room);
     for (Listener& listener : listeners_) await_connection(listener);
     thread_ = std::thread([this, thread_name] {
       name_this_thread(thread_name);
@@ -107,7 +107,7 @@ class Acceptors {
 
   asio::io_context io_{1};
   std::list<Listener> listeners_;
-  std::function<bool()> make_room_;
+  std::function<bool()> can_accept_;
   std::thread thread_;
 };
 
@@ -156,7 +156,7 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
 inline void Acceptors::accept(Listener& listener) {
   Socket socket(io_);
   asio::error_code error = asio::error::no_descriptors;
-  if (make_room_()) listener.acceptor.accept(socket, error);
+  if (can_accept_()) listener.acceptor.accept(socket, error);
   if (!error) {
     (void)::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
     socket.native_non_blocking(false, error);  // some systems inherit O_NONBLOCK from the listener

@@ -76,12 +76,12 @@ class LimitedRows : public Rows {
   // Looks up `key` and charges the budget. A value whose size exceeds the budget is still returned;
   // the next lookup fails.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
-    if (!spend(kLookupCostBytes)) return Lookup::kNotInMemory;
+    if (!charge_work(kLookupCostBytes)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
-    work_bytes_ += extra_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
+    work_bytes_ += extra_lookup_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
-  [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return spend(bytes); }
+  [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return charge_work(bytes); }
   // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const OrderedMap::VisitOrSkip& visit) const final {
@@ -89,11 +89,11 @@ class LimitedRows : public Rows {
   }
 
  protected:
-  [[nodiscard]] virtual std::uint64_t extra_cost(std::string_view /*key*/,
-                                                 Lookup /*lookup*/) const {
+  [[nodiscard]] virtual std::uint64_t extra_lookup_cost(std::string_view /*key*/,
+                                                        Lookup /*lookup*/) const {
     return 0;
   }
-  bool spend(std::uint64_t bytes) const {
+  bool charge_work(std::uint64_t bytes) const {
     work_bytes_ += bytes;
     if (work_bytes_ > budget_.work_bytes) is_exceeded_ = true;
     return !is_exceeded_;
@@ -113,7 +113,7 @@ class LimitedMap final : public LimitedRows<const OrderedMap> {
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
                                const VisitRow& visit) const override {
     const Lookup lookup = rows_.get_all(keys, [&](Lookup found, std::string_view value) {
-      const bool may_continue = spend(kLookupCostBytes);
+      const bool may_continue = charge_work(kLookupCostBytes);
       work_bytes_ += value.size();
       return may_continue && visit(found, value);
     });
@@ -150,10 +150,10 @@ class LimitedBatch final : public LimitedRows<Batch> {
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    const auto [changed, is_first] = changed_row_sizes_.try_emplace(id_of(key));
+    const auto [changed, is_first] = changed_row_sizes_.try_emplace(row_hash(key));
     std::size_t& size_bytes = changed->second;
-    (void)spend(is_first ? kFirstChangeCostBytes + value.size()
-                         : kLookupCostBytes + value.size() / 4);
+    (void)charge_work(is_first ? kFirstChangeCostBytes + value.size()
+                               : kLookupCostBytes + value.size() / 4);
     if (is_first) count_change(key);
     changed_bytes_ += value.size();
     changed_bytes_ -= size_bytes;
@@ -163,12 +163,12 @@ class LimitedBatch final : public LimitedRows<Batch> {
     if (check_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto changed = changed_row_sizes_.find(id_of(key));
+    if (const auto changed = changed_row_sizes_.find(row_hash(key));
         changed != changed_row_sizes_.end()) {
       changed_bytes_ -= changed->second;
       changed_row_sizes_.erase(changed);
     }
-    (void)spend(kFirstChangeCostBytes);
+    (void)charge_work(kFirstChangeCostBytes);
     count_change(key);
     rows_.erase(key);
   }
@@ -179,13 +179,14 @@ class LimitedBatch final : public LimitedRows<Batch> {
   }
 
  private:
-  [[nodiscard]] std::uint64_t extra_cost(std::string_view key, Lookup lookup) const override {
-    return changed_row_sizes_.contains(id_of(key)) ? 0 : cost_of_first_read(lookup);
+  [[nodiscard]] std::uint64_t extra_lookup_cost(std::string_view key,
+                                                Lookup lookup) const override {
+    return changed_row_sizes_.contains(row_hash(key)) ? 0 : cost_of_first_read(lookup);
   }
   // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows count as one, so
   // the SipHash key is fixed to make all replicas agree. FNV-1a would be too weak: a client could
   // make thousands of rows collide.
-  [[nodiscard]] static std::uint64_t id_of(std::string_view key) { return sip_hash(key, {}); }
+  [[nodiscard]] static std::uint64_t row_hash(std::string_view key) { return sip_hash(key, {}); }
   bool check_memory_limit() {
     is_exceeded_ = is_exceeded_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;

@@ -125,11 +125,11 @@ class InputBuffer {
   }
 
  private:
-  struct Free {
+  struct FreeDeleter {
     void operator()(char* bytes) const { std::free(bytes); }
   };
 
-  std::unique_ptr<char, Free> bytes_;
+  std::unique_ptr<char, FreeDeleter> bytes_;
   std::size_t size_ = 0;
 };
 

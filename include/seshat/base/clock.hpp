@@ -60,14 +60,14 @@ class RateLimit {
   // restarts at each whole second of `now_us`, which must always come from the same clock.
   [[nodiscard]] bool try_take(std::uint64_t now_us) {
     const std::uint64_t second = now_us / 1'000'000;
-    if (std::exchange(second_, second) != second) count_ = 0;
+    if (std::exchange(current_second_, second) != second) count_ = 0;
     return ++count_ <= max_per_second_;
   }
 
  private:
   std::uint64_t max_per_second_;
-  std::uint64_t second_ = 0;
-  std::uint64_t count_ = 0;  // calls of try_take() during `second_`
+  std::uint64_t current_second_ = 0;
+  std::uint64_t count_ = 0;  // calls of try_take() during `current_second_`
 };
 
 // A millisecond clock that ignores pauses of the process.
@@ -86,21 +86,21 @@ class PeerClock {
 
   // Starts the clock at 0. It advances by at most `step_ms` between two reads.
   explicit PeerClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
-      : max_step_(step_ms), last_read_at_(now) {}
+      : max_advance_per_read_(step_ms), last_read_at_(now) {}
 
   // Returns the time since construction, not counting pauses of the process. If `now` is earlier
   // than in a previous call, as can happen when threads race, the clock does not advance.
   std::uint64_t now_ms(Steady::time_point now = Steady::now()) {
     const std::lock_guard lock(mutex_);
     if (now > last_read_at_) {
-      elapsed_ += std::min<Steady::duration>(now - last_read_at_, max_step_);
+      elapsed_ += std::min<Steady::duration>(now - last_read_at_, max_advance_per_read_);
       last_read_at_ = now;
     }
     return to_us(elapsed_) / 1000;
   }
 
  private:
-  const std::chrono::milliseconds max_step_;
+  const std::chrono::milliseconds max_advance_per_read_;
   std::mutex mutex_;  // guards the members below
   Steady::time_point last_read_at_;
   Steady::duration elapsed_{0};

@@ -57,7 +57,7 @@ inline constexpr Tables<std::uint32_t> kCrc32c = make_tables<std::uint32_t>(0x82
 inline constexpr Tables<std::uint64_t> kCrc64 = make_tables<std::uint64_t>(0x95ac9329ac4bc9b5);
 
 template <class Sum>
-Sum add(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
+Sum update_crc(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
   const auto byte_at = [&](std::size_t i) {
     return std::uint64_t{static_cast<unsigned char>(bytes[i])};
   };
@@ -77,11 +77,11 @@ Sum add(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
 }  // namespace crc_detail
 
 inline std::uint32_t crc32c(std::string_view bytes, std::uint32_t previous_crc) {
-  return ~crc_detail::add(bytes, ~previous_crc, crc_detail::kCrc32c);
+  return ~crc_detail::update_crc(bytes, ~previous_crc, crc_detail::kCrc32c);
 }
 
 inline std::uint64_t crc64(std::string_view bytes, std::uint64_t previous_crc) {
-  return crc_detail::add(bytes, previous_crc, crc_detail::kCrc64);
+  return crc_detail::update_crc(bytes, previous_crc, crc_detail::kCrc64);
 }
 
 }  // namespace seshat

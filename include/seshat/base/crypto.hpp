@@ -63,7 +63,7 @@ inline constexpr std::size_t kBlockBytes = 64;
 // Returns the SHA message schedule with its first 16 words read from `block`. The caller computes
 // the remaining words.
 template <std::size_t kRounds>
-std::array<std::uint32_t, kRounds> words_of(std::string_view block) {
+std::array<std::uint32_t, kRounds> initial_schedule(std::string_view block) {
   std::array<std::uint32_t, kRounds> words{};
   for (std::size_t i = 0; i < kBlockBytes; ++i) {
     words[i / 4] = words[i / 4] << 8 | static_cast<unsigned char>(block[i]);
@@ -72,7 +72,7 @@ std::array<std::uint32_t, kRounds> words_of(std::string_view block) {
 }
 
 inline void add_block(std::string_view block, Sha1& state) {
-  std::array<std::uint32_t, 80> words = words_of<80>(block);
+  std::array<std::uint32_t, 80> words = initial_schedule<80>(block);
   for (std::size_t i = 16; i < words.size(); ++i) {
     words[i] = std::rotl(words[i - 3] ^ words[i - 8] ^ words[i - 14] ^ words[i - 16], 1);
   }
@@ -99,7 +99,7 @@ inline void add_block(std::string_view block, Sha1& state) {
 
 // The round constants of SHA-256 (FIPS 180-4 §4.2.2), derived from the cube roots of the first 64
 // primes.
-inline constexpr std::array<std::uint32_t, 64> kConstants = {
+inline constexpr std::array<std::uint32_t, 64> kSha256RoundConstants = {
     0x428a2f98, 0x71374491, 0xb5c0fbcf, 0xe9b5dba5, 0x3956c25b, 0x59f111f1, 0x923f82a4, 0xab1c5ed5,
     0xd807aa98, 0x12835b01, 0x243185be, 0x550c7dc3, 0x72be5d74, 0x80deb1fe, 0x9bdc06a7, 0xc19bf174,
     0xe49b69c1, 0xefbe4786, 0x0fc19dc6, 0x240ca1cc, 0x2de92c6f, 0x4a7484aa, 0x5cb0a9dc, 0x76f988da,
@@ -110,7 +110,7 @@ inline constexpr std::array<std::uint32_t, 64> kConstants = {
     0x748f82ee, 0x78a5636f, 0x84c87814, 0x8cc70208, 0x90befffa, 0xa4506ceb, 0xbef9a3f7, 0xc67178f2};
 
 inline void add_block(std::string_view block, Sha256& state) {
-  std::array<std::uint32_t, 64> words = words_of<64>(block);
+  std::array<std::uint32_t, 64> words = initial_schedule<64>(block);
   for (std::size_t i = 16; i < words.size(); ++i) {
     const std::uint32_t a = words[i - 15];
     const std::uint32_t b = words[i - 2];
@@ -120,7 +120,7 @@ inline void add_block(std::string_view block, Sha256& state) {
   auto [a, b, c, d, e, f, g, h] = state;
   for (std::size_t i = 0; i < words.size(); ++i) {
     const std::uint32_t first = h + (std::rotr(e, 6) ^ std::rotr(e, 11) ^ std::rotr(e, 25)) +
-                                ((e & f) ^ (~e & g)) + kConstants[i] + words[i];
+                                ((e & f) ^ (~e & g)) + kSha256RoundConstants[i] + words[i];
     const std::uint32_t second =
         (std::rotr(a, 2) ^ std::rotr(a, 13) ^ std::rotr(a, 22)) + ((a & b) ^ (a & c) ^ (b & c));
     h = g;

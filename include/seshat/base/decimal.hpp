@@ -37,17 +37,19 @@ class Decimal {
   [[nodiscard]] std::string text() const;
 
  private:
-  __extension__ using Units = __int128;  // a number in units of 10^-17
+  __extension__ using FixedPoint = __int128;  // a number in units of 10^-17
 
   static constexpr int kDecimalPlaces = 17;
   // Numbers below this magnitude are stored exactly. The sum of two of them fits in 128 bits.
-  static constexpr double kExactBelow = 1e20;
+  static constexpr double kExactValueLimit = 1e20;
 
-  [[nodiscard]] static std::optional<Units> to_units(std::string_view digits, int exponent);
+  [[nodiscard]] static std::optional<FixedPoint> to_fixed_point(std::string_view digits,
+                                                                int exponent);
 
-  bool is_exact_ = true;  // whether `units_` is valid; otherwise only `number_` is
-  Units units_ = 0;
-  double number_ = 0;
+  bool is_exact_ =
+      true;  // whether `fixed_point_value_` is valid; otherwise only `double_value_` is
+  FixedPoint fixed_point_value_ = 0;
+  double double_value_ = 0;
 };
 
 // =================================================================================================
@@ -56,8 +58,9 @@ class Decimal {
 
 // Returns `digits` times 10^exponent in units of 10^-17, rounded, or nullopt on overflow. `digits`
 // may contain a decimal point.
-inline std::optional<Decimal::Units> Decimal::to_units(std::string_view digits, int exponent) {
-  Units units = 0;
+inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_view digits,
+                                                                  int exponent) {
+  FixedPoint units = 0;
   const std::size_t point = std::min(digits.find('.'), digits.size());
   int place = kDecimalPlaces + exponent +
               static_cast<int>(point);  // the next digit is worth 10^(place - 1)
@@ -66,14 +69,14 @@ inline std::optional<Decimal::Units> Decimal::to_units(std::string_view digits, 
     --place;
     const int digit = c - '0';
     if (place >= 0) {
-      if (units > Units{1} << 120) return std::nullopt;
+      if (units > FixedPoint{1} << 120) return std::nullopt;
       units = units * 10 + digit;
     } else if (place == -1 && digit >= 5) {
       ++units;
     }
   }
   for (; place > 0; --place) {
-    if (units > Units{1} << 120) return std::nullopt;
+    if (units > FixedPoint{1} << 120) return std::nullopt;
     units *= 10;
   }
   return units;
@@ -88,15 +91,15 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
   if (is_hex) rest.remove_prefix(2);
   if (rest.empty() || rest.front() == '-') return std::nullopt;
   Decimal decimal;
-  const auto [end, error] = read_double(rest, decimal.number_, is_hex);
+  const auto [end, error] = read_double(rest, decimal.double_value_, is_hex);
   if (error == std::errc::invalid_argument || end != rest.data() + rest.size()) return std::nullopt;
   if (error == std::errc::result_out_of_range) {
     const std::size_t power = rest.find_first_of("eEpP");
     if (power == rest.npos || !rest.substr(power + 1).starts_with('-')) return std::nullopt;
-    decimal.number_ = 0;  // too small for a double
+    decimal.double_value_ = 0;  // too small for a double
   }
-  if (std::isnan(decimal.number_)) return std::nullopt;
-  decimal.is_exact_ = !is_hex && decimal.number_ < kExactBelow;
+  if (std::isnan(decimal.double_value_)) return std::nullopt;
+  decimal.is_exact_ = !is_hex && decimal.double_value_ < kExactValueLimit;
   if (decimal.is_exact_) {
     const std::size_t e = std::min({rest.find('e'), rest.find('E'), rest.size()});
     int exponent = 0;
@@ -105,37 +108,38 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
       if (power.starts_with('+')) power.remove_prefix(1);
       std::from_chars(power.data(), power.data() + power.size(), exponent);
     }
-    const std::optional<Units> units = exponent < -400 || exponent > 400
-                                           ? std::optional<Units>(0)
-                                           : to_units(rest.substr(0, e), exponent);
+    const std::optional<FixedPoint> units = exponent < -400 || exponent > 400
+                                                ? std::optional<FixedPoint>(0)
+                                                : to_fixed_point(rest.substr(0, e), exponent);
     decimal.is_exact_ = units.has_value();
-    decimal.units_ = units.value_or(0);
+    decimal.fixed_point_value_ = units.value_or(0);
   }
   if (negative) {
-    decimal.units_ = -decimal.units_;
-    decimal.number_ = -decimal.number_;
+    decimal.fixed_point_value_ = -decimal.fixed_point_value_;
+    decimal.double_value_ = -decimal.double_value_;
   }
   return decimal;
 }
 
 inline std::optional<Decimal> sum(const Decimal& left, const Decimal& right) {
   Decimal total;
-  total.number_ = left.number_ + right.number_;
-  if (!std::isfinite(total.number_)) return std::nullopt;
-  total.is_exact_ =
-      left.is_exact_ && right.is_exact_ && std::abs(total.number_) < Decimal::kExactBelow;
-  if (total.is_exact_) total.units_ = left.units_ + right.units_;
+  total.double_value_ = left.double_value_ + right.double_value_;
+  if (!std::isfinite(total.double_value_)) return std::nullopt;
+  total.is_exact_ = left.is_exact_ && right.is_exact_ &&
+                    std::abs(total.double_value_) < Decimal::kExactValueLimit;
+  if (total.is_exact_)
+    total.fixed_point_value_ = left.fixed_point_value_ + right.fixed_point_value_;
   return total;
 }
 
 inline std::string Decimal::text() const {
   if (!is_exact_) {
     std::array<char, 512> buffer{};
-    const auto [end, error] = std::to_chars(buffer.data(), buffer.data() + buffer.size(), number_,
-                                            std::chars_format::fixed);
+    const auto [end, error] = std::to_chars(buffer.data(), buffer.data() + buffer.size(),
+                                            double_value_, std::chars_format::fixed);
     return {buffer.data(), end};
   }
-  Units left = units_ < 0 ? -units_ : units_;
+  FixedPoint left = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
   std::string digits;  // the output, built in reverse order
   for (int place = 0; place <= kDecimalPlaces || left > 0; ++place, left /= 10) {
     if (place == kDecimalPlaces) digits += '.';
@@ -143,7 +147,7 @@ inline std::string Decimal::text() const {
   }
   const std::size_t last = digits.find_first_not_of('0');
   digits.erase(0, digits[last] == '.' ? last + 1 : last);
-  if (units_ < 0) digits += '-';
+  if (fixed_point_value_ < 0) digits += '-';
   std::reverse(digits.begin(), digits.end());
   return digits;
 }

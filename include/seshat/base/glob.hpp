@@ -48,7 +48,7 @@ class GlobMatcher {
   std::uint64_t steps_ = 0;
 };
 
-inline constexpr std::string_view kPatternTooSlow =
+inline constexpr std::string_view kPatternTooSlowError =
     "ERR pattern too slow: comparing it would take too long; use a shorter or simpler one";
 
 [[nodiscard]] constexpr bool glob_matches(std::string_view pattern, std::string_view text,
@@ -70,7 +70,7 @@ inline constexpr std::size_t kMaxBytesAfterStar = 256;
 
 namespace glob_detail {
 
-constexpr char fold(char c, Case letter_case) {
+constexpr char fold_case(char c, Case letter_case) {
   return letter_case == Case::kInsensitive ? to_lower(c) : c;
 }
 
@@ -83,10 +83,10 @@ constexpr bool set_matches(std::string_view pattern, std::size_t& at, char c, Ca
   while (at < pattern.size() && pattern[at] != ']') {
     const bool escaped = pattern[at] == '\\' && at + 1 < pattern.size();
     if (escaped) ++at;
-    char low = fold(pattern[at++], letter_case);
+    char low = fold_case(pattern[at++], letter_case);
     char high = low;
     if (!escaped && at + 1 < pattern.size() && pattern[at] == '-') {
-      high = fold(pattern[at + 1], letter_case);
+      high = fold_case(pattern[at + 1], letter_case);
       at += 2;
     }
     if (low > high) std::swap(low, high);
@@ -100,17 +100,17 @@ constexpr bool set_matches(std::string_view pattern, std::size_t& at, char c, Ca
 // Moves `at` past that element.
 constexpr bool element_matches(std::string_view pattern, std::size_t& at, char c,
                                Case letter_case) {
-  const char folded = fold(c, letter_case);
+  const char folded = fold_case(c, letter_case);
   switch (pattern[at++]) {
     case '?':
       return true;
     case '[':
       return set_matches(pattern, at, folded, letter_case);
     case '\\':
-      if (at < pattern.size()) return fold(pattern[at++], letter_case) == folded;
+      if (at < pattern.size()) return fold_case(pattern[at++], letter_case) == folded;
       return folded == '\\';
     default:
-      return fold(pattern[at - 1], letter_case) == folded;
+      return fold_case(pattern[at - 1], letter_case) == folded;
   }
 }
 

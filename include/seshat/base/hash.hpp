@@ -21,12 +21,12 @@
 
 namespace seshat {
 
-inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
+inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
 
 // Returns the FNV-1a hash of `bytes`. To hash data in several pieces, pass the previous result as
 // `hash`.
 [[nodiscard]] constexpr std::uint64_t fnv1a(std::string_view bytes,
-                                            std::uint64_t hash = kFnv1aStart) {
+                                            std::uint64_t hash = kFnv1aOffsetBasis) {
   const auto add = [&hash](char c) {
     hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
   };
@@ -44,8 +44,8 @@ inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
 
 // Mixes two numbers: returns the XOR of the two halves of their 128-bit product.
 [[nodiscard]] inline std::uint64_t fold(std::uint64_t left, std::uint64_t right) {
-  __extension__ using Wide = unsigned __int128;
-  const Wide product = Wide{left} * right;
+  __extension__ using Uint128 = unsigned __int128;
+  const Uint128 product = Uint128{left} * right;
   return static_cast<std::uint64_t>(product) ^ static_cast<std::uint64_t>(product >> 64);
 }
 

@@ -27,13 +27,14 @@ class Histogram {
   static constexpr std::size_t kBuckets = 32;
 
   // Returns the index of the bucket for a duration.
-  [[nodiscard]] static std::size_t bucket_of(std::uint64_t took_us) {
-    return std::min<std::size_t>(static_cast<std::size_t>(std::bit_width(took_us)), kBuckets - 1);
+  [[nodiscard]] static std::size_t bucket_of(std::uint64_t duration_us) {
+    return std::min<std::size_t>(static_cast<std::size_t>(std::bit_width(duration_us)),
+                                 kBuckets - 1);
   }
 
-  void add(std::uint64_t took_us) {
-    ++buckets_[bucket_of(took_us)];
-    sum_us_ += took_us;
+  void add(std::uint64_t duration_us) {
+    ++buckets_[bucket_of(duration_us)];
+    sum_us_ += duration_us;
   }
   // Merges the counts of `other` into this histogram.
   void add(const Histogram& other) {
@@ -81,12 +82,12 @@ class Histogram {
 class Stopwatch {
  public:
   [[nodiscard]] std::uint64_t elapsed_us() const {
-    const auto elapsed = std::chrono::steady_clock::now() - began_;
+    const auto elapsed = std::chrono::steady_clock::now() - started_at_;
     return static_cast<std::uint64_t>(elapsed / std::chrono::microseconds(1));
   }
 
  private:
-  std::chrono::steady_clock::time_point began_ = std::chrono::steady_clock::now();
+  std::chrono::steady_clock::time_point started_at_ = std::chrono::steady_clock::now();
 };
 
 }  // namespace seshat

@@ -62,14 +62,14 @@ struct KeyedHash {
   }
 
  private:
-  __extension__ using Wide = unsigned __int128;
+  __extension__ using Uint128 = unsigned __int128;
   struct Secret {
-    [[nodiscard]] static Wide random_wide() {
-      return Wide{system_random()} << 64 | system_random();
+    [[nodiscard]] static Uint128 random_uint128() {
+      return Uint128{system_random()} << 64 | system_random();
     }
     SipKey sip_key = {system_random(), system_random()};
-    Wide factor = random_wide();
-    Wide summand = random_wide();
+    Uint128 factor = random_uint128();
+    Uint128 summand = random_uint128();
   };
   [[nodiscard]] static const Secret& secret() {
     static const Secret kSecret;

@@ -2,7 +2,7 @@
 // seshat/base/log.hpp - structured log lines with levels, as text or JSON.
 //
 //   seshat::Logger log(LogLevel::kInfo, LogFormat::kText);   // writes to stderr
-//   seshat::Logger node_log = log.of(LogPart::kNode).with({{"node", 1}});
+//   seshat::Logger node_log = log.of(LogComponent::kNode).with({{"node", 1}});
 //   node_log.info("became leader", {{"group", 1}, {"term", 5}});
 //
 //   text: 2026-11-21T17:04:26.123Z INFO  became leader node=1 group=1 term=5
@@ -50,10 +50,10 @@ enum class LogLevel : std::uint8_t { kDebug, kInfo, kWarn, kError };
 enum class LogFormat : std::uint8_t { kText, kJson };
 
 // The component of the program that writes a log line. JSON output shows it as "target".
-enum class LogPart : std::uint8_t { kServer, kNode, kCluster, kPeer };
-inline constexpr std::array<std::string_view, 4> kLogPartNames = {"server", "node", "cluster",
-                                                                  "peer"};
-using LogLevels = std::array<LogLevel, kLogPartNames.size()>;  // indexed by LogPart
+enum class LogComponent : std::uint8_t { kServer, kNode, kCluster, kPeer };
+inline constexpr std::array<std::string_view, 4> kLogComponentNames = {"server", "node", "cluster",
+                                                                       "peer"};
+using LogLevels = std::array<LogLevel, kLogComponentNames.size()>;  // indexed by LogComponent
 
 // One `key=value` of a line. Key and value must live until the call that logs them returns. Keys
 // are written in snake_case and appear only once per line.
@@ -95,7 +95,7 @@ class Logger {
 
   explicit Logger(LogLevel level = LogLevel::kInfo, LogFormat format = LogFormat::kText,
                   LogSink sink = write_to_stderr)
-      : shared_(std::make_shared<Shared>()), format_(format), sink_(std::move(sink)) {
+      : shared_state_(std::make_shared<SharedState>()), format_(format), sink_(std::move(sink)) {
     set_level(level);
   }
 
@@ -103,9 +103,9 @@ class Logger {
   [[nodiscard]] Logger with(LogFields fields) const;
 
   // Returns a copy of this logger whose lines are attributed to the given component.
-  [[nodiscard]] Logger of(LogPart part) const {
+  [[nodiscard]] Logger of(LogComponent component) const {
     Logger logger = *this;
-    logger.part_ = part;
+    logger.component_ = component;
     return logger;
   }
 
@@ -118,13 +118,13 @@ class Logger {
   }
   void set_levels(const LogLevels& levels) const {
     for (std::size_t i = 0; i < levels.size(); ++i) {
-      shared_->levels.at(i).store(levels.at(i), std::memory_order_relaxed);
+      shared_state_->levels.at(i).store(levels.at(i), std::memory_order_relaxed);
     }
   }
 
   // Turns on rate limiting: at most kMaxRepeatsPerSecond lines with the same message are written
   // per second, even if their fields differ. This affects every copy of this logger.
-  void limit_repeats() const { shared_->limits_repeats = true; }
+  void limit_repeats() const { shared_state_->limits_repeats = true; }
   // Logs how many repeated lines were suppressed before the current second. Logging any line also
   // triggers this report. Call it periodically, so that the report appears even if nothing is
   // logged.
@@ -132,8 +132,8 @@ class Logger {
 
   // Returns whether lines of `level` are logged. Check it before computing values only for the log.
   [[nodiscard]] bool enabled(LogLevel level) const {
-    return level >=
-           shared_->levels[static_cast<std::size_t>(part_)].load(std::memory_order_relaxed);
+    return level >= shared_state_->levels[static_cast<std::size_t>(component_)].load(
+                        std::memory_order_relaxed);
   }
 
   void log(LogLevel level, std::string_view message, LogFields fields = {}) const {
@@ -156,32 +156,34 @@ class Logger {
   // How many distinct messages get their own rate-limit counter. All others share one counter.
   static constexpr std::size_t kMaxCountedMessages = 256;
 
-  struct Repeats {
+  struct RepeatCounts {
     std::uint64_t lines = 0;
     std::uint64_t suppressed_lines = 0;
     LogLevel level = LogLevel::kInfo;
-    LogPart part = LogPart::kServer;
+    LogComponent component = LogComponent::kServer;
   };
-  struct Shared {
-    std::array<std::atomic<LogLevel>, kLogPartNames.size()> levels{};
+  struct SharedState {
+    std::array<std::atomic<LogLevel>, kLogComponentNames.size()> levels{};
     std::atomic<bool> limits_repeats = false;
-    std::mutex mutex;  // guards the members below
+    std::mutex mutex;         // guards the members below
     std::int64_t second = 0;  // the current second of the steady clock
-    std::map<std::string, Repeats, std::less<>> repeats;  // line counts in `second`, by message
+    std::map<std::string, RepeatCounts, std::less<>>
+        repeats;  // line counts in `second`, by message
   };
 
   void write(LogLevel level, std::string_view message, LogFields fields) const {
-    if (!shared_->limits_repeats || count_line(level, message)) {
-      write_line(level, part_, message, fields);
+    if (!shared_state_->limits_repeats || count_line(level, message)) {
+      write_line(level, component_, message, fields);
     }
   }
-  void write_line(LogLevel level, LogPart part, std::string_view message, LogFields fields) const;
+  void write_line(LogLevel level, LogComponent component, std::string_view message,
+                  LogFields fields) const;
   // Counts a log line for rate limiting. Returns false if the line must be suppressed, because too
   // many lines had the same message in the current second.
   [[nodiscard]] bool count_line(LogLevel level, std::string_view message) const;
 
-  std::shared_ptr<Shared> shared_;
-  LogPart part_ = LogPart::kServer;
+  std::shared_ptr<SharedState> shared_state_;
+  LogComponent component_ = LogComponent::kServer;
   LogFormat format_;
   LogSink sink_;
   std::string fixed_fields_;  // the fields from with(), already formatted; added to every line
@@ -237,9 +239,9 @@ namespace log_detail {
 }
 
 inline void append_control(std::string& out, int code) {
-  constexpr std::string_view kNamed = "\n\r\t";
-  const std::size_t named = kNamed.find(static_cast<char>(code));
-  if (named != kNamed.npos) {
+  constexpr std::string_view kCharsWithShortEscape = "\n\r\t";
+  const std::size_t named = kCharsWithShortEscape.find(static_cast<char>(code));
+  if (named != kCharsWithShortEscape.npos) {
     out += {'\\', "nrt"[named]};
   } else {
     append_hex(out += "\\u00", static_cast<std::uint64_t>(code), 2);
@@ -267,7 +269,7 @@ inline void append_escaped(std::string& out, std::string_view text, Quotes quote
 }
 
 // Returns whether `text` is unambiguous without quotes, as a value in the text format.
-[[nodiscard]] inline bool is_plain(std::string_view text) {
+[[nodiscard]] inline bool can_omit_quotes(std::string_view text) {
   for (const char c : text) {
     if (c <= ' ' || c > '~' || c == '"' || c == '=' || c == '\\') return false;
   }
@@ -280,7 +282,7 @@ inline void append_value(std::string& out, const LogField& field, LogFormat form
     if constexpr (std::same_as<Type, bool>) {
       out += value ? "true" : "false";
     } else if constexpr (std::same_as<Type, std::string_view>) {
-      if (format == LogFormat::kText && is_plain(value)) {
+      if (format == LogFormat::kText && can_omit_quotes(value)) {
         out += value;
       } else {
         append_quoted(out, value);
@@ -316,13 +318,13 @@ inline void append_head_as_text(std::string& out, std::chrono::system_clock::tim
 }
 
 inline void append_head_as_json(std::string& out, std::chrono::system_clock::time_point time,
-                                LogLevel level, LogPart part, std::string_view message) {
+                                LogLevel level, LogComponent component, std::string_view message) {
   out += "{\"time\":\"";
   append_timestamp(out, time);
   out += "\",\"level\":\"";
   out += log_level_name(level);
   out += "\",\"target\":\"";
-  out += kLogPartNames.at(static_cast<std::size_t>(part));
+  out += kLogComponentNames.at(static_cast<std::size_t>(component));
   out += "\",\"thread\":";
   append_quoted(out, this_thread_name());
   out += ",\"message\":";
@@ -345,44 +347,44 @@ inline void Logger::report_repeats() const {
   using std::chrono::steady_clock;
   const std::int64_t second =
       std::chrono::floor<std::chrono::seconds>(steady_clock::now().time_since_epoch()).count();
-  std::map<std::string, Repeats, std::less<>> ended;
+  std::map<std::string, RepeatCounts, std::less<>> ended;
   {
-    const std::lock_guard lock(shared_->mutex);
-    if (shared_->second == second) return;
-    shared_->second = second;
-    ended.swap(shared_->repeats);
+    const std::lock_guard lock(shared_state_->mutex);
+    if (shared_state_->second == second) return;
+    shared_state_->second = second;
+    ended.swap(shared_state_->repeats);
   }
   for (const auto& [message, repeats] : ended) {
     if (repeats.suppressed_lines == 0) continue;
-    write_line(repeats.level, repeats.part, "repeated lines were left out",
+    write_line(repeats.level, repeats.component, "repeated lines were left out",
                {{"event", message}, {"lines", repeats.suppressed_lines}});
   }
 }
 
 inline bool Logger::count_line(LogLevel level, std::string_view message) const {
   report_repeats();
-  const std::lock_guard lock(shared_->mutex);
-  auto found = shared_->repeats.find(message);
-  if (found == shared_->repeats.end()) {
-    const bool has_room = shared_->repeats.size() < kMaxCountedMessages;
-    found = shared_->repeats.try_emplace(has_room ? std::string(message) : "others").first;
+  const std::lock_guard lock(shared_state_->mutex);
+  auto found = shared_state_->repeats.find(message);
+  if (found == shared_state_->repeats.end()) {
+    const bool has_room = shared_state_->repeats.size() < kMaxCountedMessages;
+    found = shared_state_->repeats.try_emplace(has_room ? std::string(message) : "others").first;
   }
-  Repeats& repeats = found->second;
+  RepeatCounts& repeats = found->second;
   repeats.level = level;
-  repeats.part = part_;
+  repeats.component = component_;
   if (++repeats.lines <= kMaxRepeatsPerSecond) return true;
   ++repeats.suppressed_lines;
   return false;
 }
 
-inline void Logger::write_line(LogLevel level, LogPart part, std::string_view message,
+inline void Logger::write_line(LogLevel level, LogComponent component, std::string_view message,
                                LogFields fields) const {
   const auto now = std::chrono::system_clock::now();
   const bool json = format_ == LogFormat::kJson;
   std::string line;
   line.reserve(128);
   if (json) {
-    log_detail::append_head_as_json(line, now, level, part, message);
+    log_detail::append_head_as_json(line, now, level, component, message);
   } else {
     log_detail::append_head_as_text(line, now, level, message);
   }

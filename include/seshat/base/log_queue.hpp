@@ -51,7 +51,7 @@ class LogQueue {
   // indefinitely. A short count means that the remaining bytes cannot be written.
   using Write = std::function<std::size_t(std::string_view text)>;
 
-  static constexpr std::size_t kMaxWaitingBytes = 1024 * 1024;
+  static constexpr std::size_t kMaxQueuedBytes = 1024 * 1024;
   static constexpr int kFlushTimeoutMs = 1000;
 
   // Starts a queue that writes to a duplicate of the current stderr. `format` is used for the line
@@ -69,7 +69,7 @@ class LogQueue {
     flush();
     const std::lock_guard lock(state_->mutex);
     state_->is_closing = true;
-    state_->changed.notify_all();
+    state_->queue_changed.notify_all();
   }
 
   // Returns a sink that adds lines to this queue. It may outlive the queue, and then drops them.
@@ -89,9 +89,9 @@ class LogQueue {
     LogFormat format = LogFormat::kText;
     Write write;
     std::mutex mutex;
-    std::condition_variable changed;
-    std::string waiting;              // complete lines that are not written yet
-    std::uint64_t dropped_lines = 0;  // lines that were dropped because `waiting` was full
+    std::condition_variable queue_changed;
+    std::string queued_lines;         // complete lines that are not written yet
+    std::uint64_t dropped_lines = 0;  // lines that were dropped because `queued_lines` was full
     bool is_closing = false;
     // Whether all queued lines were written. It is atomic because the crash handler must not lock.
     std::atomic<bool> is_idle = true;
@@ -154,7 +154,7 @@ inline constexpr std::array kCrashSignals = {SIGABRT, SIGBUS, SIGFPE, SIGILL, SI
 
 struct CrashHandling {
   std::shared_ptr<const void> queue;  // points to the LogQueue::State to flush
-  std::array<struct sigaction, kCrashSignals.size()> previous{};
+  std::array<struct sigaction, kCrashSignals.size()> previous_actions{};
 };
 // Returns the crash handler's global state. It is never destroyed, because a process may crash
 // while it exits.
@@ -177,14 +177,14 @@ inline void LogQueue::push(State& state, std::string_view line) {
   // Drop the line if the queue is full. After one drop, keep dropping until the queue is empty, so
   // that the report of lost lines appears exactly at the gap. An empty queue accepts a line of any
   // length.
-  const bool has_room = state.waiting.size() + line.size() <= kMaxWaitingBytes;
-  if (!state.waiting.empty() && (state.dropped_lines != 0 || !has_room)) {
+  const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
+  if (!state.queued_lines.empty() && (state.dropped_lines != 0 || !has_room)) {
     ++state.dropped_lines;
     return;
   }
   state.is_idle = false;
-  state.waiting += line;
-  state.changed.notify_all();
+  state.queued_lines += line;
+  state.queue_changed.notify_all();
 }
 
 // Runs the log thread: writes queued lines until the queue closes. Lost lines are reported before
@@ -198,13 +198,13 @@ inline void LogQueue::write_lines(State& state) {
                            [&](std::string_view line) { lines += line; });
   std::unique_lock lock(state.mutex);
   while (true) {
-    state.changed.wait(lock, [&] { return !state.waiting.empty() || state.is_closing; });
-    if (state.waiting.empty()) return;
+    state.queue_changed.wait(lock, [&] { return !state.queued_lines.empty() || state.is_closing; });
+    if (state.queued_lines.empty()) return;
     lines.assign(is_line_cut ? 1 : 0, '\n');
     if (lost != 0) loss_logger.warn("log lines were lost", {{"lines", lost}});
     const std::size_t head = lines.size();
-    lines += state.waiting;
-    state.waiting.clear();
+    lines += state.queued_lines;
+    state.queued_lines.clear();
     const std::uint64_t dropped_lines = std::exchange(state.dropped_lines, 0);
     lock.unlock();
     const std::size_t written = state.write(lines);
@@ -212,7 +212,7 @@ inline void LogQueue::write_lines(State& state) {
     lost = dropped_lines + (written < head ? lost : 0) +
            log_detail::count_lines(std::string_view(lines).substr(std::max(written, head)));
     lock.lock();
-    state.is_idle = state.waiting.empty();
+    state.is_idle = state.queued_lines.empty();
   }
 }
 
@@ -223,7 +223,7 @@ inline void LogQueue::flush_on_crash() const {
   action.sa_sigaction = &handle_crash;
   action.sa_flags = SA_SIGINFO;
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
-    (void)::sigaction(log_detail::kCrashSignals.at(i), &action, &handling.previous.at(i));
+    (void)::sigaction(log_detail::kCrashSignals.at(i), &action, &handling.previous_actions.at(i));
   }
 }
 
@@ -234,7 +234,7 @@ inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandling& handling = log_detail::crash_handling();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
-    (void)::sigaction(log_detail::kCrashSignals.at(i), &handling.previous.at(i), nullptr);
+    (void)::sigaction(log_detail::kCrashSignals.at(i), &handling.previous_actions.at(i), nullptr);
   }
   if (info->si_code <= 0) (void)::raise(signal);
 }

@@ -29,7 +29,7 @@ class Mailbox {
   // Creates an empty mailbox. `wake` must wake the consumer thread without blocking. It is called
   // on the pushing thread, with the mailbox unlocked.
   Mailbox(std::function<void()> wake, std::size_t max_droppable)
-      : wake_(std::move(wake)), max_droppable_(max_droppable) {}
+      : wake_(std::move(wake)), max_droppable_items_(max_droppable) {}
 
   void push(Item item) {
     bool must_wake = false;
@@ -64,10 +64,10 @@ class Mailbox {
     items_.push_back(std::move(item));
   }
   // Adds an item that may be lost, without waking the consumer thread. Drops the item and returns
-  // false if `max_droppable_` droppable items are already queued.
+  // false if `max_droppable_items_` droppable items are already queued.
   [[nodiscard]] bool push_droppable_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
-    if (droppable_count_ >= max_droppable_) return false;
+    if (droppable_count_ >= max_droppable_items_) return false;
     ++droppable_count_;
     items_.push_back(std::move(item));
     return true;
@@ -94,7 +94,7 @@ class Mailbox {
   }
 
   std::function<void()> wake_;
-  std::size_t max_droppable_;
+  std::size_t max_droppable_items_;
   std::mutex mutex_;
   std::vector<Item> items_;
   std::size_t droppable_count_ = 0;

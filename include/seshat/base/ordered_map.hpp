@@ -28,9 +28,9 @@ enum class Lookup : std::uint8_t {
   kFailed,       // the disk has failed, or its data is damaged
   // The key has expired by the leader's clock, but not yet by the time recorded in the Raft log.
   // The read must wait for a new log entry (see ReadTimes).
-  kDue,
+  kExpiryPending,
   // The key is locked, or has moved to another shard (see kv/shards/guard.hpp).
-  kGuarded,
+  kLockedOrMoved,
 };
 
 class OrderedMap {
@@ -119,11 +119,11 @@ struct ChangedRow {
 };
 
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
-using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
+using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
 // Scans the map `below` as if a batch's changes were already applied to it. Batches use this
 // function to implement scan_with_skips().
 [[nodiscard]] inline Lookup scan_with_changes(const OrderedMap& below,
-                                              const FirstChange& first_change,
+                                              const FindFirstChange& first_change,
                                               std::string_view from, std::string_view to,
                                               const OrderedMap::VisitOrSkip& visit) {
   std::string next(from);  // all rows before this key were visited or skipped
@@ -148,9 +148,9 @@ using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key
   return lookup;
 }
 
-// Returns a FirstChange function over `changes`, a std::map from keys to optional values.
+// Returns a FindFirstChange function over `changes`, a std::map from keys to optional values.
 template <class Changes>
-[[nodiscard]] FirstChange changes_in(const Changes& changes) {
+[[nodiscard]] FindFirstChange change_finder_for(const Changes& changes) {
   return [&changes](std::string_view key) -> std::optional<ChangedRow> {
     const auto found = changes.lower_bound(key);
     if (found == changes.end()) return std::nullopt;
@@ -178,7 +178,7 @@ class HashedBatch final : public Batch {
     batch_.put(key, value);
   }
   void erase(std::string_view key) override {
-    hash_ += fold_hash(key, kErased);
+    hash_ += fold_hash(key, kEraseHashSeed);
     batch_.erase(key);
   }
   void undo() override {
@@ -187,7 +187,8 @@ class HashedBatch final : public Batch {
   }
 
  private:
-  static constexpr std::uint64_t kErased = 0x9e3779b97f4a7c15;  // hash seed; any number but 0
+  static constexpr std::uint64_t kEraseHashSeed =
+      0x9e3779b97f4a7c15;  // hash seed; any number but 0
 
   Batch& batch_;
   std::uint64_t hash_ = 0;
@@ -195,10 +196,10 @@ class HashedBatch final : public Batch {
 
 // The kinds of disk reads, by their cost and the consistency that they need.
 enum class DiskRead : std::uint8_t {
-  kBrief,   // a few lookups that need little memory; many such reads can run in parallel
-  kLive,    // any number of lookups; rows may change between two lookups
-  kScan,    // a range scan that sees the effects of all log entries applied so far
-  kFrozen,  // scans and lookups on an unchanging snapshot of all applied log entries
+  kFewLookups,    // a few lookups that need little memory; many such reads can run in parallel
+  kManyLookups,   // any number of lookups; rows may change between two lookups
+  kScan,          // a range scan that sees the effects of all log entries applied so far
+  kSnapshotScan,  // scans and lookups on an unchanging snapshot of all applied log entries
 };
 
 }  // namespace seshat

@@ -120,19 +120,19 @@ struct ProcessMemory {
 // Limits glibc's malloc to two heaps (arenas), and makes it return large blocks to the system. By
 // default it creates up to eight heaps per core, and each keeps its freed memory. With two, threads
 // sometimes wait for each other, but reuse each other's memory. Call this before starting threads.
-inline void share_malloc_heaps() {
+inline void limit_malloc_arenas() {
 #if defined(__GLIBC__)
   constexpr int kHeaps = 2;
-  constexpr int kLargeBytes = 256 << 10;
+  constexpr int kMmapThresholdBytes = 256 << 10;
   (void)mallopt(M_ARENA_MAX, kHeaps);
-  (void)mallopt(M_MMAP_THRESHOLD, kLargeBytes);
-  (void)mallopt(M_TRIM_THRESHOLD, 4 * kLargeBytes);
+  (void)mallopt(M_MMAP_THRESHOLD, kMmapThresholdBytes);
+  (void)mallopt(M_TRIM_THRESHOLD, 4 * kMmapThresholdBytes);
 #endif
 }
 
 // Releases malloc's free memory to the operating system. Other threads that allocate memory block
 // during the call.
-inline void give_back_free_memory() {
+inline void release_free_memory() {
 #if defined(__GLIBC__)
   (void)malloc_trim(0);
 #endif
@@ -145,8 +145,8 @@ inline void give_back_free_memory() {
 namespace machine_memory_detail {
 
 struct CgroupMount {
-  std::string path;  // where the hierarchy is mounted
-  std::string top;   // the cgroup that appears at `path`
+  std::string path;         // where the hierarchy is mounted
+  std::string root_cgroup;  // the cgroup that appears at `path`
   bool is_v2 = false;
 };
 
@@ -167,7 +167,7 @@ struct CgroupMount {
     std::istringstream back(line.substr(dash + 3));
     std::string skipped, type, options;
     CgroupMount mount;
-    front >> skipped >> skipped >> skipped >> mount.top >> mount.path;
+    front >> skipped >> skipped >> skipped >> mount.root_cgroup >> mount.path;
     back >> type >> skipped >> options;
     mount.is_v2 = type == "cgroup2";
     if (mount.is_v2 || (type == "cgroup" && list_contains(options, "memory")))
@@ -214,17 +214,17 @@ struct CgroupMount {
 [[nodiscard]] inline std::uint64_t memory_limit_in(const CgroupMount& mount,
                                                    const std::string& root) {
   std::string group = cgroup_path(root, mount.is_v2);
-  if (mount.top != "/") {
-    const bool is_visible = (group + "/").starts_with(mount.top + "/");
-    group = is_visible ? group.substr(mount.top.size()) : "";
+  if (mount.root_cgroup != "/") {
+    const bool is_visible = (group + "/").starts_with(mount.root_cgroup + "/");
+    group = is_visible ? group.substr(mount.root_cgroup.size()) : "";
   }
   while (group.ends_with('/')) group.pop_back();
-  const std::string top = root + mount.path;
-  std::uint64_t limit_bytes = read_hierarchical_limit(top + group + "/memory.stat");
+  const std::string root_cgroup = root + mount.path;
+  std::uint64_t limit_bytes = read_hierarchical_limit(root_cgroup + group + "/memory.stat");
   while (true) {
     // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
     for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
-      limit_bytes = std::min(limit_bytes, read_limit(top + group + name));
+      limit_bytes = std::min(limit_bytes, read_limit(root_cgroup + group + name));
     }
     if (group.empty()) return limit_bytes;
     group.resize(group.rfind('/'));
@@ -270,24 +270,24 @@ class CpuShortage {
   static constexpr double kShortageEndShare = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show a shortage.
   static constexpr double kMinRunnableShare = 0.01;
-  static constexpr std::chrono::milliseconds kInterval{100};
+  static constexpr std::chrono::milliseconds kSampleInterval{100};
 
   explicit CpuShortage(const char* file = "/proc/thread-self/schedstat")
-      : file_(open(file, O_RDONLY | O_CLOEXEC)) {}
+      : schedstat_fd_(open(file, O_RDONLY | O_CLOEXEC)) {}
   ~CpuShortage() {
-    if (file_ >= 0) close(file_);
+    if (schedstat_fd_ >= 0) close(schedstat_fd_);
   }
   CpuShortage(const CpuShortage&) = delete;
   CpuShortage& operator=(const CpuShortage&) = delete;
 
-  // Returns whether the thread often waits for a CPU core. Measures at most once per kInterval, and
+  // Returns whether the thread often waits for a CPU core. Measures at most once per kSampleInterval, and
   // otherwise returns the previous result.
   [[nodiscard]] bool measure(Clock::time_point now) {
-    if (last_sample_ && now - last_sample_->at < kInterval) return has_shortage_;
-    const std::optional<Times> times = read();
+    if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_shortage_;
+    const std::optional<SchedulerTimes> times = read();
     if (!times) return has_shortage_ = false;
     if (last_sample_) {
-      const std::chrono::duration<double, std::nano> since = now - last_sample_->at;
+      const std::chrono::duration<double, std::nano> since = now - last_sample_->taken_at;
       const double waited_ns = times->waited_ns - last_sample_->times.waited_ns;
       const double runnable_ns = waited_ns + times->ran_ns - last_sample_->times.ran_ns;
       has_shortage_ =
@@ -299,27 +299,28 @@ class CpuShortage {
   }
 
  private:
-  struct Times {
+  struct SchedulerTimes {
     double ran_ns;
     double waited_ns;
   };
   struct Sample {
-    Clock::time_point at;
-    Times times;
+    Clock::time_point taken_at;
+    SchedulerTimes times;
   };
 
-  [[nodiscard]] std::optional<Times> read() const {
+  [[nodiscard]] std::optional<SchedulerTimes> read() const {
     std::array<char, 96> text{};
-    if (file_ < 0 || pread(file_, text.data(), text.size() - 1, 0) <= 0) return std::nullopt;
+    if (schedstat_fd_ < 0 || pread(schedstat_fd_, text.data(), text.size() - 1, 0) <= 0)
+      return std::nullopt;
     char* next = text.data();
     const std::uint64_t ran_ns = std::strtoull(next, &next, 10);
     const char* second = next;
     const std::uint64_t waited_ns = std::strtoull(second, &next, 10);
     if (next == second) return std::nullopt;
-    return Times{static_cast<double>(ran_ns), static_cast<double>(waited_ns)};
+    return SchedulerTimes{static_cast<double>(ran_ns), static_cast<double>(waited_ns)};
   }
 
-  int file_;
+  int schedstat_fd_;
   std::optional<Sample> last_sample_;
   bool has_shortage_ = false;
 };

@@ -17,7 +17,7 @@ namespace seshat {
 // Installs a handler that exits on `signal` if this process is PID 1, as in a container. The kernel
 // ignores signals for PID 1 that have no handler. A node replaces the handler as soon as it can
 // shut down gracefully.
-inline void end_process_1_on(int signal) {
+inline void exit_on_signal_if_pid_1(int signal) {
   struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
   if (action.sa_handler != SIG_DFL) return;
@@ -32,7 +32,7 @@ inline void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environ
   sigset_t signals{};
   sigemptyset(&signals);
   for (const int signal : {SIGTERM, SIGINT, SIGQUIT}) {
-    end_process_1_on(signal);
+    exit_on_signal_if_pid_1(signal);
     sigaddset(&signals, signal);
   }
   pthread_sigmask(SIG_UNBLOCK, &signals, nullptr);
@@ -43,7 +43,7 @@ inline void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environ
 // background.
 inline void prepare_signals() {
   handle_early_signals(0, nullptr, nullptr);
-  end_process_1_on(SIGHUP);
+  exit_on_signal_if_pid_1(SIGHUP);
   (void)std::signal(SIGPIPE, SIG_IGN);
   (void)std::signal(SIGTTOU, SIG_IGN);
 }

@@ -28,35 +28,35 @@ class UnauthenticatedConnections {
   using Id = std::uint64_t;
 
   void add(Id id, std::string_view host) {
-    const Hosts::iterator host_entry = hosts_.try_emplace(std::string(host)).first;
+    const Hosts::iterator host_entry = connections_by_host_.try_emplace(std::string(host)).first;
     std::set<Id>& ids = host_entry->second;
-    if (!ids.empty()) ranks_.erase(rank_of(ids));
+    if (!ids.empty()) host_ranks_.erase(rank_of(ids));
     ids.insert(id);
-    ranks_.insert(rank_of(ids));
-    host_of_.emplace(id, host_entry);
+    host_ranks_.insert(rank_of(ids));
+    host_by_connection_.emplace(id, host_entry);
   }
   // Removes a connection that has authenticated or closed. An unknown id is ignored.
   void remove(Id id) {
-    const auto found = host_of_.find(id);
-    if (found == host_of_.end()) return;
+    const auto found = host_by_connection_.find(id);
+    if (found == host_by_connection_.end()) return;
     std::set<Id>& ids = found->second->second;
-    ranks_.erase(rank_of(ids));
+    host_ranks_.erase(rank_of(ids));
     ids.erase(id);
     if (ids.empty()) {
-      hosts_.erase(found->second);
+      connections_by_host_.erase(found->second);
     } else {
-      ranks_.insert(rank_of(ids));
+      host_ranks_.insert(rank_of(ids));
     }
-    host_of_.erase(found);
+    host_by_connection_.erase(found);
   }
 
   // Returns the connection to evict: the oldest one from the host with the most unauthenticated
   // connections. Returns nullopt if there are no connections.
   [[nodiscard]] std::optional<Id> next_to_close() const {
-    return ranks_.empty() ? std::nullopt : std::optional(ranks_.begin()->second);
+    return host_ranks_.empty() ? std::nullopt : std::optional(host_ranks_.begin()->second);
   }
-  [[nodiscard]] bool contains(Id id) const { return host_of_.contains(id); }
-  [[nodiscard]] std::size_t size() const { return host_of_.size(); }
+  [[nodiscard]] bool contains(Id id) const { return host_by_connection_.contains(id); }
+  [[nodiscard]] std::size_t size() const { return host_by_connection_.size(); }
 
  private:
   using Hosts = std::map<std::string, std::set<Id>>;
@@ -68,9 +68,9 @@ class UnauthenticatedConnections {
     return {-static_cast<std::ptrdiff_t>(ids.size()), *ids.begin()};
   }
 
-  Hosts hosts_;
-  std::map<Id, Hosts::iterator> host_of_;
-  std::set<Rank> ranks_;
+  Hosts connections_by_host_;
+  std::map<Id, Hosts::iterator> host_by_connection_;
+  std::set<Rank> host_ranks_;
 };
 
 }  // namespace seshat

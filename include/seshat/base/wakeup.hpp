@@ -34,10 +34,10 @@ class Wakeup {
   void wake() {
     if (!is_woken_.exchange(true)) ::sem_post(&semaphore_);
   }
-  // Sleeps until wake() is called or `due` is reached. It may return earlier, so the caller must
+  // Sleeps until wake() is called or `deadline` is reached. It may return earlier, so the caller must
   // check for work in a loop.
-  void wait_until(std::chrono::steady_clock::time_point due) {
-    const auto ns = std::chrono::nanoseconds(due.time_since_epoch()).count();
+  void wait_until(std::chrono::steady_clock::time_point deadline) {
+    const auto ns = std::chrono::nanoseconds(deadline.time_since_epoch()).count();
     const timespec until{static_cast<std::time_t>(ns / 1'000'000'000),
                          static_cast<long>(ns % 1'000'000'000)};
     if (::sem_clockwait(&semaphore_, CLOCK_MONOTONIC, &until) == 0) is_woken_.exchange(false);
@@ -55,16 +55,16 @@ class Wakeup {
   void wake() {
     const std::lock_guard lock(mutex_);
     is_woken_ = true;
-    changed_.notify_one();
+    wake_signal_.notify_one();
   }
-  void wait_until(std::chrono::steady_clock::time_point due) {
+  void wait_until(std::chrono::steady_clock::time_point deadline) {
     std::unique_lock lock(mutex_);
-    changed_.wait_until(lock, due, [this] { return std::exchange(is_woken_, false); });
+    wake_signal_.wait_until(lock, deadline, [this] { return std::exchange(is_woken_, false); });
   }
 
  private:
   std::mutex mutex_;
-  std::condition_variable changed_;
+  std::condition_variable wake_signal_;
   bool is_woken_ = false;
 };
 

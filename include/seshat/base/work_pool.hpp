@@ -35,47 +35,47 @@ class WorkPool {
   // Starts the threads, which also run any work that was posted earlier. `name` is the thread name,
   // of at most 15 characters.
   void start(std::size_t threads, const char* name) {
-    size_ = threads;
+    thread_count_ = threads;
     for (std::size_t i = 0; i < threads; ++i) {
-      threads_.emplace_back([this, name] { run(name); });
+      threads_.emplace_back([this, name] { run_worker(name); });
     }
   }
   // Finishes all posted work, then ends the threads.
   void stop() {
     {
       const std::lock_guard lock(mutex_);
-      stopping_ = true;
+      is_stopping_ = true;
     }
-    wake_.notify_all();
+    work_or_stop_signal_.notify_all();
     for (std::thread& thread : threads_) thread.join();
     threads_.clear();
   }
 
   // Returns the number of threads that was passed to start().
-  [[nodiscard]] std::size_t size() const { return size_; }
+  [[nodiscard]] std::size_t size() const { return thread_count_; }
 
   void post(Work work) {
     {
       const std::lock_guard lock(mutex_);
       queue_.push_back(std::move(work));
     }
-    wake_.notify_one();
+    work_or_stop_signal_.notify_one();
   }
   // Puts `work` at the front of the queue. Use it for short work that other work depends on.
-  void post_first(Work work) {
+  void post_to_front(Work work) {
     {
       const std::lock_guard lock(mutex_);
       queue_.push_front(std::move(work));
     }
-    wake_.notify_one();
+    work_or_stop_signal_.notify_one();
   }
 
  private:
-  void run(const char* name) {
+  void run_worker(const char* name) {
     name_this_thread(name);
     for (;;) {
       std::unique_lock lock(mutex_);
-      wake_.wait(lock, [this] { return stopping_ || !queue_.empty(); });
+      work_or_stop_signal_.wait(lock, [this] { return is_stopping_ || !queue_.empty(); });
       if (queue_.empty()) return;
       const Work work = std::move(queue_.front());
       queue_.pop_front();
@@ -84,11 +84,11 @@ class WorkPool {
     }
   }
 
-  std::mutex mutex_;  // guards queue_ and stopping_
+  std::mutex mutex_;  // guards queue_ and is_stopping_
   std::deque<Work> queue_;
-  bool stopping_ = false;
-  std::condition_variable wake_;
-  std::size_t size_ = 0;
+  bool is_stopping_ = false;
+  std::condition_variable work_or_stop_signal_;
+  std::size_t thread_count_ = 0;
   std::vector<std::thread> threads_;  // accessed only by the owner of the pool
 };
 
@@ -100,18 +100,18 @@ class WorkLimit {
 
   void lock() {
     std::unique_lock lock(mutex_);
-    freed_.wait(lock, [this] { return free_permits_ > 0; });
+    permit_freed_signal_.wait(lock, [this] { return free_permits_ > 0; });
     --free_permits_;
   }
   void unlock() {
     const std::lock_guard lock(mutex_);
     ++free_permits_;
-    freed_.notify_one();
+    permit_freed_signal_.notify_one();
   }
 
  private:
   std::mutex mutex_;
-  std::condition_variable freed_;
+  std::condition_variable permit_freed_signal_;
   std::size_t free_permits_;
 };
 
@@ -132,7 +132,7 @@ class PeriodicThread {
     thread_ = std::thread([this, name, pause, work = std::move(work)] {
       name_this_thread(name);
       std::unique_lock lock(mutex_);
-      while (!stopped_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
+      while (!stop_signal_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
     });
   }
   // Stops the thread. A sleeping thread ends at once; if `work` is running, stop() waits for it.
@@ -141,13 +141,13 @@ class PeriodicThread {
       const std::lock_guard lock(mutex_);
       is_stopping_ = true;
     }
-    stopped_.notify_all();
+    stop_signal_.notify_all();
     if (thread_.joinable()) thread_.join();
   }
 
  private:
   std::mutex mutex_;
-  std::condition_variable stopped_;
+  std::condition_variable stop_signal_;
   bool is_stopping_ = false;
   std::thread thread_;
 };

@@ -29,8 +29,8 @@ namespace detail {
 
 // Reads the archived WAL of one database cluster, and adds its time ranges, gaps and damaged files
 // to `report`. `history` is the directory of that WAL.
-inline void check_history(const std::string& history, postgres::ArchivedWal& wal,
-                          ArchiveReport& report) {
+inline void check_wal_history(const std::string& history, postgres::ArchivedWal& wal,
+                              ArchiveReport& report) {
   for (auto first = wal.find_after(0); first;) {
     std::uint64_t from_us = 0;
     std::uint64_t to_us = 0;
@@ -42,10 +42,10 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
     }
     report.text +=
         to_us == 0 ? "  WAL without a commit\n"
-                   : "  from " + exact_time_text(from_us) + " to " + exact_time_text(to_us) + "\n";
+                   : "  from " + format_iso_time(from_us) + " to " + format_iso_time(to_us) + "\n";
     for (const std::string& file : wal.damaged_files(first->begin, end))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
-    if (wal.continues_after(end))
+    if (wal.has_wal_after(end))
       report.problems.push_back(history + " has a gap: " + wal.file_at(end) +
                                 " is missing or damaged in the folder of every node. Later times "
                                 "need a backup from after the gap");
@@ -70,7 +70,7 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
     report.text += "history " + name + ": " + std::to_string(folders->size()) +
                    (folders->size() == 1 ? " folder\n" : " folders\n");
     if (!wal->find_after(0)) report.problems.push_back(history + " has no readable WAL");
-    detail::check_history(history, *wal, report);
+    detail::check_wal_history(history, *wal, report);
   }
   return report;
 }

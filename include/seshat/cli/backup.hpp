@@ -53,7 +53,7 @@ struct BackupSummary {
   std::uint64_t sql_size_bytes = 0;  // 0: there is no SQL database
   std::uint64_t user_count = 0;
   // Unix time up to which the restore replayed PostgreSQL's archived WAL; 0: no replay.
-  std::uint64_t sql_until_us = 0;
+  std::uint64_t sql_restored_to_us = 0;
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -72,7 +72,7 @@ class NodeRecords final : public backup::Source {
     info_.taken_at_ms = detail::number(begin_reply, "taken-at-ms").value_or(0);
     info_.key_count = detail::number(begin_reply, "keys").value_or(0);
     info_.version = detail::cell(begin_reply, "version");
-    info_.has_high_databases = detail::cell(begin_reply, "high-databases") == "yes";
+    info_.has_databases_above_15 = detail::cell(begin_reply, "high-databases") == "yes";
     const resp::Value* shards = detail::field(begin_reply, "shards");
     if (shards == nullptr) return;
     info_.keeps_database_0 = detail::cell(begin_reply, "keep-database-0") == "yes";
@@ -85,11 +85,11 @@ class NodeRecords final : public backup::Source {
   [[nodiscard]] const backup::Info& info() const override { return info_; }
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
-    if (unparsed_.empty()) {
+    if (unparsed_bytes_.empty()) {
       if (Result<void> done = read_chunk(); !done) return done.error();
-      if (unparsed_.empty()) return false;
+      if (unparsed_bytes_.empty()) return false;
     }
-    if (backup::take_record(unparsed_, record) == backup::ParseStatus::kRecord) return true;
+    if (backup::take_record(unparsed_bytes_, record) == backup::ParseStatus::kRecord) return true;
     return Error{
         "the node sent records that this version of seshat does not know: use the version of "
         "the node"};
@@ -106,10 +106,10 @@ class NodeRecords final : public backup::Source {
     }
     if (reply->kind == resp::Kind::kError) {
       return Error{"the node at " + address +
-                   " did not finish the backup: " + detail::text_for_users(reply->text, address)};
+                   " did not finish the backup: " + detail::user_error_text(reply->text, address)};
     }
     chunk_ = std::move(reply->text);
-    unparsed_ = chunk_;
+    unparsed_bytes_ = chunk_;
     return {};
   }
 
@@ -117,7 +117,7 @@ class NodeRecords final : public backup::Source {
   const Options& options_;
   backup::Info info_;
   std::string chunk_;
-  std::string_view unparsed_;  // the part of `chunk_` that has not been parsed yet
+  std::string_view unparsed_bytes_;  // the part of `chunk_` that has not been parsed yet
 };
 
 // ---- One backup ---------------------------------------------------------------------------------
@@ -128,22 +128,24 @@ class NodeRecords final : public backup::Source {
   if (summary.user_count != 0)
     text += ", " + count_text(summary.user_count) + (summary.user_count == 1 ? " user" : " users");
   if (summary.sql_size_bytes != 0) text += " and the SQL database";
-  return summary.sql_until_us == 0 ? text
-                                   : text + " as of " + exact_time_text(summary.sql_until_us);
+  return summary.sql_restored_to_us == 0
+             ? text
+             : text + " as of " + format_iso_time(summary.sql_restored_to_us);
 }
 
 // A sink that passes records on to another sink and counts the ACL users among them.
-class CountingSink final : public backup::Sink {
+class UserCountingSink final : public backup::Sink {
  public:
-  CountingSink(backup::Sink& next, BackupSummary& summary) : next_(next), summary_(summary) {}
+  UserCountingSink(backup::Sink& next, BackupSummary& summary)
+      : next_sink_(next), summary_(summary) {}
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
     if (record.type == backup::Type::kUser) ++summary_.user_count;
-    return next_.add(record);
+    return next_sink_.add(record);
   }
-  [[nodiscard]] Result<void> finish() override { return next_.finish(); }
+  [[nodiscard]] Result<void> finish() override { return next_sink_.finish(); }
 
  private:
-  backup::Sink& next_;
+  backup::Sink& next_sink_;
   BackupSummary& summary_;
 };
 
@@ -179,8 +181,8 @@ inline Answer refusal(std::string problem) { return {kRefused, std::move(problem
 
 // Copies the SQL database, and restarts the backup of the keys so that it is consistent with the
 // SQL copy. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
-inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
-                             std::unique_ptr<Client>& client, std::ostream& err) {
+inline Answer begin_backup_with_sql(const Options& options, SqlBackup& sql,
+                                    std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
   if (Result<void> paused = sql.copy_and_pause(err); !paused) return refusal(paused.error().text);
   Answer begin_reply = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
@@ -197,14 +199,14 @@ inline Result<void> send_backup_step(const Options& options, Client& client, con
         client.ask({"SESHAT.BACKUP", step}, deadline_in_ms(options.answer_timeout_ms));
     if (!reply) return reply.error();
     if (reply->kind != resp::Kind::kError) return {};
-    if (!is_temporary(*reply) || SteadyClock::now() > deadline) return Error{reply->text};
+    if (!is_temporary_failure(*reply) || SteadyClock::now() > deadline) return Error{reply->text};
   }
 }
 
 inline Result<void> copy_records(NodeRecords& records, backup::Sink& writer, std::ostream& err,
                                  BackupSummary& summary) {
   Progress progress(err);
-  CountingSink sink(writer, summary);
+  UserCountingSink sink(writer, summary);
   const Result<std::uint64_t> copied = backup::copy(records, sink, [&](std::uint64_t count) {
     if (progress.is_due())
       progress.show(count, records.info().key_count, count, summary.size_bytes);
@@ -223,14 +225,15 @@ inline Answer make_backup(const Options& options, const std::string& location, s
   if (location == "-" && ::isatty(STDOUT_FILENO) == 1)
     return {kBadUsage, "a backup is not text: redirect the output, or name a file"};
   auto file = backup::OutputFile::create(
-      location, options.every_secs == 0 ? "" : backup::join_path(options.argument, "next.partial"));
+      location,
+      options.backup_interval_secs == 0 ? "" : backup::join_path(options.argument, "next.partial"));
   if (!file) return refusal(file.error().text);
   const auto write = [&](std::string_view bytes) {
     summary.size_bytes += bytes.size();
     return file->write(bytes);
   };
-  std::unique_ptr<Client> connected;
-  Answer begin_reply = ask(options, {"SESHAT.BACKUP", "BEGIN"}, connected, err);
+  std::unique_ptr<Client> connection;
+  Answer begin_reply = ask(options, {"SESHAT.BACKUP", "BEGIN"}, connection, err);
   if (begin_reply.code != kDone) return begin_reply;
   const bool is_rdb = location.ends_with(".rdb");
   const bool has_sql = cell(begin_reply.reply, "sql") == "yes";
@@ -240,17 +243,17 @@ inline Answer make_backup(const Options& options, const std::string& location, s
            "end in .rdb\n";
   } else if (has_sql && !options.without_sql) {
     SqlBackup sql(options, writer);
-    begin_reply = begin_with_sql(options, sql, connected, err);
+    begin_reply = begin_backup_with_sql(options, sql, connection, err);
     if (begin_reply.code != kDone) return begin_reply;
     summary.sql_size_bytes = sql.size_bytes();
   }
 
-  const std::shared_ptr<Client> client = std::move(connected);
+  const std::shared_ptr<Client> client = std::move(connection);
   const bool has_users = !is_rdb && !cell(begin_reply.reply, "version").starts_with("1.0.");
-  if (const Result<void> asked =
+  if (const Result<void> users_requested =
           has_users ? send_backup_step(options, *client, "USERS") : Result<void>();
-      !asked)
-    return refusal("the ACL users can't be copied: " + asked.error().text);
+      !users_requested)
+    return refusal("the ACL users can't be copied: " + users_requested.error().text);
   NodeRecords records(client, begin_reply.reply, options);
   writer.set_info(summary.info = records.info());
   std::optional<backup::RdbWriter> rdb;
@@ -267,8 +270,9 @@ inline Answer make_backup(const Options& options, const std::string& location, s
 }
 
 // Prints the summary of a backup or restore, or its error, and returns the exit code.
-inline int report(const Options& options, const Answer& answer, const BackupSummary& summary,
-                  std::ostream& out, std::ostream& err) {
+inline int report_backup_result(const Options& options, const Answer& answer,
+                                const BackupSummary& summary, std::ostream& out,
+                                std::ostream& err) {
   const bool out_has_backup =
       options.subcommand->is_backup && !options.verify && options.argument == "-";
   std::ostream& to = out_has_backup ? err : out;
@@ -277,7 +281,7 @@ inline int report(const Options& options, const Answer& answer, const BackupSumm
   return kDone;
 }
 
-inline void report_skipped(const backup::Source& source, std::ostream& err) {
+inline void report_skipped_keys(const backup::Source& source, std::ostream& err) {
   if (!source.unsupported().empty()) err << "seshat: left out: " << source.unsupported() << "\n";
 }
 
@@ -287,7 +291,7 @@ inline void report_skipped(const backup::Source& source, std::ostream& err) {
 [[nodiscard]] inline int back_up(const Options& options, std::ostream& out, std::ostream& err) {
   BackupSummary summary;
   const detail::Answer answer = detail::make_backup(options, options.argument, err, summary);
-  return detail::report(options, answer, summary, out, err);
+  return detail::report_backup_result(options, answer, summary, out, err);
 }
 
 }  // namespace seshat::cli

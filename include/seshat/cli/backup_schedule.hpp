@@ -35,17 +35,18 @@ inline std::string backup_name(WallClock::time_point at, const std::string& seri
   return "seshat-" + time + series + ".backup";
 }
 
-inline std::optional<std::uint64_t> time_in_name_us(const std::string& name) {
+inline std::optional<std::uint64_t> backup_time_from_name_us(const std::string& name) {
   return parse_time_us(name.substr(7, 18));
 }
 
 // Returns the series of a scheduled backup: the suffix of its name that identifies the cluster.
 // Seshat 1.0 wrote no suffix, so then the cluster id is read from the file. Returns nullopt if
 // `name` is not a scheduled backup.
-inline std::optional<std::string> series_of(const std::string& folder, const std::string& name) {
+inline std::optional<std::string> backup_series_of(const std::string& folder,
+                                                   const std::string& name) {
   const std::size_t plain_bytes = backup_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
-      !time_in_name_us(name))
+      !backup_time_from_name_us(name))
     return std::nullopt;
   if (name.size() > plain_bytes) return name.substr(25, name.size() - plain_bytes);
   Result<backup::InputFile> file = backup::InputFile::open(backup::join_path(folder, name));
@@ -66,8 +67,8 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
 
 // Sorts backup names into the order of deletion, oldest first. Backups dated in the future (by a
 // wrong clock) count as the oldest; otherwise each new backup would be deleted before them.
-inline std::vector<std::string> oldest_first(std::vector<std::string> names,
-                                             WallClock::time_point now) {
+inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
+                                                    WallClock::time_point now) {
   std::sort(names.begin(), names.end());
   const auto future = std::upper_bound(names.begin(), names.end(), backup_name(now));
   std::rotate(names.begin(), future, names.end());
@@ -88,8 +89,8 @@ inline Result<std::string> choose_backup(const std::string& location,
     return location;
   std::map<std::string, std::string> newest;  // series -> name of its newest backup
   for (const std::string& name : *names) {
-    const auto series = series_of(location, name);
-    if (series && (!until_us || time_in_name_us(name) <= until_us)) newest[*series] = name;
+    const auto series = backup_series_of(location, name);
+    if (series && (!until_us || backup_time_from_name_us(name) <= until_us)) newest[*series] = name;
   }
   if (newest.size() == 1) return backup::join_path(location, newest.begin()->second);
   if (backup::is_url(location) && names->empty())
@@ -109,12 +110,12 @@ inline Result<void> prune_archive(const std::string& archive, const std::string&
   Result<backup::InputFile> file = backup::InputFile::open(oldest);
   if (!file) return file.error();
   std::optional<postgres::BackupOrigin> origin;
-  (void)backup::Reader::open(std::bind_front(&backup::InputFile::read, &*file),
-                             [&](std::string_view first) {
-                               if (first.starts_with(backup::kOriginName) && first.size() > 512)
-                                 origin = postgres::BackupOrigin::parse(first.substr(512));
-                               return Result<void>(Error{"the rest is not needed"});
-                             });
+  (void)backup::Reader::open(
+      std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first) {
+        if (first.starts_with(backup::kWalOriginFileName) && first.size() > 512)
+          origin = postgres::BackupOrigin::parse(first.substr(512));
+        return Result<void>(Error{"the rest is not needed"});
+      });
   if (!origin) return {};
   const auto folders = postgres::node_folders(backup::join_path(archive, origin->history));
   if (!folders) return folders.error();
@@ -136,8 +137,11 @@ inline Result<void> prune_archive(const std::string& archive, const std::string&
 class BackupSchedule {
  public:
   BackupSchedule(Options options, std::ostream& out, std::ostream& err)
-      : options_(std::move(options)), out_(out), err_(err), nodes_(options_.other_addresses) {
-    nodes_.insert(nodes_.begin(), options_.address);
+      : options_(std::move(options)),
+        out_(out),
+        err_(err),
+        node_addresses_(options_.fallback_addresses) {
+    node_addresses_.insert(node_addresses_.begin(), options_.address);
   }
 
   // Makes backups on schedule until the process is stopped. Returns an exit code only with --once,
@@ -149,8 +153,8 @@ class BackupSchedule {
       return fail(folder_ + " is not a directory and can't be created");
     if (const auto names = backup::list_folder(folder_); !names) return fail(names.error().text);
     for (;;) {
-      const int code = try_all_nodes();
-      if (options_.once || code == kBadUsage) return code;
+      const int code = back_up_from_any_node();
+      if (options_.runs_once || code == kBadUsage) return code;
       const auto next_check = Clock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
         std::this_thread::sleep_for(std::chrono::seconds(1));
@@ -169,28 +173,28 @@ class BackupSchedule {
 
   // Makes a backup if one is due, trying each known node until one succeeds, and then deletes old
   // backups. The node that succeeded last is tried first. Returns an exit code.
-  [[nodiscard]] int try_all_nodes() {
+  [[nodiscard]] int back_up_from_any_node() {
     int code = kNotReachable;
-    for (std::size_t i = 0; i < nodes_.size() && code != kDone && code != kBadUsage; ++i) {
-      options_.address = nodes_[i];
+    for (std::size_t i = 0; i < node_addresses_.size() && code != kDone && code != kBadUsage; ++i) {
+      options_.address = node_addresses_[i];
       code = back_up_if_due();
-      if (code == kDone) std::swap(nodes_[0], nodes_[i]);
+      if (code == kDone) std::swap(node_addresses_[0], node_addresses_[i]);
     }
-    if (code != kDone || options_.keep == 0) return code;
-    const Result<void> rotated = rotate();
+    if (code != kDone || options_.backups_to_keep == 0) return code;
+    const Result<void> rotated = delete_old_backups();
     return rotated ? kDone : fail(rotated.error().text);
   }
 
   // Asks the node at `options_.address` for the cluster's nodes and id, and derives the file name
-  // suffix `series_` from the id. If the ACL user may not run INFO, the id is taken from the reply
+  // suffix `series_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
   // to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::Answer discover_cluster() {
     std::unique_ptr<Client> client;
     detail::Answer answer = detail::connect(options_, client);
     if (answer.code != kDone) return answer;
     if (const auto slots = client->ask({"CLUSTER", "SLOTS"}, detail::deadline_in_ms(10'000))) {
-      for (const HostPort& node : detail::nodes_in(*slots)) {
-        if (std::ranges::count(nodes_, node) == 0) nodes_.push_back(node);
+      for (const HostPort& node : detail::nodes_in_slots_reply(*slots)) {
+        if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
     }
     std::string id = detail::info_field(*client, "raft", "raft_cluster_id");
@@ -198,7 +202,7 @@ class BackupSchedule {
       answer = detail::ask(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
       id = detail::cell(answer.reply, "cluster");
     }
-    series_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
+    series_suffix_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
     return answer.code == kDone && id.empty()
                ? detail::refusal("the cluster is still being founded")
                : answer;
@@ -212,30 +216,30 @@ class BackupSchedule {
     series_backups_ = folder_files_ = *std::move(names);
     std::erase_if(series_backups_, [this](const std::string& name) { return !is_in_series(name); });
     if (detail::has_recent_backup(series_backups_, Clock::now(), interval_)) {
-      if (options_.once && !options_.json)
+      if (options_.runs_once && !options_.json)
         out_ << "no backup is due; the newest is "
              << backup::join_path(folder_, series_backups_.back()) << "\n";
       return kDone;
     }
     BackupSummary summary;
-    const std::string name = detail::backup_name(Clock::now(), series_);
+    const std::string name = detail::backup_name(Clock::now(), series_suffix_);
     const detail::Answer answer =
         detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
     if (answer.code == kDone) series_backups_.push_back(name);
-    return detail::report(options_, answer, summary, out_, err_);
+    return detail::report_backup_result(options_, answer, summary, out_, err_);
   }
 
   // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
   [[nodiscard]] bool is_in_series(const std::string& name) const {
-    return detail::series_of(folder_, name) == series_;
+    return detail::backup_series_of(folder_, name) == series_suffix_;
   }
 
   // Deletes all but the newest --keep backups, along with the separate SQL files that Seshat 1.0
   // wrote. Also deletes partial uploads older than a day and, with --archive, obsolete WAL.
-  [[nodiscard]] Result<void> rotate() {
-    std::vector<std::string> old = detail::oldest_first(series_backups_, Clock::now());
-    const auto first_kept =
-        old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(options_.keep, old.size()));
+  [[nodiscard]] Result<void> delete_old_backups() {
+    std::vector<std::string> old = detail::sorted_oldest_first(series_backups_, Clock::now());
+    const auto first_kept = old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
+                                            options_.backups_to_keep, old.size()));
     const std::string oldest = *std::min_element(first_kept, old.end());
     old.erase(first_kept, old.end());
     const std::string yesterday = detail::backup_name(Clock::now() - std::chrono::hours(24));
@@ -262,12 +266,11 @@ class BackupSchedule {
   std::ostream& out_;
   std::ostream& err_;
   const std::string folder_ = options_.argument;
-  const std::chrono::seconds interval_{options_.every_secs};
-  std::vector<HostPort> nodes_;
-  std::string series_;  // file name suffix that identifies this cluster's backups
+  const std::chrono::seconds interval_{options_.backup_interval_secs};
+  std::vector<HostPort> node_addresses_;
+  std::string series_suffix_;  // file name suffix that identifies this cluster's backups
   // The names of all files in the backup folder, as listed before the last backup.
-  std::vector<std::string>
-      folder_files_;
+  std::vector<std::string> folder_files_;
   std::vector<std::string> series_backups_;  // file names of this cluster's backups
   std::string wal_pruned_up_to_;  // name of the backup before which archived WAL was last deleted
 };

@@ -124,7 +124,7 @@ struct Login {
   std::string password = {};  // empty: no password
   std::string user = "default";
   // The hint that is appended to the error if the password is missing or wrong.
-  std::string_view advice =
+  std::string_view password_hint =
       "set SESHAT_CLIENT_REQUIREPASS in the environment, or use --config with a file that contains "
       "client.requirepass; --user NAME logs in as another user than default";
   std::string name = {};  // connection name shown by CLIENT LIST; empty: unnamed
@@ -132,7 +132,7 @@ struct Login {
 
 namespace detail {
 
-inline std::string reason_of(const asio::error_code& error) {
+inline std::string socket_error_text(const asio::error_code& error) {
   if (error == asio::error::timed_out) return "no answer in time";
   if (error == asio::error::eof) return "the connection was closed";
   return error.message();
@@ -161,10 +161,10 @@ class Client {
     asio::error_code error;
     Tcp::resolver resolver(io_);
     const auto found = resolver.resolve(address.host, std::to_string(address.port), error);
-    if (error) return Error{detail::reason_of(error)};
+    if (error) return Error{detail::socket_error_text(error)};
     error = run_with_deadline(deadline,
                               [&](auto handler) { asio::async_connect(socket_, found, handler); });
-    if (error) return Error{detail::reason_of(error)};
+    if (error) return Error{detail::socket_error_text(error)};
     socket_.set_option(Tcp::no_delay(true), error);
     if (tls_) {
       if (Result<void> done = do_handshake(deadline); !done) return done;
@@ -173,15 +173,16 @@ class Client {
     if (!greeting) return greeting.error();
     has_answered_ = true;
     if (greeting->kind != resp::Kind::kError) return {};
-    constexpr std::array<std::string_view, 3> kWantsPassword = {"NOAUTH ", "WRONGPASS ",
-                                                                "ERR invalid password"};
-    const bool wants_password = std::ranges::any_of(
-        kWantsPassword, [&](std::string_view code) { return greeting->text.starts_with(code); });
+    constexpr std::array<std::string_view, 3> kAuthErrorPrefixes = {"NOAUTH ", "WRONGPASS ",
+                                                                    "ERR invalid password"};
+    const bool wants_password = std::ranges::any_of(kAuthErrorPrefixes, [&](std::string_view code) {
+      return greeting->text.starts_with(code);
+    });
     if (!wants_password) return Error{greeting->text};
     std::string problem = "the password is wrong";
     if (login.user != "default") problem = "the user name or the password is wrong";
     if (login.password.empty()) problem = "a password is required";
-    return Error{problem + "; " + std::string(login.advice)};
+    return Error{problem + "; " + std::string(login.password_hint)};
   }
 
   // Returns whether the server has answered in the Redis protocol, even if connect() failed.
@@ -217,11 +218,11 @@ class Client {
   // Receiving nothing is not an error.
   [[nodiscard]] Result<void> receive(std::string& into, int wait_ms) {
     pollfd ready{socket_.native_handle(), POLLIN, 0};
-    if (parsed_ == input_.size() && ::poll(&ready, 1, wait_ms) > 0) {
+    if (parsed_bytes_ == input_.size() && ::poll(&ready, 1, wait_ms) > 0) {
       if (Result<void> read = read_more(Deadline::clock::now() + std::chrono::minutes(1)); !read)
         return read;
     }
-    into.append(input_, std::exchange(parsed_, input_.size()));
+    into.append(input_, std::exchange(parsed_bytes_, input_.size()));
     return {};
   }
 
@@ -252,17 +253,17 @@ class Client {
     if (logs_in) hello.insert(hello.end(), {"AUTH", login.user, login.password});
     if (!login.name.empty()) hello.insert(hello.end(), {"SETNAME", login.name});
     Result<resp::Value> greeting = ask(hello, deadline);
-    const bool is_old = greeting && greeting->kind == resp::Kind::kError &&
-                        greeting->text.starts_with("ERR unknown command");
-    if (!is_old) return greeting;
+    const bool lacks_hello = greeting && greeting->kind == resp::Kind::kError &&
+                             greeting->text.starts_with("ERR unknown command");
+    if (!lacks_hello) return greeting;
     return login.password.empty() ? ask({"PING"}, deadline)
                                   : ask({"AUTH", login.password}, deadline);
   }
 
   [[nodiscard]] Result<resp::Value> read_reply(Deadline deadline) {
     for (;;) {
-      const resp::Status status = parser_.parse(std::string_view(input_).substr(parsed_));
-      parsed_ += parser_.consumed();
+      const resp::Status status = parser_.parse(std::string_view(input_).substr(parsed_bytes_));
+      parsed_bytes_ += parser_.consumed();
       if (status == resp::Status::kComplete) return parser_.take();
       if (status == resp::Status::kError) {
         return Error{"not the Redis protocol: " + std::string(parser_.error())};
@@ -286,14 +287,14 @@ class Client {
   [[nodiscard]] Result<void> send(std::string& bytes, Deadline deadline) {
     const asio::error_code error = run_with_deadline(
         deadline, [&](auto handler) { asio::async_write(socket_, asio::buffer(bytes), handler); });
-    if (error) return Error{detail::reason_of(error)};
+    if (error) return Error{detail::socket_error_text(error)};
     bytes.clear();
     return {};
   }
 
   // Waits for more bytes from the socket, decrypts them if TLS is on, and appends them to `input_`.
   [[nodiscard]] Result<void> read_more(Deadline deadline) {
-    input_.erase(0, std::exchange(parsed_, 0));
+    input_.erase(0, std::exchange(parsed_bytes_, 0));
     std::array<char, 65'536> bytes;
     std::size_t size = 0;
     const asio::error_code error = run_with_deadline(deadline, [&](auto handler) {
@@ -303,7 +304,7 @@ class Client {
                                 handler(ended, read);
                               });
     });
-    if (error) return Error{detail::reason_of(error)};
+    if (error) return Error{detail::socket_error_text(error)};
     if (!tls_) {
       input_.append(bytes.data(), size);
       return {};
@@ -318,7 +319,7 @@ class Client {
   asio::io_context io_{1};
   Tcp::socket socket_{io_};
   std::string input_;
-  std::size_t parsed_ = 0;  // number of bytes at the start of `input_` that were consumed
+  std::size_t parsed_bytes_ = 0;  // number of bytes at the start of `input_` that were consumed
   // The parser has no size limits, so that values of any size can be copied. This is safe because
   // it allocates memory only for bytes that have arrived.
   resp::ReplyParser parser_{resp::Limits::none()};
@@ -339,32 +340,31 @@ struct Options {
   // The certificate, key and CA files for connecting with TLS; nullopt: no TLS.
   std::optional<tls::Files> tls = std::nullopt;
   // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
-  bool verifies_host_name =
-      false;
+  bool verifies_host_name = false;
   bool force = false;
-  bool all = false;  // --all: `seshat status` shows every Raft group
+  bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
   bool json = false;
   bool help = false;
   std::uint64_t shard = 0;  // the shard whose leader `seshat transfer-leader` changes; 0: not given
   // Flags of `seshat reshard` and `seshat move`.
-  bool cancels = false;  // --cancel: stop the move that is in progress
+  bool cancels_move = false;      // --cancel: stop the move that is in progress
   bool keeps_database_0 = false;  // --keep-database-0: do not split database 0 among shards
-  std::string slots;  // --slots: the slot range to move
-  std::string database;  // --database: the number of the database to move
-  std::string to;  // --to: the number of the destination shard, or "new"
+  std::string slots;              // --slots: the slot range to move
+  std::string database;           // --database: the number of the database to move
+  std::string target_shard;       // --to: the number of the destination shard, or "new"
   // Flags of `seshat backup`, `seshat restore` and `seshat import`.
-  bool verify = false;  // set by `seshat backup verify` and `seshat import --verify`
+  bool verify = false;             // set by `seshat backup verify` and `seshat import --verify`
   bool skips_unsupported = false;  // skip keys and writes that Seshat does not support
-  bool follows = false;  // --follow: keep applying the source's writes after the copy
-  bool finishes = false;  // --finish: end an import that was started with --follow
-  std::uint64_t every_secs = 0;  // interval between backups; 0: make only one
-  std::uint64_t keep = 0;        // number of backups to keep; 0: all
-  std::string data_dir;          // data directory of the new cluster
-  std::uint64_t id = 1;          // node id of the new cluster's only node
-  std::uint64_t shards = 0;      // number of shards of the new cluster; 0: not given
-  bool into_cluster = false;     // --into: write to the running cluster at `address`
+  bool follows_source = false;     // --follow: keep applying the source's writes after the copy
+  bool finishes_import = false;    // --finish: end an import that was started with --follow
+  std::uint64_t backup_interval_secs = 0;  // interval between backups; 0: make only one
+  std::uint64_t backups_to_keep = 0;       // number of backups to keep; 0: all
+  std::string data_dir;                    // data directory of the new cluster
+  std::uint64_t id = 1;                    // node id of the new cluster's only node
+  std::uint64_t shards = 0;                // number of shards of the new cluster; 0: not given
+  bool targets_running_cluster = false;    // --into: write to the running cluster at `address`
   // The target database of an import; nullopt: each key keeps its database number.
-  std::optional<std::uint16_t> into_database = {};
+  std::optional<std::uint16_t> target_database = {};
   // Whether the import source may have keys only in database 0. This is required if --into names a
   // database and the source URL does not.
   bool assumes_one_database = false;
@@ -372,10 +372,10 @@ struct Options {
   std::optional<std::uint64_t> until_us;
   Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
   bool without_sql = false;
-  bool once = false;                      // --once: make a backup if one is due, then exit
-  std::vector<HostPort> other_addresses;  // fallback nodes for scheduled backups
-  ServerUrl source;                       // the server that `seshat import` copies from
-  tls::Files source_tls = {               // TLS files for a rediss:// source
+  bool runs_once = false;                    // --once: make a backup if one is due, then exit
+  std::vector<HostPort> fallback_addresses;  // fallback nodes for scheduled backups
+  ServerUrl source;                          // the server that `seshat import` copies from
+  tls::Files source_tls = {                  // TLS files for a rediss:// source
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};
@@ -395,12 +395,12 @@ struct Answer {
 using SteadyClock = std::chrono::steady_clock;
 using Deadline = SteadyClock::time_point;
 
-inline constexpr std::string_view kNoMembersYet =
+inline constexpr std::string_view kNoMembersYetMessage =
     "no members are known yet, because the cluster has just started or has no leader";
 inline constexpr std::chrono::milliseconds kMinRetryDelay{100};
 inline constexpr std::chrono::milliseconds kMaxRetryDelay{1000};
 
-inline std::string_view code_of(const resp::Value& error) {
+inline std::string_view error_code_of(const resp::Value& error) {
   return std::string_view(error.text).substr(0, error.text.find(' '));
 }
 
@@ -412,11 +412,11 @@ inline bool is_empty_member_list(const resp::Value& reply) {
 
 // Returns whether `reply` reports a temporary condition, so that the request should be retried.
 // Retrying is then safe even for requests that change the cluster.
-inline bool is_temporary(const resp::Value& reply) {
+inline bool is_temporary_failure(const resp::Value& reply) {
   if (reply.kind != resp::Kind::kError) return is_empty_member_list(reply);
   constexpr std::array<std::string_view, 5> kCodes = {"LOADING", "MOVED", "CLUSTERDOWN", "TRYAGAIN",
                                                       "INPROGRESS"};
-  return std::ranges::find(kCodes, code_of(reply)) != kCodes.end();
+  return std::ranges::find(kCodes, error_code_of(reply)) != kCodes.end();
 }
 
 inline std::vector<std::string> request_words(const Options& options) {
@@ -428,7 +428,7 @@ inline std::vector<std::string> request_words(const Options& options) {
 }
 
 // Turns an error reply into a message for the user, without codes such as ERR or TRYAGAIN.
-inline std::string text_for_users(const std::string& error, const std::string& address) {
+inline std::string user_error_text(const std::string& error, const std::string& address) {
   if (error.starts_with("ERR unknown command")) {
     return "the server at " + address +
            " does not know this command; it is not Seshat, or an older version";
@@ -463,7 +463,7 @@ inline tls::Files tls_files(const Config::Client& client) {
 
 // Returns the host name that the server's certificate must contain. For a loopback address it
 // returns an empty string, which accepts any name.
-inline std::string name_to_check(const HostPort& address) {
+inline std::string expected_certificate_host(const HostPort& address) {
   return is_loopback_host(address.host) ? "" : address.host;
 }
 
@@ -473,22 +473,23 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
   if (options.tls) {
     const Result<void> ready = client->use_tls(
-        *options.tls, options.verifies_host_name ? name_to_check(options.address) : "");
+        *options.tls, options.verifies_host_name ? expected_certificate_host(options.address) : "");
     if (!ready) return {kBadUsage, ready.error().text};
   }
   Login login{options.password, options.user};
   // Give the connection a name that marks it as an admin tool, so that the admin web page does not
   // list it as a client. `seshat trace` stays unnamed, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_command) {
-    login.name = std::string(kToolPrefix).append(options.subcommand->name);
+    login.name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
   const Result<void> reached = client->connect(
       options.address, deadline_in_ms(std::max<std::uint64_t>(options.timeout_ms, 1000)), login);
   if (reached) return {kDone};
-  return {kNotReachable,
-          "can't reach a node at " + join_address(options.address.host, options.address.port) +
-              ": " + reached.error().text + "; " + (options.into_cluster ? "--into" : "--addr") +
-              " HOST:PORT names another node"};
+  return {kNotReachable, "can't reach a node at " +
+                             join_address(options.address.host, options.address.port) + ": " +
+                             reached.error().text + "; " +
+                             (options.targets_running_cluster ? "--into" : "--addr") +
+                             " HOST:PORT names another node"};
 }
 
 inline Answer request_once(const Options& options, const std::vector<std::string>& words,
@@ -511,11 +512,11 @@ inline Answer request_once(const Options& options, const std::vector<std::string
     return answer;
   }
   if (reply->kind == resp::Kind::kError) {
-    answer.code = code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
-    answer.problem = text_for_users(reply->text, address);
+    answer.code = error_code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
+    answer.problem = user_error_text(reply->text, address);
   } else if (is_empty_member_list(*reply)) {
     answer.code = kRefused;
-    answer.problem = kNoMembersYet;
+    answer.problem = kNoMembersYetMessage;
   } else {
     answer.code = kDone;
   }
@@ -537,12 +538,12 @@ inline Answer ask(const Options& options, const std::vector<std::string>& words,
     if (answer.code == kDone) return answer;
     may_still_happen = may_still_happen || answer.code == kInProgress;
     const bool is_timed_out = SteadyClock::now() + wait > deadline;
-    if (!is_temporary(answer.reply) || is_timed_out) {
+    if (!is_temporary_failure(answer.reply) || is_timed_out) {
       const bool mentions_unknown_outcome =
           answer.code == kInProgress && answer.reply.kind != resp::Kind::kError;
       if (may_still_happen) answer.code = kInProgress;
       if (may_still_happen && !mentions_unknown_outcome) answer.problem += "; it may still happen";
-      if (is_temporary(answer.reply)) {
+      if (is_temporary_failure(answer.reply)) {
         answer.problem += "; gave up after " + timeout_text +
                           "; see the node's log, or wait longer with --timeout SECONDS";
       }
@@ -597,7 +598,7 @@ inline std::string info_field(Client& client, const char* section, const std::st
 
 // Returns the distinct node addresses in a reply of CLUSTER SLOTS, starting with the leader of the
 // first slot range.
-inline std::vector<HostPort> nodes_in(const resp::Value& slots) {
+inline std::vector<HostPort> nodes_in_slots_reply(const resp::Value& slots) {
   std::vector<HostPort> members;
   for (const resp::Value& range : slots.elements) {
     for (const resp::Value& member : range.elements) {

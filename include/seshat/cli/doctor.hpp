@@ -63,7 +63,7 @@ namespace seshat::cli {
 
 // Returns whether the data directory is absent or empty. Ignores LOCK, and the lost+found directory
 // of a new file system.
-[[nodiscard]] inline bool is_unused(const std::string& data_dir) {
+[[nodiscard]] inline bool is_data_dir_empty(const std::string& data_dir) {
   std::error_code error;
   const std::filesystem::directory_iterator files(data_dir, error);
   if (error) return !std::filesystem::exists(data_dir, error);
@@ -79,7 +79,7 @@ namespace seshat::cli {
 }
 
 // Returns whether a running node holds the lock on the data directory.
-[[nodiscard]] inline bool is_in_use(const std::string& data_dir) {
+[[nodiscard]] inline bool is_data_dir_locked(const std::string& data_dir) {
   const int file = ::open((data_dir + "/LOCK").c_str(), O_RDWR | O_CLOEXEC);
   if (file < 0) return false;
   struct flock lock{};
@@ -113,10 +113,10 @@ namespace seshat::cli {
   }
   ::unlink(name.c_str());  // so that even a crash leaves no file behind
   using Clock = std::chrono::steady_clock;
-  constexpr std::size_t kWrites = 20;
+  constexpr std::size_t kSampleWriteCount = 20;
   const auto deadline = Clock::now() + std::chrono::seconds(2);
   const std::array<char, 4096> block{};
-  while (disk.sync_us.size() < kWrites && Clock::now() < deadline) {
+  while (disk.fsync_durations_us.size() < kSampleWriteCount && Clock::now() < deadline) {
     const auto began = Clock::now();
     const auto written = ::write(file, block.data(), block.size());
     if (written != static_cast<ssize_t>(block.size()) || !backup::sync_file(file)) {
@@ -124,14 +124,14 @@ namespace seshat::cli {
       break;
     }
     const auto took = std::chrono::duration_cast<std::chrono::microseconds>(Clock::now() - began);
-    disk.sync_us.push_back(static_cast<std::uint64_t>(took.count()));
+    disk.fsync_durations_us.push_back(static_cast<std::uint64_t>(took.count()));
   }
   ::close(file);
   return disk;
 }
 
 // Tries to listen on `addr`, the value of the setting `key`, and returns the outcome.
-[[nodiscard]] inline PortFacts try_port(std::string_view key, const std::string& addr) {
+[[nodiscard]] inline PortFacts try_listen(std::string_view key, const std::string& addr) {
   using Tcp = asio::ip::tcp;
   PortFacts port{key, addr, {}};
   const std::optional<HostPort> address = split_address(addr);
@@ -156,10 +156,10 @@ class Doctor {
   explicit Doctor(const Settings& settings) : settings_(settings), config_(settings.line.config) {}
 
   [[nodiscard]] Findings examine() {
-    self_.id = NodeId{config_.node.id};
-    self_.joins = config_.joins() || config_.cluster.auto_join;
+    local_node_.id = NodeId{config_.node.id};
+    local_node_.joins = config_.joins() || config_.cluster.auto_join;
     is_access_denied_ = is_access_denied(config_.node.data_dir);
-    is_running_ = !is_access_denied_ && is_in_use(config_.node.data_dir);
+    is_node_running_ = !is_access_denied_ && is_data_dir_locked(config_.node.data_dir);
     check_settings();
     check_data_dir();
     check_ports();
@@ -171,17 +171,19 @@ class Doctor {
     return std::move(findings_);
   }
   // Returns a description of each check that examine() has run.
-  [[nodiscard]] const std::vector<std::string>& checked() const { return checked_; }
+  [[nodiscard]] const std::vector<std::string>& completed_checks() const {
+    return completed_checks_;
+  }
 
  private:
   static constexpr std::chrono::seconds kRequestTimeout{3};
 
-  void add(Findings findings) {
+  void add_findings(Findings findings) {
     for (Finding& finding : findings) findings_.push_back(std::move(finding));
   }
 
   void check_settings() {
-    checked_.emplace_back("the settings, and the files that they name");
+    completed_checks_.emplace_back("the settings, and the files that they name");
     for (const Problem& problem : settings_.line.problems) {
       findings_.push_back({Severity::kProblem, problem.text(), "correct this setting"});
     }
@@ -192,18 +194,18 @@ class Doctor {
 
   void check_machine() {
     if (!is_access_denied_) {
-      checked_.emplace_back("the disk: free space, and the time of an fsync");
-      add(check(measure_disk(config_.node.data_dir), config_));
+      completed_checks_.emplace_back("the disk: free space, and the time of an fsync");
+      add_findings(check(measure_disk(config_.node.data_dir), config_));
     }
-    checked_.emplace_back("the limit of open files, and the clock");
-    add(check_file_limit(reserve_files(config_, config_.limits.max_concurrent_client_connections),
-                         config_));
+    completed_checks_.emplace_back("the limit of open files, and the clock");
+    add_findings(check_file_limit(
+        reserve_files(config_, config_.limits.max_concurrent_client_connections), config_));
 #if __has_include(<sys/timex.h>)
     timex clock{};
     const int state = ntp_adjtime(&clock);
-    if (state >= 0) clock_.is_synchronized = state != TIME_ERROR;
+    if (state >= 0) clock_facts_.is_synchronized = state != TIME_ERROR;
 #endif
-    add(check(clock_));
+    add_findings(check(clock_facts_));
   }
 
   // ---- The data directory
@@ -217,9 +219,10 @@ class Doctor {
                            "directory to that user"});
       return;
     }
-    if (is_running_) {
+    if (is_node_running_) {
       findings_.push_back({Severity::kNote, "the node is running, so its files were not checked"});
-      const Result<resp::Value> members = ask(config_.node.client_addr, {"SESHAT.MEMBERS"});
+      const Result<resp::Value> members =
+          send_request(config_.node.client_addr, {"SESHAT.MEMBERS"});
       if (members) return record_members(*members);
       findings_.push_back({Severity::kProblem,
                            "the node is running, but does not answer clients at " +
@@ -227,18 +230,18 @@ class Doctor {
                            "run this command with the flags of the node, and see its log"});
       return;
     }
-    if (is_unused(config_.node.data_dir)) {
+    if (is_data_dir_empty(config_.node.data_dir)) {
       findings_.push_back(
           {Severity::kNote, config_.node.data_dir + " contains no data: this is a new node"});
       return;
     }
     const Result<StoppedNode> node = examine_stopped_node(config_.node.data_dir);
-    checked_.push_back("the data in " + config_.node.data_dir);
-    add(check(node, config_));
+    completed_checks_.push_back("the data in " + config_.node.data_dir);
+    add_findings(check(node, config_));
     if (!node) return;
-    self_.cluster_id = node->identity.cluster_id;
-    self_.incarnation = node->identity.incarnation;
-    self_.joins = node->identity.origin.joins() && node->identity.cluster_id.empty();
+    local_node_.cluster_id = node->identity.cluster_id;
+    local_node_.incarnation = node->identity.incarnation;
+    local_node_.joins = node->identity.origin.joins() && node->identity.cluster_id.empty();
     members_ = node->membership.members;
   }
 
@@ -246,58 +249,61 @@ class Doctor {
     if (!config_.sql.enabled) return;
     const std::uint32_t major = postgres::data_directory_major(config_.node.data_dir + "/sql/data");
     const auto found = postgres::find_installation(config_.sql.postgres_dir, major);
-    if (!found) return add({{Severity::kProblem, found.error().text}});
-    checked_.push_back("PostgreSQL " + found->version + " in " + found->bin);
+    if (!found) return add_findings({{Severity::kProblem, found.error().text}});
+    completed_checks_.push_back("PostgreSQL " + found->version + " in " + found->bin);
     const auto account = postgres::find_account(config_.sql.user);
-    if (!account) return add({{Severity::kProblem, account.error().text}});
+    if (!account) return add_findings({{Severity::kProblem, account.error().text}});
     const Result<std::string> settings_error = postgres::check_settings(config_);
-    if (!settings_error) return add({{Severity::kWarning, settings_error.error().text}});
-    if (!settings_error->empty()) add({{Severity::kProblem, *settings_error}});
+    if (!settings_error) return add_findings({{Severity::kWarning, settings_error.error().text}});
+    if (!settings_error->empty()) add_findings({{Severity::kProblem, *settings_error}});
   }
 
   // Checks the WAL archive for gaps and damage. It first asks the running node for known archive
   // problems, because reading a hung file system would hang this command too.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
-    checked_.push_back("the archive in " + config_.sql.archive_dir);
-    if (const auto nodes =
-            is_running_ ? ask(config_.node.client_addr, {"SESHAT.SQL", "STATUS"}) : Error{}) {
+    completed_checks_.push_back("the archive in " + config_.sql.archive_dir);
+    if (const auto nodes = is_node_running_
+                               ? send_request(config_.node.client_addr, {"SESHAT.SQL", "STATUS"})
+                               : Error{}) {
       for (const resp::Value& node : nodes->elements) {
         const std::string problem = detail::cell(node, "problem");
         if (problem.find("sql.archive_dir") != problem.npos)
-          return add({{Severity::kProblem, "node " + detail::cell(node, "node") + ": " + problem}});
+          return add_findings(
+              {{Severity::kProblem, "node " + detail::cell(node, "node") + ": " + problem}});
       }
     }
     const Result<ArchiveReport> report = check_archive(config_.sql.archive_dir);
     for (const std::string& problem : report ? report->problems : std::vector{report.error().text})
-      add({{Severity::kProblem, problem, "seshat archive shows the times that can be restored"}});
+      add_findings(
+          {{Severity::kProblem, problem, "seshat archive shows the times that can be restored"}});
   }
 
   void check_ports() {
-    if (is_running_ || is_access_denied_) return;
-    checked_.emplace_back("whether the node's ports are free");
+    if (is_node_running_ || is_access_denied_) return;
+    completed_checks_.emplace_back("whether the node's ports are free");
     if (!config_.client.tls_only)
-      add(check(try_port("node.client_addr", config_.node.client_addr)));
+      add_findings(check(try_listen("node.client_addr", config_.node.client_addr)));
     const auto address = split_address(config_.node.client_addr);
     if (config_.client.tls_port != 0 && address) {
       const auto port = static_cast<std::uint16_t>(config_.client.tls_port);
-      add(check(try_port("client.tls_port", join_address(address->host, port))));
+      add_findings(check(try_listen("client.tls_port", join_address(address->host, port))));
     }
     if (config_.listens_for_peers()) {
-      add(check(try_port("node.internal_addr", config_.node.internal_addr)));
+      add_findings(check(try_listen("node.internal_addr", config_.node.internal_addr)));
     }
     if (config_.sql.enabled) {
-      add(check(try_port("sql.addr", config_.sql.addr)));
-      add(check(try_port("sql.replica_addr", config_.sql.replica_addr)));
+      add_findings(check(try_listen("sql.addr", config_.sql.addr)));
+      add_findings(check(try_listen("sql.replica_addr", config_.sql.replica_addr)));
     }
     if (!kHasHttp || config_.admin.may_change_port()) return;
-    Findings http = check(try_port("admin.http_addr", config_.admin.http_addr));
+    Findings http = check(try_listen("admin.http_addr", config_.admin.http_addr));
     // A busy default HTTP port is only a warning, because the node then starts without metrics.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
     for (Finding& finding : http) {
       finding.severity = is_default ? Severity::kWarning : Severity::kProblem;
     }
-    add(std::move(http));
+    add_findings(std::move(http));
   }
 
   // ---- The other nodes
@@ -311,7 +317,7 @@ class Doctor {
     std::vector<PeerFacts> peers;
     std::vector<std::string> client_addrs;
     for (const auto& [id, info] : members_) {
-      if (id == self_.id || info.state == MemberState::kRemoved) continue;
+      if (id == local_node_.id || info.state == MemberState::kRemoved) continue;
       const auto dial_override = config_.cluster.dial.find(id.value);
       peers.push_back(
           {id,
@@ -319,27 +325,27 @@ class Doctor {
            {}});
       client_addrs.push_back(info.client_addr);
     }
-    if (peers.empty() && self_.joins && config_.joins()) {
+    if (peers.empty() && local_node_.joins && config_.joins()) {
       peers.push_back({{}, config_.cluster.join_addr, {}});
       client_addrs.emplace_back();
     }
     if (peers.empty()) return;
-    checked_.emplace_back("the other nodes: whether they answer and accept this one");
-    call_peers(peers);
+    completed_checks_.emplace_back("the other nodes: whether they answer and accept this one");
+    probe_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (peers[i].error.empty()) query_client_port(peers[i], client_addrs[i]);
     }
-    add(check(peers, self_));
+    add_findings(check(peers, local_node_));
   }
 
   // Reports a problem if the running node knows no leader. This also reveals faults that the other
   // checks can't see, for example that the other nodes refuse this node.
   void check_leader() {
-    if (!is_running_) return;
-    checked_.emplace_back("whether the node answers clients and knows a leader");
-    const Result<resp::Value> info = ask(config_.node.client_addr, {"CLUSTER", "INFO"});
+    if (!is_node_running_) return;
+    completed_checks_.emplace_back("whether the node answers clients and knows a leader");
+    const Result<resp::Value> info = send_request(config_.node.client_addr, {"CLUSTER", "INFO"});
     if (!info || info->text.find("cluster_state:fail") == std::string::npos) return;
-    const Result<resp::Value> shards = ask(config_.node.client_addr, {"SESHAT.SHARDS"});
+    const Result<resp::Value> shards = send_request(config_.node.client_addr, {"SESHAT.SHARDS"});
     if (shards && shards->elements.size() > 1) {
       findings_.push_back({Severity::kProblem,
                            "some shards have no leader, so their keys can't be used",
@@ -353,7 +359,7 @@ class Doctor {
 
   // Fills `members_` from the local node's reply to SESHAT.MEMBERS.
   void record_members(const resp::Value& members) {
-    self_.joins = false;
+    local_node_.joins = false;
     for (const resp::Value& member : members.elements) {
       NodeInfo info;
       info.id = NodeId{detail::number(member, "id").value_or(0)};
@@ -364,8 +370,8 @@ class Doctor {
     }
   }
 
-  [[nodiscard]] Result<resp::Value> ask(const std::string& client_addr,
-                                        const std::vector<std::string>& words) const {
+  [[nodiscard]] Result<resp::Value> send_request(const std::string& client_addr,
+                                                 const std::vector<std::string>& words) const {
     const std::optional<HostPort> address = split_address(client_addr);
     if (!address) return Error{"its address for clients is unknown"};
     HostPort to = detail::address_to_dial(*address);
@@ -390,16 +396,17 @@ class Doctor {
   // Sends an empty RPC to each peer, and records the outcome in `peers`. The reply shows whether
   // the address, the certificates and the secret are right, and whether the peer belongs to the
   // same cluster.
-  void call_peers(std::vector<PeerFacts>& peers) const {
+  void probe_peers(std::vector<PeerFacts>& peers) const {
     Calls calls;
-    calls.request.from = self_.id;
-    calls.request.cluster_id = self_.cluster_id;
+    calls.request.from = local_node_.id;
+    calls.request.cluster_id = local_node_.cluster_id;
     for (const PeerFacts& peer : peers) calls.addrs.push_back(peer.addr);
     const std::vector<Result<CallReply>> replies = call_nodes(calls, settings_.credentials.peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (!replies[i]) peers[i].error = replies[i].error().text;
-      peers[i].is_other_cluster = replies[i] && replies[i]->status == CallStatus::kWrongCluster &&
-                                  !is_running_ && !is_access_denied_ && !self_.joins;
+      peers[i].is_in_other_cluster = replies[i] &&
+                                     replies[i]->status == CallStatus::kWrongCluster &&
+                                     !is_node_running_ && !is_access_denied_ && !local_node_.joins;
     }
   }
 
@@ -408,20 +415,20 @@ class Doctor {
   void query_client_port(PeerFacts& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::wall_ms()); };
     const std::int64_t began_ms = now_ms();
-    const Result<resp::Value> time = ask(client_addr, {"TIME"});
+    const Result<resp::Value> time = send_request(client_addr, {"TIME"});
     const std::int64_t ended_ms = now_ms();
     if (!time || time->elements.size() != 2) return;
     const auto seconds = resp::parse_integer(time->elements[0].text);
     const auto micros = resp::parse_integer(time->elements[1].text);
     if (!seconds || !micros) return;
-    clock_.others.push_back(
+    clock_facts_.peer_clocks.push_back(
         {client_addr, *seconds * 1000 + *micros / 1000 - ended_ms,
          static_cast<std::uint64_t>(std::max<std::int64_t>(ended_ms - began_ms, 0))});
-    const Result<resp::Value> members = ask(client_addr, {"SESHAT.MEMBERS"});
+    const Result<resp::Value> members = send_request(client_addr, {"SESHAT.MEMBERS"});
     if (!members || members->elements.empty()) return;
     peer.self.emplace();
     for (const resp::Value& member : members->elements) {
-      if (detail::number(member, "id") != self_.id.value) continue;
+      if (detail::number(member, "id") != local_node_.id.value) continue;
       peer.self = {detail::cell(member, "state"), detail::cell(member, "incarnation")};
     }
   }
@@ -429,12 +436,12 @@ class Doctor {
   const Settings& settings_;
   const Config& config_;
   Findings findings_;
-  std::vector<std::string> checked_;
-  bool is_running_ = false;
+  std::vector<std::string> completed_checks_;
+  bool is_node_running_ = false;
   bool is_access_denied_ = false;  // the current OS user can't access the data directory
-  SelfFacts self_;
+  LocalNodeFacts local_node_;
   std::map<NodeId, NodeInfo> members_;
-  ClockFacts clock_;
+  ClockFacts clock_facts_;
 };
 
 // Runs `seshat doctor`, and returns the exit code. `arguments` are the flags with which the node is
@@ -444,7 +451,7 @@ class Doctor {
   const Settings settings = load_server_settings(arguments, environment);
   Doctor examiner(settings);
   const Findings findings = examiner.examine();
-  out << text_of(findings, examiner.checked());
+  out << text_of(findings, examiner.completed_checks());
   const bool has_problem = std::ranges::any_of(
       findings, [](const Finding& finding) { return finding.severity == Severity::kProblem; });
   return has_problem ? kRefused : kDone;

@@ -39,7 +39,7 @@ enum class Severity : std::uint8_t {
 
 struct Finding {
   Severity severity;
-  std::string what;  // description of the finding, for the user
+  std::string what;         // description of the finding, for the user
   std::string advice = {};  // how to fix the problem; may be empty
 };
 using Findings = std::vector<Finding>;
@@ -47,7 +47,7 @@ using Findings = std::vector<Finding>;
 // Formats the report of `seshat doctor`: the findings with their advice, worst first, then the list
 // of checks, then a summary line.
 [[nodiscard]] inline std::string text_of(Findings findings,
-                                         const std::vector<std::string>& checked = {}) {
+                                         const std::vector<std::string>& completed_checks = {}) {
   std::ranges::stable_sort(findings, {}, &Finding::severity);
   constexpr std::array kLabels = {"PROBLEM  ", "WARNING  ", "note     "};
   std::string text;
@@ -55,7 +55,7 @@ using Findings = std::vector<Finding>;
     text += kLabels.at(static_cast<std::size_t>(finding.severity)) + finding.what + "\n";
     if (!finding.advice.empty()) text += "         -> " + finding.advice + "\n";
   }
-  for (const std::string& what : checked) text += "checked  " + what + "\n";
+  for (const std::string& what : completed_checks) text += "checked  " + what + "\n";
   const auto count = [&](Severity severity, const std::string& what) {
     const auto number = std::ranges::count(findings, severity, &Finding::severity);
     return std::to_string(number) + " " + what + (number == 1 ? "" : "s");
@@ -69,8 +69,8 @@ using Findings = std::vector<Finding>;
 // What `seshat doctor` has measured about the disk of the data directory.
 struct DiskFacts {
   std::string dir;
-  std::optional<std::string> error;    // why `dir` can't be written
-  std::vector<std::uint64_t> sync_us;  // how long each of several writes with fsync took
+  std::optional<std::string> error;               // why `dir` can't be written
+  std::vector<std::uint64_t> fsync_durations_us;  // how long each of several writes with fsync took
   std::uint64_t free_bytes = 0;
   std::uint64_t size_bytes = 0;
 };
@@ -95,8 +95,8 @@ struct DiskFacts {
     findings.push_back({Severity::kWarning, left + " of " + size_text(disk.size_bytes),
                         "free some space, or use a larger disk"});
   }
-  if (disk.sync_us.empty()) return findings;
-  std::vector<std::uint64_t> sorted = disk.sync_us;
+  if (disk.fsync_durations_us.empty()) return findings;
+  std::vector<std::uint64_t> sorted = disk.fsync_durations_us;
   std::sort(sorted.begin(), sorted.end());
   const std::uint64_t median_us = sorted[sorted.size() / 2];
   constexpr std::uint64_t kSlowSyncUs = 10'000;
@@ -134,12 +134,12 @@ struct DiskFacts {
 // What `seshat doctor` has measured about the local clock and the clocks of the other nodes.
 struct ClockFacts {
   std::optional<bool> is_synchronized;  // whether NTP keeps the clock in sync; nullopt: unknown
-  struct Other {
+  struct PeerClock {
     std::string addr;
     std::int64_t ahead_ms = 0;         // the other node's clock minus ours
     std::uint64_t uncertainty_ms = 0;  // round-trip time of the TIME request
   };
-  std::vector<Other> others;
+  std::vector<PeerClock> peer_clocks;
 };
 
 [[nodiscard]] inline Findings check(const ClockFacts& clock) {
@@ -149,7 +149,7 @@ struct ClockFacts {
     findings.push_back({Severity::kWarning, "the clock of this machine is not synchronized",
                         "run an NTP client, such as chrony: keys expire by the leader's clock"});
   }
-  for (const ClockFacts::Other& other : clock.others) {
+  for (const ClockFacts::PeerClock& other : clock.peer_clocks) {
     const std::int64_t apart_ms = std::abs(other.ahead_ms);
     if (apart_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
     findings.push_back(
@@ -182,22 +182,23 @@ struct PortFacts {
 // Reports whether this program can read data that Seshat release `data_version` wrote, and whether
 // a downgrade to that release remains possible afterwards.
 [[nodiscard]] inline Findings check_downgrade(std::string_view data_version) {
-  const std::string now(kVersion);
-  const std::string then(data_version);
-  if (is_older(now, data_version)) {
-    if (can_read(now, data_version)) return {};
+  const std::string program_release(kVersion);
+  const std::string data_release(data_version);
+  if (is_older(program_release, data_version)) {
+    if (can_read(program_release, data_version)) return {};
     return {{Severity::kProblem,
-             "the data was written by seshat " + then + ", and this program is " + now +
-                 ", which may be too old to read it",
-             "use seshat " + then + " or a newer version"}};
+             "the data was written by seshat " + data_release + ", and this program is " +
+                 program_release + ", which may be too old to read it",
+             "use seshat " + data_release + " or a newer version"}};
   }
-  if (!is_older(data_version, now)) return {};  // same version: nothing to report
-  if (can_read(data_version, now)) {
-    return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
-                                  now + ". You can go back: both use the same formats"}};
+  if (!is_older(data_version, program_release)) return {};  // same version: nothing to report
+  if (can_read(data_version, program_release)) {
+    return {{Severity::kNote, "the data was written by seshat " + data_release +
+                                  ", and this program is " + program_release +
+                                  ". You can go back: both use the same formats"}};
   }
-  return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
-                                now +
+  return {{Severity::kNote, "the data was written by seshat " + data_release +
+                                ", and this program is " + program_release +
                                 ". You can go back until all nodes are upgraded, and with "
                                 "cluster.auto_upgrade = false also after that"}};
 }
@@ -232,19 +233,19 @@ struct PeerFacts {
   NodeId id;  // the peer's node id; 0: unknown
   std::string addr;
   std::string error;  // why the peer did not answer; empty: it answered
-  bool is_other_cluster = false;
+  bool is_in_other_cluster = false;
   // The local node's entry in the peer's member list.
-  struct Self {
-    std::string state;  // membership state, such as "active"; empty: not a member
+  struct MemberEntry {
+    std::string state;        // membership state, such as "active"; empty: not a member
     std::string incarnation;  // random id of the node's data directory, as 16 hex digits
   };
-  std::optional<Self> self = {};  // the local node as the peer lists it; nullopt: unknown
+  std::optional<MemberEntry> self = {};  // the local node as the peer lists it; nullopt: unknown
 };
 
 // What this node knows about itself.
-struct SelfFacts {
+struct LocalNodeFacts {
   NodeId id;
-  std::string cluster_id;  // empty: the node belongs to no cluster yet
+  std::string cluster_id;         // empty: the node belongs to no cluster yet
   std::uint64_t incarnation = 0;  // random id of the node's data directory; 0: unknown
   bool joins = false;             // whether the node is about to join a cluster
 };
@@ -258,7 +259,8 @@ inline std::string name_of(const PeerFacts& peer) {
 
 // Returns a finding if the peer does not list the local node as a current member, or lists it with
 // a different data directory.
-inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts& self) {
+inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
+                                                   const LocalNodeFacts& self) {
   if (!peer.self || self.joins) return std::nullopt;
   const std::string says = name_of(peer) + " says that ";
   const std::string this_node = "node " + std::to_string(self.id.value);
@@ -285,9 +287,10 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
 
 // Checks that the other members (`peers`) are reachable, belong to the same cluster and accept this
 // node, and that a majority is available.
-[[nodiscard]] inline Findings check(const std::vector<PeerFacts>& peers, const SelfFacts& self) {
+[[nodiscard]] inline Findings check(const std::vector<PeerFacts>& peers,
+                                    const LocalNodeFacts& self) {
   Findings findings;
-  std::size_t reached = 1;  // starts at 1 to count this node
+  std::size_t reachable_count = 1;  // starts at 1 to count this node
   bool has_reported_membership = false;
   for (const PeerFacts& peer : peers) {
     if (!peer.error.empty()) {
@@ -296,7 +299,7 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
                           "start it, and check its address, the network and the firewall"});
       continue;
     }
-    if (peer.is_other_cluster) {
+    if (peer.is_in_other_cluster) {
       findings.push_back(
           self.cluster_id.empty()
               ? Finding{Severity::kProblem,
@@ -309,17 +312,17 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
                         "check its address, and the data directories of both"});
       continue;
     }
-    ++reached;
+    ++reachable_count;
     if (has_reported_membership) continue;
-    if (auto finding = detail::check_self(peer, self)) {
+    if (auto finding = detail::check_own_membership(peer, self)) {
       has_reported_membership = true;
       findings.push_back(*std::move(finding));
     }
   }
   const std::size_t needed = raft::majority_of(peers.size() + 1);
-  if (!self.joins && reached < needed) {
+  if (!self.joins && reachable_count < needed) {
     findings.push_back({Severity::kProblem,
-                        "only " + std::to_string(reached) + " of " +
+                        "only " + std::to_string(reachable_count) + " of " +
                             std::to_string(peers.size() + 1) +
                             " members can be reached, and a majority is " + std::to_string(needed) +
                             ": the cluster accepts no writes",

@@ -61,12 +61,12 @@ class ImportCheckpoint {
       : path_("seshat-import-" + name_of(options.source.address) +
               (options.source.database ? "-" + std::to_string(*options.source.database) : "") +
               "-to-" + name_of(options.address) +
-              (options.into_database != options.source.database
-                   ? "-" + std::to_string(*options.into_database)
+              (options.target_database != options.source.database
+                   ? "-" + std::to_string(*options.target_database)
                    : "")) {}
 
   // Sets the source's run id and the target's cluster id. If either is empty, store() does nothing.
-  void begin(std::string run_id, std::string cluster_id) {
+  void set_server_ids(std::string run_id, std::string cluster_id) {
     run_id_ = std::move(run_id);
     cluster_id_ = std::move(cluster_id);
   }
@@ -112,8 +112,8 @@ class ImportCheckpoint {
 };
 
 // Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
-inline Result<void> copy_pages(RunningServerKeys& keys, RunningCluster& cluster,
-                               ImportCheckpoint& position, Progress& progress) {
+inline Result<void> copy_keys_with_checkpoints(RunningServerKeys& keys, RunningCluster& cluster,
+                                               ImportCheckpoint& position, Progress& progress) {
   constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
   std::uint64_t stored_count = position.key_count;
   std::uint64_t size_bytes = 0;
@@ -143,27 +143,27 @@ inline Answer import_into_cluster(const Options& options, RunningServerKeys& key
   const std::string info = ask(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
   ImportCheckpoint position(options);
-  position.begin(keys.run_id(), value_in_info(info, "raft_cluster_id"));
+  position.set_server_ids(keys.run_id(), value_in_info(info, "raft_cluster_id"));
   Options into = options;
-  backup::Contents contents;
+  backup::RecordStats contents;
   Progress progress(err);
-  if (!databases_in(info).empty() && position.load()) {
+  if (!databases_in_info(info).empty() && position.load()) {
     err << "seshat: continuing after " << count_text(position.key_count) << " keys\n";
-    keys.continue_at(position.cursor);
+    keys.resume_scan_at(position.cursor);
     contents.highest_database = keys.highest_database();
     into.force = true;
   } else {
-    const Result<backup::Contents> scanned = keys.scan_contents(progress, err);
+    const Result<backup::RecordStats> scanned = keys.scan_contents(progress, err);
     if (!scanned) return refusal(scanned.error().text);
     contents = *scanned;
   }
   RunningCluster cluster(into, err);
   if (Result<void> ready = cluster.prepare(contents); !ready) return refusal(ready.error().text);
   if (Result<void> stored = position.store(); !stored) return refusal(stored.error().text);
-  const Result<void> copied = copy_pages(keys, cluster, position, progress);
+  const Result<void> copied = copy_keys_with_checkpoints(keys, cluster, position, progress);
   key_count = position.key_count;
   if (!copied) {
-    return {cluster.has_written() ? kInProgress : kRefused,
+    return {cluster.may_have_written_keys() ? kInProgress : kRefused,
             copied.error().text +
                 ". Repeat the command to continue. If it then refuses a cluster that is not empty, "
                 "add --force"};
@@ -175,7 +175,7 @@ inline Answer import_into_cluster(const Options& options, RunningServerKeys& key
 inline Answer import_into_directory(const Options& options, RunningServerKeys& keys,
                                     std::ostream& err, std::uint64_t& key_count) {
   Progress progress(err);
-  const Result<backup::Contents> contents = keys.scan_contents(progress, err);
+  const Result<backup::RecordStats> contents = keys.scan_contents(progress, err);
   if (!contents) return refusal(contents.error().text);
   auto cluster = NewCluster::create(options.data_dir);
   const Result<void> begun =
@@ -203,11 +203,11 @@ inline Answer verify_import(const Options& options, std::ostream& err, std::uint
     Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
     if (begun.code != kDone) return begun;
     NodeRecords target(std::move(client), begun.reply, options);
-    read = comparison.read(target, Comparison::kTarget, options.into_database, progress);
+    read = comparison.read(target, Comparison::kTarget, options.target_database, progress);
     if (!read) return refusal(read.error().text);
     key_count = *read;
   }
-  report_skipped(source, err);
+  report_skipped_keys(source, err);
   const auto found = comparison.compare(LeaderClock::wall_ms());
   if (!found) return refusal(found.error().text);
   if (found->count == 0) return {kDone};
@@ -219,37 +219,39 @@ inline Answer verify_import(const Options& options, std::ostream& err, std::uint
 inline Answer import_keys(const Options& options, std::ostream& out, std::ostream& err,
                           std::uint64_t& key_count) {
   // Test the connections first, because retrying would not fix a wrong address or password.
-  if (!options.finishes || !options.force) {
+  if (!options.finishes_import || !options.force) {
     if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
       return reached.error();
   }
-  if (std::unique_ptr<Client> client; options.into_cluster) {
+  if (std::unique_ptr<Client> client; options.targets_running_cluster) {
     if (Answer reached = connect(options, client); reached.code != kDone) return reached;
   }
   const auto verify = [&] { return verify_import(options, err, key_count); };
-  if (options.follows) return ContinuousImport(options, out, err).run();
-  if (options.finishes) return finish_import(options, err, verify);
+  if (options.follows_source) return ContinuousImport(options, out, err).run();
+  if (options.finishes_import) return finish_import(options, err, verify);
   if (options.verify) return verify();
   RunningServerKeys keys(options);
   if (Result<void> begun = keys.begin(); !begun) return refusal(begun.error().text);
-  if (!keys.functions_problem().empty())
-    err << "seshat: functions are not copied: " << keys.functions_problem() << "\n";
-  Answer answer = options.into_cluster ? import_into_cluster(options, keys, err, key_count)
-                                       : import_into_directory(options, keys, err, key_count);
-  if (options.skips_unsupported) keys.report_skipped(err);
+  if (!keys.function_list_error().empty())
+    err << "seshat: functions are not copied: " << keys.function_list_error() << "\n";
+  Answer answer = options.targets_running_cluster
+                      ? import_into_cluster(options, keys, err, key_count)
+                      : import_into_directory(options, keys, err, key_count);
+  if (options.skips_unsupported) keys.report_skipped_keys(err);
   return answer;
 }
 
-inline std::string import_text(const Options& options, const std::string& finished,
-                               std::uint64_t key_count) {
-  const bool counts = options.verify || !(options.follows || options.finishes);
+inline std::string import_summary_text(const Options& options, const std::string& finish_message,
+                                       std::uint64_t key_count) {
+  const bool shows_key_count =
+      options.verify || !(options.follows_source || options.finishes_import);
   if (options.json)
-    return counts ? json_line({{"ok", true}, {"keys", key_count}})
-                  : json_line({{"ok", true}, {"message", finished}});
-  if (options.follows) return "the import was finished\n";
+    return shows_key_count ? json_line({{"ok", true}, {"keys", key_count}})
+                           : json_line({{"ok", true}, {"message", finish_message}});
+  if (options.follows_source) return "the import was finished\n";
   std::string text =
       options.verify ? "both sides have the same " + count_text(key_count) + " keys\n" : "";
-  if (options.finishes) text += "finished: " + finished + "\n";
+  if (options.finishes_import) text += "finished: " + finish_message + "\n";
   return text.empty()
              ? "imported " + count_text(key_count) + " keys" + start_node_hint(options) + "\n"
              : text;
@@ -262,7 +264,7 @@ inline std::string import_text(const Options& options, const std::string& finish
   std::uint64_t key_count = 0;
   const detail::Answer answer = detail::import_keys(options, out, err, key_count);
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
-  out << detail::import_text(options, answer.reply.text, key_count) << std::flush;
+  out << detail::import_summary_text(options, answer.reply.text, key_count) << std::flush;
   return kDone;
 }
 

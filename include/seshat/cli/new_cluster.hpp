@@ -34,7 +34,7 @@ struct NewClusterOptions {
   std::uint64_t shards = 1;
   bool keeps_database_0 = false;  // keep database 0 in one shard instead of splitting it
   // Whether databases above 15 are needed, even if there is only one shard.
-  bool has_high_databases = false;
+  bool has_databases_above_15 = false;
   bool has_sql = false;  // whether the restore includes an SQL database
 };
 
@@ -46,15 +46,14 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   constexpr std::uint64_t kMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
                          // Dummy address that only passes validation.
-                         "--node.client_addr=localhost:1",
-                         "--admin.http_addr=", "--node.threads=1",
+                         "--node.client_addr=localhost:1", "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
   const auto set = [&](const char* key, std::uint64_t value) {
     arguments.push_back("--" + std::string(key) + "=" + std::to_string(value));
   };
   set("node.id", options.id);
   set("cluster.shards",
-      std::max<std::uint64_t>(options.shards, options.has_high_databases ? 2 : 1));
+      std::max<std::uint64_t>(options.shards, options.has_databases_above_15 ? 2 : 1));
   set("limits.max_steps_per_write", 100'000'000'000);
   set("limits.min_free_disk_mb", 64);
   set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
@@ -116,7 +115,7 @@ class NewCluster final : public backup::Sink {
 
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
-  static constexpr std::size_t kMaxBatches = 4;
+  static constexpr std::size_t kMaxBatchesInFlight = 4;
   static constexpr std::chrono::seconds kStartTimeout{30};
 
   explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
@@ -136,9 +135,9 @@ class NewCluster final : public backup::Sink {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();
     const std::lock_guard lock(mutex_);
-    if (problem_.empty() && !ended) problem_ = ended.error().text;
-    if (problem_.empty() && !is_stopping_) problem_ = "the node has stopped";
-    changed_.notify_all();
+    if (first_error_.empty() && !ended) first_error_ = ended.error().text;
+    if (first_error_.empty() && !is_stopping_) first_error_ = "the node has stopped";
+    state_changed_signal_.notify_all();
   }
   // Repeats a request until its reply contains `expected`.
   [[nodiscard]] Result<void> poll_until_reply(const Words& words, std::string_view expected);
@@ -151,17 +150,18 @@ class NewCluster final : public backup::Sink {
       std::string error = detail::first_error(replies);
       const std::lock_guard lock(mutex_);
       --batches_in_flight_;
-      if (problem_.empty()) problem_ = std::move(error);
-      changed_.notify_all();
+      if (first_error_.empty()) first_error_ = std::move(error);
+      state_changed_signal_.notify_all();
     });
   }
   // Waits until at most `count` batches are in flight. Fails if a write or the node has failed.
   [[nodiscard]] Result<void> await_batches(std::size_t count) {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return batches_in_flight_ <= count || !problem_.empty(); });
-    if (problem_.empty()) return {};
+    state_changed_signal_.wait(
+        lock, [&] { return batches_in_flight_ <= count || !first_error_.empty(); });
+    if (first_error_.empty()) return {};
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
-                 detail::explain_write_error(problem_, settings_.line.config.limits)};
+                 detail::explain_write_error(first_error_, settings_.line.config.limits)};
   }
   // Stops the node, and waits until all its data is on disk.
   void stop() {
@@ -176,8 +176,9 @@ class NewCluster final : public backup::Sink {
   }
   // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last.
   // Until then a node refuses to start in `data_dir_`, so it never runs on incomplete data.
-  [[nodiscard]] Result<void> move_into_place() {
-    if (Result<void> given = backup::chown_to_directory_owner(data_dir_); !given) return given;
+  [[nodiscard]] Result<void> move_staged_files_into_place() {
+    if (Result<void> chowned = backup::chown_to_directory_owner(data_dir_); !chowned)
+      return chowned;
     std::error_code error;
     for (const std::filesystem::path name :
          {"sql", "node/durable-mark", "node/snapshots", "node/rocksdb"}) {
@@ -194,16 +195,16 @@ class NewCluster final : public backup::Sink {
   const std::filesystem::path data_dir_;
   const bool is_new_dir_ = ::access(data_dir_.c_str(), F_OK) != 0;
   bool has_staging_dir_ = false;
-  backup::FileHandle lock_;  // holds an exclusive flock on `data_dir_`
+  backup::FileHandle data_dir_lock_;  // holds an exclusive flock on `data_dir_`
   Settings settings_;
   std::unique_ptr<Server> server_;
   std::thread thread_;
-  WriteRequests requests_;
+  WriteRequests pending_batch_;
 
   std::mutex mutex_;  // guards the members below
-  std::condition_variable changed_;
+  std::condition_variable state_changed_signal_;
   std::size_t batches_in_flight_ = 0;
-  std::string problem_;  // the first error reply, or why the node has ended
+  std::string first_error_;  // the first error reply, or why the node has ended
   bool is_stopping_ = false;
 };
 
@@ -228,7 +229,8 @@ inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
     done = poll_until_reply({"INFO", "raft"},
                             "cluster_version:" + version_text(ClusterVersion::kNewest));
   if (done) done = poll_until_reply({"DBSIZE"}, ":0\r\n");
-  const bool reshards = options.shards == 1 ? options.has_high_databases : options.keeps_database_0;
+  const bool reshards =
+      options.shards == 1 ? options.has_databases_above_15 : options.keeps_database_0;
   if (!done || !reshards) return done;
   return poll_until_reply({"SESHAT.RESHARD", std::to_string(options.shards), "KEEPDB0"},
                           move_plans::kNothingToMove);
@@ -241,8 +243,8 @@ inline Result<void> NewCluster::create_staging_dir() {
   std::filesystem::create_directories(data_dir_, error);
   const std::string name = data_dir_.string();
   if (error) return Error{name + " can't be created: " + error.message()};
-  lock_ = backup::FileHandle(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (::flock(lock_.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
+  data_dir_lock_ = backup::FileHandle(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  if (::flock(data_dir_lock_.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
     return Error{name + " is in use: another restore into it still runs"};
   if (std::filesystem::exists(staging_dir(), error) &&
       !std::filesystem::exists(data_dir_ / "rocksdb", error)) {
@@ -297,23 +299,23 @@ inline Result<void> NewCluster::add(const backup::Record& record) {
                  std::to_string(count) + ", from 0 on" +
                  (shards > 1 ? "" : ". Give it more with --shards")};
   }
-  if (record.continues() && requests_.count() == 0) {
+  if (record.continues() && pending_batch_.count() == 0) {
     if (Result<void> written = await_batches(0); !written) return written;
   }
-  requests_.add(record);
-  if (requests_.size_bytes() < kBatchSizeBytes) return {};
-  send(requests_.take());
-  return await_batches(kMaxBatches - 1);
+  pending_batch_.add(record);
+  if (pending_batch_.size_bytes() < kBatchSizeBytes) return {};
+  send(pending_batch_.take());
+  return await_batches(kMaxBatchesInFlight - 1);
 }
 
 // ---- Finishing ----------------------------------------------------------------------------------
 
 inline Result<void> NewCluster::finish() {
-  if (requests_.count() != 0) send(requests_.take());
+  if (pending_batch_.count() != 0) send(pending_batch_.take());
   if (Result<void> written = await_batches(0); !written) return written;
   stop();
   if (Result<void> stopped = await_batches(0); !stopped) return stopped;
-  return move_into_place();
+  return move_staged_files_into_place();
 }
 
 }  // namespace seshat::cli

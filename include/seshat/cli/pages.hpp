@@ -4,7 +4,7 @@
 //   $ seshat generate seshat.1 > seshat.1         also seshat.toml.5, seshat.bash, _seshat (zsh)
 //                                                 and seshat.fish
 //
-//   config::kKeys, kPlainFlags ───────────────> a list of Flag ──> bash, zsh, fish
+//   config::kKeys, kValuelessFlags ───────────────> a list of Flag ──> bash, zsh, fish
 //   kSubcommands, kSubcommandFlags ──────────┘            └──> roff with the macros of man(7)
 //
 // `make install` calls `seshat generate` for each file. --help does not list this subcommand,
@@ -30,20 +30,20 @@
 
 namespace seshat::cli {
 
-inline constexpr std::string_view kGenerate = "generate";
+inline constexpr std::string_view kGenerateSubcommand = "generate";
 
 // The kind of value that a flag takes, for shell completion.
-enum class FlagValue : std::uint8_t {
-  kNone,  // the flag takes no value
-  kWords,  // one of a fixed list of words
+enum class FlagValueKind : std::uint8_t {
+  kNone,    // the flag takes no value
+  kChoice,  // one of a fixed list of words
   kFile,
   kOther,  // a value that the shell can't complete
 };
 
 struct Flag {
-  std::string name;  // for example "--id"
+  std::string name;     // for example "--id"
   std::string comment;  // one-line help text
-  FlagValue value = FlagValue::kNone;
+  FlagValueKind value = FlagValueKind::kNone;
   std::string words = {};  // the values that the shell offers for completion, separated by spaces
 };
 
@@ -52,15 +52,15 @@ struct Flag {
 namespace detail {
 
 // Escapes the characters that roff would interpret as markup or print differently.
-inline std::string roff(std::string_view text) {
-  constexpr std::string_view kSpecial = "\\-'`";
-  constexpr std::array kEscaped = {"\\e", "\\-", "\\(aq", "\\(ga"};
+inline std::string roff_escaped(std::string_view text) {
+  constexpr std::string_view kSpecialCharacters = "\\-'`";
+  constexpr std::array kEscapeSequences = {"\\e", "\\-", "\\(aq", "\\(ga"};
   std::string out;
   for (const char c : text) {
     const bool starts_line = out.empty() || out.back() == '\n';
     if (starts_line && c == '.') out += "\\&";
-    const std::size_t special = kSpecial.find(c);
-    special == std::string_view::npos ? out += c : out += kEscaped.at(special);
+    const std::size_t special = kSpecialCharacters.find(c);
+    special == std::string_view::npos ? out += c : out += kEscapeSequences.at(special);
   }
   return out;
 }
@@ -74,16 +74,16 @@ inline void append_paragraphs(std::string& out, std::string_view text) {
     if (line.empty()) {
       out += ".PP\n";
     } else if (line.front() == ' ') {
-      out += ".nf\n" + roff(line) + "\n.fi\n";
+      out += ".nf\n" + roff_escaped(line) + "\n.fi\n";
     } else {
-      out += roff(line) + "\n";
+      out += roff_escaped(line) + "\n";
     }
   }
 }
 
 // Appends a roff list item: a term in bold, and its description.
 inline void append_item(std::string& out, std::string_view term, std::string_view description) {
-  out += ".TP\n\\fB" + roff(term) + "\\fR\n" + roff(description) + "\n";
+  out += ".TP\n\\fB" + roff_escaped(term) + "\\fR\n" + roff_escaped(description) + "\n";
 }
 
 inline std::string page_title(std::string_view title, char section, std::string_view manual) {
@@ -92,23 +92,23 @@ inline std::string page_title(std::string_view title, char section, std::string_
   return out.append("\" \"").append(manual).append("\"\n.SH NAME\n");
 }
 
-inline std::string with_argument(std::string_view flag, std::string_view argument) {
+inline std::string flag_with_argument(std::string_view flag, std::string_view argument) {
   std::string out(flag);
   return argument.empty() ? out : out.append(" ").append(argument);
 }
 
 inline void append_program_flags(std::string& out) {
   out += ".SH OPTIONS\n";
-  append_item(out, with_argument(config::kConfigFlag, "FILE"), config::kConfigComment);
-  for (const config::PlainFlag& flag : config::kPlainFlags) {
+  append_item(out, flag_with_argument(config::kConfigFlag, "FILE"), config::kConfigFlagHelp);
+  for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
     append_item(out, flag.name, flag.comment);
   }
   for (const config::Key& key : config::keys()) {
-    if (!key.flag.empty()) append_item(out, with_argument(key.flag, "VALUE"), key.comment);
+    if (!key.flag.empty()) append_item(out, flag_with_argument(key.flag, "VALUE"), key.comment);
   }
   append_item(out, config::kSettingFlag, "any setting of seshat.toml(5)");
   out += ".PP\n";
-  append_paragraphs(out, config::kPrecedence);
+  append_paragraphs(out, config::kPrecedenceHelp);
 }
 
 inline void append_subcommands(std::string& out) {
@@ -121,19 +121,19 @@ inline void append_subcommands(std::string& out) {
   }
   out += ".SS Options of subcommands\n";
   for (const SubcommandFlag& flag : kSubcommandFlags) {
-    append_item(out, with_argument(flag.name, flag.argument), flag.comment);
+    append_item(out, flag_with_argument(flag.name, flag.argument), flag.comment);
   }
 }
 
 // Returns whether the default of a setting is computed from the machine at startup. The manual must
 // not print such a default, because it would be that of the build machine.
-inline bool depends_on_machine(const config::Key& key) {
+inline bool default_depends_on_machine(const config::Key& key) {
   return key.section() == "storage" || key.path == "node.threads" ||
          key.path == "limits.max_memory_per_raft_log_mb";
 }
 
-inline std::string default_of(const config::Key& key) {
-  if (depends_on_machine(key)) return "depends on the machine";
+inline std::string default_value_text(const config::Key& key) {
+  if (default_depends_on_machine(key)) return "depends on the machine";
   const std::string value = config::show(key.get(Config{}));
   return value.empty() || value == "\"\"" ? "not set" : value;
 }
@@ -143,18 +143,19 @@ inline std::string default_of(const config::Key& key) {
 // Returns the manual page seshat(1).
 [[nodiscard]] inline std::string program_manual() {
   std::string out = detail::page_title("SESHAT", '1', "User Commands");
-  out.append("seshat \\- ").append(detail::roff(config::kProgramSummary)) += "\n.SH SYNOPSIS\n";
-  out += ".B seshat\n" + detail::roff(config::kUsage) + "\n";
+  out.append("seshat \\- ").append(detail::roff_escaped(config::kProgramSummary)) +=
+      "\n.SH SYNOPSIS\n";
+  out += ".B seshat\n" + detail::roff_escaped(config::kUsage) + "\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    out += ".br\n" + detail::roff(usage_of(subcommand)) + "\n";
+    out += ".br\n" + detail::roff_escaped(usage_of(subcommand)) + "\n";
   }
   out += ".SH DESCRIPTION\nWithout a subcommand,\n.B seshat\nstarts a node.\n";
   out += "The subcommands administer a cluster that is running.\n";
   detail::append_program_flags(out);
   detail::append_subcommands(out);
   out += ".SH EXIT STATUS\nOf a subcommand:\n";
-  for (std::size_t code = 0; code < kExitTexts.size(); ++code) {
-    detail::append_item(out, std::to_string(code), kExitTexts[code]);
+  for (std::size_t code = 0; code < kExitCodeDescriptions.size(); ++code) {
+    detail::append_item(out, std::to_string(code), kExitCodeDescriptions[code]);
   }
   return out + ".SH SEE ALSO\n.BR seshat.toml (5),\n.BR redis\\-cli (1)\n";
 }
@@ -164,14 +165,14 @@ inline std::string default_of(const config::Key& key) {
   std::string out = detail::page_title("SESHAT.TOML", '5', "File Formats");
   out += "seshat.toml \\- the configuration of a Seshat node\n.SH DESCRIPTION\n";
   out += "A TOML file. Every setting is optional.\n.PP\n";
-  detail::append_paragraphs(out, config::kPrecedence);
+  detail::append_paragraphs(out, config::kPrecedenceHelp);
   for (const std::string_view section : config::sections()) {
-    out += ".SH [" + detail::roff(section) + "]\n";
+    out += ".SH [" + detail::roff_escaped(section) + "]\n";
     for (const config::Key& key : config::keys()) {
       if (key.section() != section) continue;
       detail::append_item(out, key.name(), key.comment);
-      out += ".br\nValue: " + detail::roff(config::expectation(key)) + "\n";
-      out += ".br\nDefault: " + detail::roff(detail::default_of(key)) + "\n";
+      out += ".br\nValue: " + detail::roff_escaped(config::valid_values_text(key)) + "\n";
+      out += ".br\nDefault: " + detail::roff_escaped(detail::default_value_text(key)) + "\n";
     }
   }
   return out + ".SH SEE ALSO\n.BR seshat (1)\n";
@@ -182,22 +183,22 @@ inline std::string default_of(const config::Key& key) {
 namespace detail {
 
 // Returns a help text up to its first semicolon or line break.
-inline std::string brief(std::string_view comment) {
+inline std::string first_clause(std::string_view comment) {
   return std::string(comment.substr(0, comment.find_first_of(";\n")));
 }
 
-inline Flag flag_of(const config::Key& key, std::string_view name) {
-  Flag flag = {std::string(name), brief(key.comment), FlagValue::kOther};
+inline Flag flag_for_setting(const config::Key& key, std::string_view name) {
+  Flag flag = {std::string(name), first_clause(key.comment), FlagValueKind::kOther};
   if (key.type == config::KeyType::kBoolean) flag.words = "true false";
   for (const std::string_view choice : key.choices) {
     flag.words.append(flag.words.empty() ? "" : " ").append(choice);
   }
-  if (!flag.words.empty()) flag.value = FlagValue::kWords;
-  if (key.path.ends_with("_file") || key.path.ends_with("_dir")) flag.value = FlagValue::kFile;
+  if (!flag.words.empty()) flag.value = FlagValueKind::kChoice;
+  if (key.path.ends_with("_file") || key.path.ends_with("_dir")) flag.value = FlagValueKind::kFile;
   return flag;
 }
 
-inline std::string names_of(const std::vector<Flag>& flags, std::string_view separator) {
+inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_view separator) {
   std::string names;
   for (const Flag& flag : flags) {
     names.append(names.empty() ? "" : separator).append(flag.name);
@@ -209,14 +210,14 @@ inline std::string names_of(const std::vector<Flag>& flags, std::string_view sep
 
 // Returns the flags that start a node. Local subcommands such as `doctor` accept them, too.
 [[nodiscard]] inline std::vector<Flag> node_flags() {
-  std::vector<Flag> flags = {
-      {std::string(config::kConfigFlag), detail::brief(config::kConfigComment), FlagValue::kFile}};
-  for (const config::PlainFlag& flag : config::kPlainFlags) {
-    flags.push_back({std::string(flag.name), detail::brief(flag.comment)});
+  std::vector<Flag> flags = {{std::string(config::kConfigFlag),
+                              detail::first_clause(config::kConfigFlagHelp), FlagValueKind::kFile}};
+  for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
+    flags.push_back({std::string(flag.name), detail::first_clause(flag.comment)});
   }
   for (const config::Key& key : config::keys()) {
-    if (!key.flag.empty()) flags.push_back(detail::flag_of(key, key.flag));
-    flags.push_back(detail::flag_of(key, "--" + std::string(key.path)));
+    if (!key.flag.empty()) flags.push_back(detail::flag_for_setting(key, key.flag));
+    flags.push_back(detail::flag_for_setting(key, "--" + std::string(key.path)));
   }
   return flags;
 }
@@ -228,10 +229,10 @@ inline std::string names_of(const std::vector<Flag>& flags, std::string_view sep
   for (const SubcommandFlag& flag : kSubcommandFlags) {
     if (!has_flag(subcommand, flag)) continue;
     const bool is_path = flag.argument == "FILE" || flag.argument == "DIR";
-    const FlagValue value = flag.argument.empty() ? FlagValue::kNone
-                            : is_path             ? FlagValue::kFile
-                                                  : FlagValue::kOther;
-    flags.push_back({std::string(flag.name), detail::brief(flag.comment), value});
+    const FlagValueKind value = flag.argument.empty() ? FlagValueKind::kNone
+                                : is_path             ? FlagValueKind::kFile
+                                                      : FlagValueKind::kOther;
+    flags.push_back({std::string(flag.name), detail::first_clause(flag.comment), value});
   }
   return flags;
 }
@@ -251,7 +252,7 @@ inline std::vector<Flag> all_flags() {
   return flags;
 }
 
-inline std::vector<Flag> flags_with(FlagValue value) {
+inline std::vector<Flag> flags_with_value_kind(FlagValueKind value) {
   std::vector<Flag> flags = all_flags();
   std::erase_if(flags, [&](const Flag& flag) { return flag.value != value; });
   return flags;
@@ -267,7 +268,7 @@ inline std::vector<Flag> subcommand_names() {
 }
 
 // Returns `text` in single quotes. `quote` is the shell's escape sequence for a single quote.
-inline std::string quoted(std::string_view text, std::string_view quote) {
+inline std::string shell_quoted(std::string_view text, std::string_view quote) {
   std::string out = "'";
   for (const char c : text) {
     c == '\'' ? out += quote : out += c;
@@ -275,20 +276,20 @@ inline std::string quoted(std::string_view text, std::string_view quote) {
   return out + "'";
 }
 
-inline std::string fish_flag(const Flag& flag, std::string_view condition) {
-  std::string out = "complete -c seshat -n " + quoted(condition, "\\'");
+inline std::string fish_completion_line(const Flag& flag, std::string_view condition) {
+  std::string out = "complete -c seshat -n " + shell_quoted(condition, "\\'");
   out += " -l " + flag.name.substr(2);
-  if (flag.value == FlagValue::kFile) out += " -r -F";
-  if (flag.value == FlagValue::kOther) out += " -x";
-  if (flag.value == FlagValue::kWords) out += " -x -a " + quoted(flag.words, "\\'");
-  return out + " -d " + quoted(flag.comment, "\\'") + "\n";
+  if (flag.value == FlagValueKind::kFile) out += " -r -F";
+  if (flag.value == FlagValueKind::kOther) out += " -x";
+  if (flag.value == FlagValueKind::kChoice) out += " -x -a " + shell_quoted(flag.words, "\\'");
+  return out + " -d " + shell_quoted(flag.comment, "\\'") + "\n";
 }
 
 // Formats `flags` as an array for zsh's _describe function, with one 'name:help text' per line.
 inline std::string zsh_array(const std::vector<Flag>& flags) {
   std::string out = "(\n";
   for (const Flag& flag : flags) {
-    out += "    " + quoted(flag.name + ":" + flag.comment, "'\\''") + "\n";
+    out += "    " + shell_quoted(flag.name + ":" + flag.comment, "'\\''") + "\n";
   }
   return out + "  )\n";
 }
@@ -302,13 +303,13 @@ inline std::string bash_completion() {
       "  local word=${COMP_WORDS[COMP_CWORD]} words\n"
       "  COMPREPLY=()\n"
       "  case ${COMP_WORDS[COMP_CWORD - 1]} in\n";
-  for (const Flag& flag : flags_with(FlagValue::kWords)) {
+  for (const Flag& flag : flags_with_value_kind(FlagValueKind::kChoice)) {
     out += "    " + flag.name + ")\n      COMPREPLY=($(compgen -W '" + flag.words +
            "' -- \"$word\"))\n      return ;;\n";
   }
-  out += "    " + names_of(flags_with(FlagValue::kFile), " | ") +
+  out += "    " + join_flag_names(flags_with_value_kind(FlagValueKind::kFile), " | ") +
          ")\n      compopt -o default  # file names\n      return ;;\n    " +
-         names_of(flags_with(FlagValue::kNone), " | ") +
+         join_flag_names(flags_with_value_kind(FlagValueKind::kNone), " | ") +
          ") ;;\n"
          "    -*) return ;;  # a value that only the user knows\n"
          "  esac\n"
@@ -316,14 +317,14 @@ inline std::string bash_completion() {
   for (const Subcommand& subcommand : kSubcommands) {
     if (!has_own_flags(subcommand)) continue;
     out.append("    ").append(subcommand.name) +=
-        ") words='" + names_of(flags_of(subcommand), " ") + "' ;;\n";
+        ") words='" + join_flag_names(flags_of(subcommand), " ") + "' ;;\n";
   }
-  out += "    *) words='" + names_of(node_flags(), " ") +
+  out += "    *) words='" + join_flag_names(node_flags(), " ") +
          "' ;;\n"
          "  esac\n"
          "  if ((COMP_CWORD == 1)) && [[ $word != -* ]]; then\n"
          "    words='" +
-         names_of(subcommand_names(), " ") +
+         join_flag_names(subcommand_names(), " ") +
          "'\n"
          "  fi\n"
          "  COMPREPLY=($(compgen -W \"$words\" -- \"$word\"))\n"
@@ -337,11 +338,12 @@ inline std::string bash_completion() {
 inline std::string zsh_completion() {
   std::string out = "#compdef seshat\n# Made by `seshat generate`. Do not edit.\n";
   out += "local -a subcommands flags\ncase $words[CURRENT-1] in\n";
-  for (const Flag& flag : flags_with(FlagValue::kWords)) {
+  for (const Flag& flag : flags_with_value_kind(FlagValueKind::kChoice)) {
     out += "  " + flag.name + ") compadd -- " + flag.words + "; return ;;\n";
   }
-  out += "  " + names_of(flags_with(FlagValue::kFile), "|") + ") _files; return ;;\n  " +
-         names_of(flags_with(FlagValue::kNone), "|") +
+  out += "  " + join_flag_names(flags_with_value_kind(FlagValueKind::kFile), "|") +
+         ") _files; return ;;\n  " +
+         join_flag_names(flags_with_value_kind(FlagValueKind::kNone), "|") +
          ") ;;\n  -*) return 1 ;;  # a value that only the user knows\nesac\n";
   out += "if (( CURRENT == 2 )) && [[ $PREFIX != -* ]]; then\n  subcommands=" +
          zsh_array(subcommand_names()) +
@@ -360,18 +362,18 @@ inline std::string zsh_completion() {
 inline std::string fish_completion() {
   std::string out = "# fish completion for seshat. Made by `seshat generate`. Do not edit.\n";
   out += "complete -c seshat -f\n";
-  std::string not_a_node = "not __fish_seen_subcommand_from";
+  std::string node_flag_condition = "not __fish_seen_subcommand_from";
   for (const Subcommand& subcommand : kSubcommands) {
     const std::string name(subcommand.name);
     out += "complete -c seshat -n __fish_use_subcommand -a " + name + " -d " +
-           quoted(subcommand.summary, "\\'") + "\n";
+           shell_quoted(subcommand.summary, "\\'") + "\n";
     if (!has_own_flags(subcommand)) continue;
-    not_a_node += " " + name;
+    node_flag_condition += " " + name;
     for (const Flag& flag : flags_of(subcommand)) {
-      out += fish_flag(flag, "__fish_seen_subcommand_from " + name);
+      out += fish_completion_line(flag, "__fish_seen_subcommand_from " + name);
     }
   }
-  for (const Flag& flag : node_flags()) out += fish_flag(flag, not_a_node);
+  for (const Flag& flag : node_flags()) out += fish_completion_line(flag, node_flag_condition);
   return out;
 }
 

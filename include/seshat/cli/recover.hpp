@@ -30,7 +30,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-inline std::string other_members(const StoppedNode& node) {
+inline std::string other_members_text(const StoppedNode& node) {
   std::string others;
   for (const auto& [id, info] : node.membership.members) {
     if (id == node.identity.id || info.state == MemberState::kRemoved) continue;
@@ -43,7 +43,7 @@ inline std::string entry_count_text(std::uint64_t count) {
   return count == 1 ? "entry" : std::to_string(count) + " entries";
 }
 
-inline std::string list_of(const std::vector<GroupId>& shards) {
+inline std::string shard_list_text(const std::vector<GroupId>& shards) {
   std::string text;
   for (const GroupId id : shards) text += (text.empty() ? "" : ", ") + std::to_string(id.value);
   return text;
@@ -55,7 +55,7 @@ inline bool has_sql(const StoppedNode& node) {
 
 // Returns one line of text per shard and one for the SQL group, each with the group's last Raft log
 // position. Returns an empty string for a cluster with one shard and no SQL.
-inline std::string group_lines(const StoppedNode& node) {
+inline std::string log_positions_text(const StoppedNode& node) {
   const bool has_shards =
       std::ranges::count(node.groups, GroupKind::kData, &StoppedNode::Group::kind) > 1;
   std::string text;
@@ -76,17 +76,17 @@ inline std::string losses_text(const RecoveryLosses& losses) {
   for (const KeySet& keys : {KeySet{losses.keys.slots}, KeySet{{}, losses.keys.databases}}) {
     if (!keys.empty())
       text += "- LOST: all keys of " +
-              keys.text(keys.slots.empty() ? kMaxListedDatabases : kUnitCount) + ".\n";
+              keys.text(keys.slots.empty() ? kMaxListedDatabases : kKeyUnitCount) + ".\n";
   }
   if (!losses.missing_shards.empty()) {
     text += "  This node has replicas of only some shards; it lacks " +
-            list_of(losses.missing_shards) +
+            shard_list_text(losses.missing_shards) +
             ". If most nodes still run, see\n  seshat recover --shards.\n";
   } else if (!losses.keys.empty()) {
     text += "  They have moved to another shard, and their new copy has not reached this node.\n";
   }
-  if (!losses.outdated.empty())
-    text += "- LOST: all changes of " + losses.outdated.text() +
+  if (!losses.outdated_keys.empty())
+    text += "- LOST: all changes of " + losses.outdated_keys.text() +
             " since they moved to another shard. This node has only their old copy.\n";
   if (losses.sql == RecoveryLosses::Sql::kAll)
     text +=
@@ -102,7 +102,7 @@ inline std::string losses_text(const RecoveryLosses& losses) {
        std::span(losses.torn).first(std::min(losses.torn.size(), kMaxListedCommands))) {
     text += "  One has changed";
     for (const std::string& key : keys) append_quoted(text += ' ', key.substr(0, 60));
-    text += ", but its part in shard " + list_of(lost_shards) + " is lost.\n";
+    text += ", but its part in shard " + shard_list_text(lost_shards) + " is lost.\n";
   }
   return text;
 }
@@ -142,7 +142,7 @@ inline std::string recovery_risks_text(const StoppedNode& node) {
                                   : " of cluster " + node.identity.cluster_id;
   const std::string age = age_text(node.last_write_ms, now_ms);
   return "data directory  " + node.data_dir + "\nnode            " + id + cluster +
-         detail::other_members(node) + "\nlast write      " +
+         detail::other_members_text(node) + "\nlast write      " +
          (age.empty() ? "at an unknown time" : time_text(node.last_write_ms) + ", " + age) +
          (detail::has_sql(node) ? ", of a key; SQL may be newer" : "") + " (term " +
          std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last.value) +
@@ -150,7 +150,7 @@ inline std::string recovery_risks_text(const StoppedNode& node) {
          (node.applied == node.last
               ? ""
               : ", not counting the last " + detail::entry_count_text(node.last - node.applied)) +
-         "\n" + detail::group_lines(node);
+         "\n" + detail::log_positions_text(node);
 }
 
 namespace detail {
@@ -185,7 +185,7 @@ inline std::optional<int> show_recovery_plan(const std::string& data_dir, bool f
   out << text_of(*node, LeaderClock::wall_ms()) << "\n";
   if (!node->is_only_voter) {
     out << losses_text(node->losses) << recovery_risks_text(*node) << "\n";
-    if (force || !node->losses.include_old_data()) return std::nullopt;
+    if (force || !node->losses.includes_old_data()) return std::nullopt;
     err << "seshat recover: nothing was changed, because more than the last writes would be lost. "
            "Recover another node, or restore a backup. --yes --force accepts this loss.\n";
     return kRefused;
@@ -196,7 +196,7 @@ inline std::optional<int> show_recovery_plan(const std::string& data_dir, bool f
 }
 
 // Runs `seshat recover --shards`, and returns the exit code.
-inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& out,
+inline int recover_shards(const std::string& data_dir, bool is_confirmed, std::ostream& out,
                           std::ostream& err) {
   const auto refuse = [&](const std::string& why) {
     err << "seshat recover: " << why << "\n";
@@ -211,11 +211,11 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
   }
   if (!node->lagging_shards.empty()) {
     return refuse("keys have moved, and this node's replicas of these shards have missed that: " +
-                  list_of(node->lagging_shards) +
+                  shard_list_text(node->lagging_shards) +
                   ". They would lack old keys. Restore a backup; seshat recover without --shards "
                   "shows what this node alone can keep. Nothing was changed");
   }
-  const std::string shards = list_of(node->stuck_shards);
+  const std::string shards = shard_list_text(node->stuck_shards);
   out << "Node " << node->identity.id.value << " has the last replica of these shards: "
       << (shards.empty() ? "none that it knows of" : shards)
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
@@ -223,15 +223,15 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
          "- It continues any shard whose other replicas are all on nodes that were asked to "
          "leave.\n"
          "- Make sure that these nodes have stopped. If they start again, they are refused.\n\n";
-  if (!yes) {
+  if (!is_confirmed) {
     out << "Nothing was changed. To continue with these replicas, copy the directory first, then\n"
            "repeat this command with --yes.\n";
     return kRefused;
   }
   if (const auto done = recover_stopped_node(data_dir, RecoveryMode::kShards); !done)
     return refuse(done.error().text);
-  if (const auto given = backup::chown_to_directory_owner(data_dir); !given)
-    return refuse(given.error().text);
+  if (const auto chowned = backup::chown_to_directory_owner(data_dir); !chowned)
+    return refuse(chowned.error().text);
   out << "Done. Start the node as before. `seshat shards` shows what it has recovered.\n";
   return kDone;
 }
@@ -242,15 +242,15 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
 // --shards, and node flags that name the data directory.
 [[nodiscard]] inline int recover(Arguments arguments, const Environment& environment,
                                  std::ostream& out, std::ostream& err) {
-  const bool yes = std::erase(arguments, "--yes") != 0;
+  const bool is_confirmed = std::erase(arguments, "--yes") != 0;
   const bool force = std::erase(arguments, "--force") != 0;
   const bool only_shards = std::erase(arguments, "--shards") != 0;
   const std::optional<std::string> data_dir = detail::data_dir_of(arguments, environment, err);
   if (!data_dir) return kBadUsage;
-  if (only_shards) return detail::recover_shards(*data_dir, yes, out, err);
+  if (only_shards) return detail::recover_shards(*data_dir, is_confirmed, out, err);
   if (const std::optional<int> code = detail::show_recovery_plan(*data_dir, force, out, err))
     return *code;
-  if (!yes) {
+  if (!is_confirmed) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
            "only member, copy the directory first, then repeat this command with --yes.\n";
     return kRefused;
@@ -261,8 +261,8 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;
   }
-  if (const Result<void> given = backup::chown_to_directory_owner(*data_dir); !given) {
-    err << "seshat recover: " << given.error().text << "\n";
+  if (const Result<void> chowned = backup::chown_to_directory_owner(*data_dir); !chowned) {
+    err << "seshat recover: " << chowned.error().text << "\n";
     return kRefused;
   }
   out << "Done: node " << node->identity.id.value << " is the only member of a new cluster.\n"

@@ -24,11 +24,11 @@ namespace seshat::cli {
 // Returns the usage error in the arguments of `reshard` or `move`, or an empty string if they are
 // valid.
 [[nodiscard]] inline std::string move_usage_error(const Options& options) {
-  if (options.cancels) return {};
+  if (options.cancels_move) return {};
   if (options.subcommand->is_move) {
     if (options.slots.empty() == options.database.empty())
       return "say either --slots FIRST-LAST or --database NUMBER";
-    return options.to.empty() ? "--to SHARD is missing" : "";
+    return options.target_shard.empty() ? "--to SHARD is missing" : "";
   }
   const std::uint32_t shards = parse_number<std::uint32_t>(options.argument).value_or(0);
   return shards == 0 || shards > kMaxShards ? "NUMBER must be from 1 to 32" : "";
@@ -37,7 +37,7 @@ namespace seshat::cli {
 namespace detail {
 
 // Formats the reply of SESHAT.MOVES as one line of progress.
-inline std::string progress_text(const resp::Value& status) {
+inline std::string move_progress_text(const resp::Value& status) {
   std::string text = cell(status, "percent") + "%, " + cell(status, "step");
   if (const auto bytes = number(status, "sent-bytes"); bytes > 100'000U)
     text += " (" + size_text(*bytes) + " copied)";
@@ -45,17 +45,17 @@ inline std::string progress_text(const resp::Value& status) {
 }
 
 inline std::vector<std::string> move_request(const Options& options) {
-  if (options.cancels) return {"SESHAT.RESHARD", "CANCEL"};
+  if (options.cancels_move) return {"SESHAT.RESHARD", "CANCEL"};
   std::vector<std::string> words = request_words(options);
   if (options.keeps_database_0) words.emplace_back("KEEPDB0");
   if (options.subcommand->is_move)
     words.insert(words.begin() + 1, {options.slots.empty() ? "DATABASE" : "SLOTS",
-                                     options.slots + options.database, options.to});
+                                     options.slots + options.database, options.target_shard});
   return words;
 }
 
 // Returns connection options for each member, starting with the node that the user named.
-inline std::vector<Options> members_of(const Options& options, Client& client) {
+inline std::vector<Options> options_for_each_member(const Options& options, Client& client) {
   std::vector<Options> members = {options};
   members[0].timeout_ms = 0;
   members[0].answer_timeout_ms = 5'000;
@@ -76,11 +76,11 @@ inline std::vector<Options> members_of(const Options& options, Client& client) {
 inline std::string sharding_warning(const std::vector<Options>& members, bool divides_database_0) {
   std::uint64_t cross_slot_count = 0;
   std::uint64_t cross_database_count = 0;
-  std::size_t answers = 0;
+  std::size_t reply_count = 0;
   for (const Options& member : members) {
     std::unique_ptr<Client> client;
     const Answer info = request_once(member, {"INFO", "stats"}, client);
-    answers += info.code == kDone ? 1 : 0;
+    reply_count += info.code == kDone ? 1 : 0;
     for (const std::string_view line : split(info.reply.text, "\r\n")) {
       const std::uint64_t count =
           parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
@@ -91,7 +91,7 @@ inline std::string sharding_warning(const std::vector<Options>& members, bool di
   std::string text =
       "nothing was changed, because many shards allow fewer commands (docs/shards.md).\nSince "
       "their start, " +
-      std::to_string(answers) + " of " + std::to_string(members.size()) +
+      std::to_string(reply_count) + " of " + std::to_string(members.size()) +
       " nodes have counted:\n\n";
   if (divides_database_0)
     text += "  " + count_text(cross_slot_count) +
@@ -111,10 +111,10 @@ inline std::string sharding_warning(const std::vector<Options>& members, bool di
 // Polls the members until the resharding plan with the id `plan` has ended, and returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
-inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan,
-                         std::uint64_t timeout_ms, std::ostream& err) {
+inline Answer await_reshard_plan(const std::vector<Options>& members, std::uint64_t plan,
+                                 std::uint64_t timeout_ms, std::ostream& err) {
   Deadline deadline = deadline_in_ms(timeout_ms);
-  Deadline next_line = deadline_in_ms(5'000);
+  Deadline next_report_at = deadline_in_ms(5'000);
   std::string step;
   for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
     std::unique_ptr<Client> client;
@@ -130,12 +130,13 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
     if (number(status.reply, "plan") > plan)
       return {kInProgress, "another change has begun since; see `seshat shards`"};
     if (cell(status.reply, "state") != "active") return status;
-    const std::string now = cell(status.reply, "step");
-    const bool is_new = now.starts_with("copying") && cell(status.reply, "problem").empty() &&
-                        std::exchange(step, now) != now;
-    if (!is_new && SteadyClock::now() < next_line) continue;
-    next_line = deadline_in_ms(5'000);
-    err << progress_text(status.reply) << "\n" << std::flush;
+    const std::string current_step = cell(status.reply, "step");
+    const bool is_new = current_step.starts_with("copying") &&
+                        cell(status.reply, "problem").empty() &&
+                        std::exchange(step, current_step) != current_step;
+    if (!is_new && SteadyClock::now() < next_report_at) continue;
+    next_report_at = deadline_in_ms(5'000);
+    err << move_progress_text(status.reply) << "\n" << std::flush;
     // If this member reports a problem, poll the next one: this member may be partitioned away.
     if (!cell(status.reply, "problem").empty()) ++member_index;
   }
@@ -144,11 +145,11 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
 }  // namespace detail
 
 // Returns the progress line that `seshat shards` prints while keys move, or else an empty string.
-[[nodiscard]] inline std::string moves_text(Client& client) {
+[[nodiscard]] inline std::string active_move_text(Client& client) {
   const Result<resp::Value> status = client.ask({"SESHAT.MOVES"}, detail::deadline_in_ms(5'000));
   if (!status || detail::cell(*status, "state") != "active") return {};
-  return "Under way: " + detail::cell(*status, "goal") + ": " + detail::progress_text(*status) +
-         "\n";
+  return "Under way: " + detail::cell(*status, "goal") + ": " +
+         detail::move_progress_text(*status) + "\n";
 }
 
 // Runs `seshat reshard` or `seshat move`, and returns the exit code.
@@ -157,21 +158,22 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
   detail::Answer answer = detail::ask(options, detail::move_request(options), client, err);
   const bool divides = answer.problem.starts_with(move_plans::kDividesDatabase0);
   if (divides || answer.problem.starts_with(move_plans::kSeparatesDatabases))
-    answer.problem = detail::sharding_warning(detail::members_of(options, *client), divides);
+    answer.problem =
+        detail::sharding_warning(detail::options_for_each_member(options, *client), divides);
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
   std::string message = answer.reply.text;
   if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
-    if (!options.cancels)
+    if (!options.cancels_move)
       err << "The cluster continues by itself after Ctrl-C; --cancel stops it.\n";
-    answer =
-        detail::await_plan(detail::members_of(options, *client), *plan, options.timeout_ms, err);
+    answer = detail::await_reshard_plan(detail::options_for_each_member(options, *client), *plan,
+                                        options.timeout_ms, err);
     if (answer.code != kDone) return detail::fail(options, answer, out, err);
     const bool is_cancelled = detail::cell(answer.reply, "state") == "cancelled";
     message = (is_cancelled ? "cancelled at " + detail::cell(answer.reply, "percent") + "%: "
                             : "done: ") +
               detail::cell(answer.reply, "goal");
     if (is_cancelled) message += "; `seshat shards` shows what has moved";
-    if (is_cancelled && !options.cancels)
+    if (is_cancelled && !options.cancels_move)
       return detail::fail(options, {kInProgress, message}, out, err);
   }
   out << (options.json ? json_line({{"ok", true}, {"message", message}}) : message + "\n");

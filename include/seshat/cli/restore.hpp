@@ -26,14 +26,14 @@ namespace detail {
 // Returns the hint on how to start the new node, which is appended to the success message. It is
 // empty if the keys went into a running cluster.
 inline std::string start_node_hint(const Options& options) {
-  if (options.into_cluster) return {};
+  if (options.targets_running_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +
          (options.id == 1 ? "" : " --id " + std::to_string(options.id));
 }
 
 // Opens `file` as a Seshat backup or a Redis dump. `on_sql` receives the backup's SQL database in
 // chunks, if there is one.
-inline Result<std::unique_ptr<backup::Source>> open_source(
+inline Result<std::unique_ptr<backup::Source>> open_backup_source(
     const Options& options, backup::InputFile& file, const backup::Writer::Write& on_sql = {}) {
   const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
   if (backup::is_rdb(file.beginning())) {
@@ -55,14 +55,14 @@ inline auto progress_callback(const backup::InputFile& file, Progress& progress)
   };
 }
 
-inline Result<void> copy_to(backup::Sink& sink, backup::Source& source,
-                            const backup::InputFile& file, std::ostream& err,
-                            BackupSummary& summary) {
+inline Result<void> copy_backup_to(backup::Sink& sink, backup::Source& source,
+                                   const backup::InputFile& file, std::ostream& err,
+                                   BackupSummary& summary) {
   Progress progress(err);
   const Result<std::uint64_t> copied =
       backup::copy(source, sink, progress_callback(file, progress));
   if (!copied) return copied.error();
-  report_skipped(source, err);
+  report_skipped_keys(source, err);
   summary.info = source.info();
   summary.key_count = *copied;
   summary.size_bytes = file.read_bytes();
@@ -72,17 +72,19 @@ inline Result<void> copy_to(backup::Sink& sink, backup::Source& source,
 // ---- Into a running cluster ---------------------------------------------------------------------
 
 // Reads the whole file to validate it and summarize its contents, and then rewinds it.
-inline Result<backup::Contents> examine(const Options& options, backup::InputFile& file,
-                                        std::ostream& err) {
+inline Result<backup::RecordStats> validate_backup_file(const Options& options,
+                                                        backup::InputFile& file,
+                                                        std::ostream& err) {
   if (Result<void> begun = file.rewind(); !begun) return begun.error();
   bool has_sql = false;
-  const auto source = open_source(options, file, [&](std::string_view) {
+  const auto source = open_backup_source(options, file, [&](std::string_view) {
     has_sql = true;
     return Result<void>();
   });
   if (!source) return source.error();
   Progress progress(err);
-  Result<backup::Contents> contents = backup::examine(**source, progress_callback(file, progress));
+  Result<backup::RecordStats> contents =
+      backup::collect_record_stats(**source, progress_callback(file, progress));
   if (contents && (has_sql || (*source)->info().has_sql_file || contents->user_count != 0))
     err << "seshat: --into restores only the keys and functions; users and the SQL database need "
            "--data-dir DIR\n";
@@ -92,17 +94,17 @@ inline Result<backup::Contents> examine(const Options& options, backup::InputFil
 
 inline Answer restore_into_cluster(const Options& options, backup::InputFile& file,
                                    std::ostream& err, BackupSummary& summary) {
-  const Result<backup::Contents> contents = examine(options, file, err);
-  const auto source = contents ? open_source(options, file) : contents.error();
+  const Result<backup::RecordStats> contents = validate_backup_file(options, file, err);
+  const auto source = contents ? open_backup_source(options, file) : contents.error();
   if (!source) return refusal(file.name() + ": " + source.error().text + "; nothing was written");
   // Test the connection first, because retrying would not fix a wrong address or password.
   std::unique_ptr<Client> client;
   if (Answer reached = connect(options, client); reached.code != kDone) return reached;
   RunningCluster cluster(options, err);
   Result<void> done = cluster.prepare(*contents);
-  if (done) done = copy_to(cluster, **source, file, err, summary);
+  if (done) done = copy_backup_to(cluster, **source, file, err, summary);
   if (done) return {kDone};
-  if (!cluster.has_written()) return refusal(done.error().text);
+  if (!cluster.may_have_written_keys()) return refusal(done.error().text);
   return {
       kInProgress,
       done.error().text + ". Some keys were written: repeat the command with --force to write all"};
@@ -111,8 +113,8 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
 // ---- Into a data directory ----------------------------------------------------------------------
 
 // Reads the SQL database of a backup made by Seshat 1.0, which stored it in a separate file.
-inline Result<void> read_old_sql(const std::string& location, const backup::Info& keys,
-                                 const backup::Writer::Write& on_sql) {
+inline Result<void> read_legacy_sql_file(const std::string& location, const backup::Info& keys,
+                                         const backup::Writer::Write& on_sql) {
   Result<backup::InputFile> file =
       backup::InputFile::open(location + std::string(backup::kSqlSuffix));
   if (!file)
@@ -124,7 +126,7 @@ inline Result<void> read_old_sql(const std::string& location, const backup::Info
 
 // Returns whether the backup was made after the --until time. Users see a backup's time rounded
 // down to seconds, so an --until equal to that rounded time is accepted.
-inline bool is_too_new(const backup::Info& info, const Options& options) {
+inline bool is_newer_than_restore_time(const backup::Info& info, const Options& options) {
   return options.until_us && *options.until_us / 1000 < info.taken_at_ms &&
          *options.until_us != info.taken_at_ms / 1000 * 1'000'000;
 }
@@ -143,15 +145,15 @@ inline Result<void> restore_into_new_cluster(NewCluster& cluster, const Options&
     summary.sql_size_bytes += bytes.size();
     return database->write(bytes);
   };
-  const auto source = open_source(options, file, on_sql);
+  const auto source = open_backup_source(options, file, on_sql);
   if (!source) return source.error();
   const backup::Info& info = (*source)->info();
   summary.info = info;
-  if (is_too_new(info, options))
-    return Error{"this backup was made after " + exact_time_text(*options.until_us) +
+  if (is_newer_than_restore_time(info, options))
+    return Error{"this backup was made after " + format_iso_time(*options.until_us) +
                  ": use an older one"};
   if (info.has_sql_file && !options.without_sql) {
-    if (Result<void> read = read_old_sql(file.name(), info, on_sql); !read) return read;
+    if (Result<void> read = read_legacy_sql_file(file.name(), info, on_sql); !read) return read;
   }
   if (options.until_us && !database) return Error{"--until needs a backup with an SQL database"};
   if (database) {
@@ -161,16 +163,16 @@ inline Result<void> restore_into_new_cluster(NewCluster& cluster, const Options&
     for (const std::string& name : database->unusable())
       err << "seshat: the database " << name << " is restored, but can't be opened\n";
     if (options.until_us)
-      summary.sql_until_us = *until_us != 0 ? *until_us : info.taken_at_ms * 1000;
+      summary.sql_restored_to_us = *until_us != 0 ? *until_us : info.taken_at_ms * 1000;
   }
   const std::uint64_t shards = options.shards != 0
                                    ? options.shards
                                    : std::clamp<std::uint64_t>(info.shards.size(), 1, kMaxShards);
-  const bool has_high_databases = info.has_high_databases || info.shards.size() == 1;
+  const bool has_databases_above_15 = info.has_databases_above_15 || info.shards.size() == 1;
   const Result<void> begun = cluster.begin(
-      {options.id, shards, info.keeps_database_0, has_high_databases, database.has_value()});
-  CountingSink sink(cluster, summary);
-  return begun ? copy_to(sink, **source, file, err, summary) : begun;
+      {options.id, shards, info.keeps_database_0, has_databases_above_15, database.has_value()});
+  UserCountingSink sink(cluster, summary);
+  return begun ? copy_backup_to(sink, **source, file, err, summary) : begun;
 }
 
 inline Answer restore_from(const std::string& location, const Options& options, std::ostream& err,
@@ -178,7 +180,7 @@ inline Answer restore_from(const std::string& location, const Options& options, 
   Result<backup::InputFile> file = backup::InputFile::open(location);
   if (!file) return refusal(file.error().text);
   summary.file = file->name();
-  if (options.into_cluster) return restore_into_cluster(options, *file, err, summary);
+  if (options.targets_running_cluster) return restore_into_cluster(options, *file, err, summary);
   const std::string result = options.verify ? "" : "; nothing was written";
   const auto cluster = NewCluster::create(options.data_dir);
   if (!cluster) return refusal(cluster.error().text + result);
@@ -194,8 +196,10 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
     if (!location) return refusal(location.error().text);
     summary = {};
     Answer answer = restore_from(*location, options, err, summary);
-    if (*location == options.argument || !is_too_new(summary.info, options)) return answer;
-    begun_by_us = time_in_name_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
+    if (*location == options.argument || !is_newer_than_restore_time(summary.info, options))
+      return answer;
+    begun_by_us =
+        backup_time_from_name_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
   }
 }
 
@@ -222,7 +226,7 @@ inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
   BackupSummary summary;
   const detail::Answer answer = detail::restore(options, err, summary);
   if (answer.code != kDone || options.json)
-    return detail::report(options, answer, summary, out, err);
+    return detail::report_backup_result(options, answer, summary, out, err);
   out << "restored " << contents_text(summary) << " from " << summary.file
       << detail::start_node_hint(options)
       << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n"
@@ -240,7 +244,7 @@ inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
   BackupSummary summary;
   const detail::Answer answer = detail::restore(options, err, summary);
   std::filesystem::remove_all(scratch->first, ignored);
-  const int code = detail::report(options, answer, summary, out, err);
+  const int code = detail::report_backup_result(options, answer, summary, out, err);
   if (code == kDone && !options.json) out << "verified: a trial restore has succeeded\n";
   return code;
 }

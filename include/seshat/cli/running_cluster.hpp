@@ -62,9 +62,10 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
   // element may touch a different storage page of a large collection. Lists need no limit, because
   // they only grow at the end.
   constexpr std::size_t kMaxElementsPerBatch = 500;
-  constexpr std::array kCommands = {"", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
-                                    "", "HSET"};  // indexed by backup::Type
-  Words words = {kCommands.at(static_cast<std::size_t>(record.type)), record.key};
+  constexpr std::array kAddCommandByType = {
+      "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
+      "", "HSET"};  // indexed by backup::Type
+  Words words = {kAddCommandByType.at(static_cast<std::size_t>(record.type)), record.key};
   std::deque<std::string> scores;
   std::size_t count = 0;
   for (backup::Element element; count < kMaxElementsPerBatch && elements.next(element);) {
@@ -86,8 +87,8 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
 
 // Calls `add` with each Redis command that is needed to restore `record`. A collection is written
 // in transactions that each set its expiry time, if any, so an expired key never becomes visible.
-inline void commands_for(const backup::Record& record,
-                         const std::function<void(const Words&)>& add) {
+inline void commands_for_record(const backup::Record& record,
+                                const std::function<void(const Words&)>& add) {
   if (record.type == backup::Type::kUser) {
     Words words = split(record.value, "\n");
     words.insert(words.begin(), {"ACL", "SETUSER", record.key, "reset"});
@@ -122,37 +123,37 @@ class WriteRequests {
  public:
   void add(const backup::Record& record) {
     if (is_key(record.type)) select(record.database);
-    commands_for(record, [this](const Words& words) { append(words); });
+    commands_for_record(record, [this](const Words& words) { append(words); });
   }
 
   [[nodiscard]] std::size_t size_bytes() const { return requests_.size(); }
-  [[nodiscard]] std::size_t count() const { return count_; }
+  [[nodiscard]] std::size_t count() const { return request_count_; }
   // Ends the batch by selecting database 0 again. Call it after the last add(), before text().
   void end() { select(0); }
   [[nodiscard]] const std::string& text() const { return requests_; }
   void clear() { *this = {}; }
   [[nodiscard]] std::string take() {
     end();
-    count_ = 0;
+    request_count_ = 0;
     return std::exchange(requests_, {});
   }
 
  private:
   void select(std::uint32_t database) {
-    if (database == database_) return;
-    database_ = database;
-    ++count_;
+    if (database == selected_database_) return;
+    selected_database_ = database;
+    ++request_count_;
     resp::append_command(requests_, {"SELECT", std::to_string(database)});
   }
 
   void append(const std::vector<std::string_view>& words) {
-    ++count_;
+    ++request_count_;
     resp::append_command(requests_, words);
   }
 
   std::string requests_;
-  std::size_t count_ = 0;
-  std::uint32_t database_ = 0;
+  std::size_t request_count_ = 0;
+  std::uint32_t selected_database_ = 0;
 };
 
 namespace detail {
@@ -164,17 +165,17 @@ struct DatabaseSize {
 
 // Returns the databases and their key counts from a reply of INFO keyspace, which has lines such as
 // "db1:keys=2,expires=0,avg_ttl=0".
-inline std::vector<DatabaseSize> databases_in(const std::string& info) {
+inline std::vector<DatabaseSize> databases_in_info(const std::string& info) {
   std::vector<DatabaseSize> databases;
   for (std::size_t at = info.find("\ndb"); at != std::string::npos; at = info.find("\ndb", at)) {
     at += 3;
     const char* const end = info.data() + info.size();
     DatabaseSize found;
     const char* after = std::from_chars(info.data() + at, end, found.database).ptr;
-    constexpr std::string_view kKeys = ":keys=";
+    constexpr std::string_view kKeyCountLabel = ":keys=";
     const std::string_view rest(after, static_cast<std::size_t>(end - after));
-    if (!rest.starts_with(kKeys)) continue;
-    (void)std::from_chars(after + kKeys.size(), end, found.key_count);
+    if (!rest.starts_with(kKeyCountLabel)) continue;
+    (void)std::from_chars(after + kKeyCountLabel.size(), end, found.key_count);
     databases.push_back(found);
   }
   return databases;
@@ -191,10 +192,10 @@ class RunningCluster final : public backup::Sink {
 
   // Checks that the cluster is empty (unless options.force is set), and that it accepts the
   // databases and sizes in `contents`. Call it before add().
-  [[nodiscard]] Result<void> prepare(const backup::Contents& contents) {
+  [[nodiscard]] Result<void> prepare(const backup::RecordStats& contents) {
     return retry_at_leader([&] {
       detail::Answer answer =
-          check_database(options_.into_database.value_or(contents.highest_database));
+          check_database_exists(options_.target_database.value_or(contents.highest_database));
       if (answer.code == kDone && !options_.force)
         answer = check_empty(
             "With --force, keys with the same names are overwritten, and all others are kept");
@@ -202,7 +203,7 @@ class RunningCluster final : public backup::Sink {
           {"limits.max_key_size_bytes", contents.longest_key_bytes},
           {"limits.max_value_size_bytes", contents.longest_value_bytes},
           {"limits.max_request_size_bytes",
-           std::max(contents.longest_library_bytes, contents.longest_record_bytes)}};
+           std::max(contents.longest_library_bytes, contents.longest_stream_record_bytes)}};
       for (const auto& [setting, needed_bytes] : limits) {
         if (answer.code == kDone) answer = check_limit(setting, needed_bytes);
       }
@@ -212,27 +213,27 @@ class RunningCluster final : public backup::Sink {
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
     if (record.type == backup::Type::kUser) return {};  // ACL users are not restored here
-    backup::Record placed = record;
-    if (options_.into_database) placed.database = *options_.into_database;
-    requests_.add(placed);
+    backup::Record target_record = record;
+    if (options_.target_database) target_record.database = *options_.target_database;
+    requests_.add(target_record);
     const bool is_full =
-        requests_.size_bytes() >= kBatchSizeBytes || requests_.count() >= kBatchRequests;
+        requests_.size_bytes() >= kBatchSizeBytes || requests_.count() >= kMaxBatchRequests;
     return is_full ? send_batch() : Result<void>();
   }
 
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
   // Returns whether some keys may have been written.
-  [[nodiscard]] bool has_written() const { return has_written_; }
+  [[nodiscard]] bool may_have_written_keys() const { return may_have_written_keys_; }
 
   // Sends `count` pipelined requests to the leader, and returns the replies, including permanent
   // errors. A temporary failure resends all requests, so they must be idempotent.
-  [[nodiscard]] Result<std::vector<resp::Value>> call_all(const std::string& requests,
-                                                          std::size_t count) {
+  [[nodiscard]] Result<std::vector<resp::Value>> call_pipelined(const std::string& requests,
+                                                                std::size_t count) {
     Result<std::vector<resp::Value>> replies = Error{};
     const Result<void> done = retry_at_leader([&] {
       replies = client_->send_pipeline(requests, count,
                                        detail::deadline_in_ms(options_.answer_timeout_ms));
-      if (!replies) return connection_lost(replies.error());
+      if (!replies) return connection_lost_error(replies.error());
       for (const resp::Value& reply : *replies) {
         if (reply.kind == resp::Kind::kError && classify_error(reply).code == kInProgress)
           return classify_error(reply);
@@ -245,7 +246,7 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] Result<resp::Value> call(const Words& words) {
     std::string request;
     resp::append_command(request, words);
-    const auto replies = call_all(request, 1);
+    const auto replies = call_pipelined(request, 1);
     if (!replies) return replies.error();
     if (replies->front().kind == resp::Kind::kError)
       return Error{classify_error(replies->front()).problem};
@@ -258,7 +259,7 @@ class RunningCluster final : public backup::Sink {
 
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
-  static constexpr std::size_t kBatchRequests = 4096;
+  static constexpr std::size_t kMaxBatchRequests = 4096;
 
   // Retries `attempt` at the current leader until it succeeds, fails permanently, or
   // options.timeout_ms has passed.
@@ -301,7 +302,7 @@ class RunningCluster final : public backup::Sink {
         answer = slots;
         continue;
       }
-      const std::vector<HostPort> members = detail::nodes_in(slots.reply);
+      const std::vector<HostPort> members = detail::nodes_in_slots_reply(slots.reply);
       if (members.empty()) continue;
       nodes_ = members;
       answer = connect(members.front());
@@ -321,18 +322,18 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] detail::Answer ask(const std::vector<std::string>& words) {
     Result<resp::Value> reply =
         client_->ask(words, detail::deadline_in_ms(options_.answer_timeout_ms));
-    if (!reply) return connection_lost(reply.error());
+    if (!reply) return connection_lost_error(reply.error());
     if (reply->kind == resp::Kind::kError) return classify_error(*reply);
     return {kDone, {}, *std::move(reply)};
   }
-  [[nodiscard]] static detail::Answer connection_lost(const Error& why) {
+  [[nodiscard]] static detail::Answer connection_lost_error(const Error& why) {
     return {kNotReachable, "the connection to the cluster was lost: " + why.text};
   }
 
   // ---- Checks
 
   [[nodiscard]] detail::Answer check_empty(std::uint32_t database, const std::string& advice) {
-    detail::Answer size = check_database(database);
+    detail::Answer size = check_database_exists(database);
     if (size.code == kDone) size = ask({"SELECT", std::to_string(database)});
     if (size.code == kDone) size = ask({"DBSIZE"});
     if (size.code != kDone) return size;
@@ -341,13 +342,13 @@ class RunningCluster final : public backup::Sink {
                           std::to_string(size.reply.integer) + " keys. " + advice};
   }
   [[nodiscard]] detail::Answer check_empty(const std::string& advice) {
-    if (options_.into_database) return check_empty(*options_.into_database, advice);
+    if (options_.target_database) return check_empty(*options_.target_database, advice);
     detail::Answer size = ask({"DBSIZE"});
     if (size.code != kDone) return size;
     detail::Answer keyspace = ask({"INFO", "keyspace"});
     if (keyspace.code == kNotReachable) return keyspace;
     auto key_count = static_cast<std::uint64_t>(size.reply.integer);
-    for (const detail::DatabaseSize& found : detail::databases_in(keyspace.reply.text)) {
+    for (const detail::DatabaseSize& found : detail::databases_in_info(keyspace.reply.text)) {
       if (found.database != 0) key_count += found.key_count;
     }
     if (key_count == 0) return {kDone};
@@ -357,7 +358,7 @@ class RunningCluster final : public backup::Sink {
 
   // Checks that the database number `highest` exists in the cluster. Otherwise a SELECT would fail
   // inside a batch, and the keys after it would be written to the wrong database.
-  [[nodiscard]] detail::Answer check_database(std::uint32_t highest) {
+  [[nodiscard]] detail::Answer check_database_exists(std::uint32_t highest) {
     if (highest == 0) return {kDone};
     for (const std::uint32_t database : {highest, 0U}) {
       detail::Answer selected = ask({"SELECT", std::to_string(database)});
@@ -389,16 +390,16 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] Result<void> send_batch() {
     if (requests_.count() == 0) return {};
     requests_.end();
-    Result<void> done = retry_at_leader([this] { return try_batch(); });
+    Result<void> done = retry_at_leader([this] { return send_batch_once(); });
     requests_.clear();
     return done;
   }
 
-  [[nodiscard]] detail::Answer try_batch() {
-    has_written_ = true;
+  [[nodiscard]] detail::Answer send_batch_once() {
+    may_have_written_keys_ = true;
     const Result<std::vector<resp::Value>> replies = client_->send_pipeline(
         requests_.text(), requests_.count(), detail::deadline_in_ms(options_.answer_timeout_ms));
-    if (!replies) return connection_lost(replies.error());
+    if (!replies) return connection_lost_error(replies.error());
     for (const resp::Value& reply : *replies) {
       if (const resp::Value* error = detail::find_error(reply)) return classify_error(*error);
     }
@@ -412,12 +413,13 @@ class RunningCluster final : public backup::Sink {
     constexpr std::array<std::string_view, 5> kRetryablePrefixes = {
         "NOQUORUM ", "ERR timeout", "ERR busy", "ERR outcome unknown", "ERR partly done"};
     const bool is_retryable =
-        detail::is_temporary(error) ||
+        detail::is_temporary_failure(error) ||
         std::ranges::any_of(kRetryablePrefixes, [&](std::string_view beginning) {
           return error.text.starts_with(beginning);
         });
-    return {is_retryable ? kInProgress : kRefused,
-            "the node at " + address + " answered: " + detail::text_for_users(error.text, address)};
+    return {
+        is_retryable ? kInProgress : kRefused,
+        "the node at " + address + " answered: " + detail::user_error_text(error.text, address)};
   }
 
   Options options_;  // `options_.address` is the leader's address, once the leader is found
@@ -425,7 +427,7 @@ class RunningCluster final : public backup::Sink {
   std::vector<HostPort> nodes_;     // addresses of the known nodes
   std::unique_ptr<Client> client_;  // null: not connected to the leader
   WriteRequests requests_;
-  bool has_written_ = false;
+  bool may_have_written_keys_ = false;
 };
 
 }  // namespace seshat::cli

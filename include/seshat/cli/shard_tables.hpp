@@ -88,22 +88,22 @@ inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "
 
 // Formats the reply of SESHAT.STATUS as a table with one line per node, summed over its shards.
 [[nodiscard]] inline std::string nodes_table(const resp::Value& rows) {
-  struct Sums {
+  struct NodeTotals {
     std::string address;
     std::string state;
-    std::uint64_t shards = 0;
+    std::uint64_t shard_count = 0;
     std::uint64_t leads = 0;  // number of shards that the node leads
-    std::uint64_t lag = 0;  // committed log entries that the node has not applied yet
+    std::uint64_t lag = 0;    // committed log entries that the node has not applied yet
     std::uint64_t log_bytes = 0;
   };
-  std::map<std::uint64_t, Sums> nodes;
+  std::map<std::uint64_t, NodeTotals> nodes;
   std::map<std::uint64_t, bool> has_leader_by_shard;  // shard id -> whether it has a leader
   for (const resp::Value& row : rows.elements) {
-    Sums& node = nodes[detail::number(row, "node").value_or(0)];
+    NodeTotals& node = nodes[detail::number(row, "node").value_or(0)];
     node.address = detail::cell(row, "address");
     if (node.state != "restoring") node.state = detail::cell(row, "state");
     if (!detail::is_shard_row(row)) continue;
-    ++node.shards;
+    ++node.shard_count;
     const bool leads = detail::cell(row, "role") == "leader";
     node.leads += leads ? 1 : 0;
     has_leader_by_shard[*detail::number(row, "group")] |= leads;
@@ -118,7 +118,7 @@ inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "
                {"LOG-SIZE", Align::kRight},
                {"STATE"}});
   for (const auto& [id, node] : nodes) {
-    table.add({std::to_string(id), node.address, std::to_string(node.shards),
+    table.add({std::to_string(id), node.address, std::to_string(node.shard_count),
                std::to_string(node.leads), std::to_string(node.lag), size_text(node.log_bytes),
                node.state});
   }

@@ -41,32 +41,33 @@ class SqlBackup {
     if (begun.code != kDone)
       return Error{"the SQL database can't be copied: " + begun.problem +
                    "; --without-sql leaves it out"};
-    id_ = begun.reply.text;
-    if (Result<void> copied = copy(); !copied) return copied;
-    const Result<std::string> paused = ask("PAUSE");
+    backup_id_ = begun.reply.text;
+    if (Result<void> copied = copy_available_bytes(); !copied) return copied;
+    const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
   // Resumes the commands that copy_and_pause() has paused, and copies the WAL up to that pause.
   [[nodiscard]] Result<void> resume_and_finish() {
-    if (const Result<std::string> resumed = ask("RESUME"); !resumed) return resumed.error();
-    return copy();
+    if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
+      return resumed.error();
+    return copy_available_bytes();
   }
 
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
 
  private:
-  [[nodiscard]] Result<std::string> ask(const char* step) {
+  [[nodiscard]] Result<std::string> send_backup_command(const char* step) {
     // The timeout is long because PostgreSQL makes a checkpoint before it sends the first bytes.
     constexpr std::uint64_t kTimeoutMs = 600'000;
-    Result<resp::Value> reply =
-        client_->ask({"SESHAT.SQL", "BACKUP", step, id_}, detail::deadline_in_ms(kTimeoutMs));
+    Result<resp::Value> reply = client_->ask({"SESHAT.SQL", "BACKUP", step, backup_id_},
+                                             detail::deadline_in_ms(kTimeoutMs));
     if (reply && reply->kind != resp::Kind::kError) return std::move(reply->text);
     return Error{"the backup of the SQL database was not finished: " +
-                 (reply ? detail::text_for_users(reply->text, {}) : reply.error().text)};
+                 (reply ? detail::user_error_text(reply->text, {}) : reply.error().text)};
   }
-  [[nodiscard]] Result<void> copy() {
+  [[nodiscard]] Result<void> copy_available_bytes() {
     for (;;) {
-      const Result<std::string> bytes = ask("READ");
+      const Result<std::string> bytes = send_backup_command("READ");
       if (!bytes) return bytes.error();
       if (bytes->empty()) return {};
       size_bytes_ += bytes->size();
@@ -77,7 +78,7 @@ class SqlBackup {
   const Options& options_;
   backup::Writer& writer_;
   std::unique_ptr<Client> client_;
-  std::string id_;
+  std::string backup_id_;
   std::uint64_t size_bytes_ = 0;
 };
 

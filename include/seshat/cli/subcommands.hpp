@@ -18,14 +18,14 @@
 
 namespace seshat::cli {
 
-// The exit codes of subcommands. kExitTexts explains them to users.
+// The exit codes of subcommands. kExitCodeDescriptions explains them to users.
 enum ExitCode : int {
   kDone = 0,
   kRefused = 1,       // the cluster refused, or was not ready in time; nothing was done
-  kBadUsage = 2,  // the arguments are invalid; nothing was done
+  kBadUsage = 2,      // the arguments are invalid; nothing was done
   kNotReachable = 3,  // no node could be reached; nothing was done
-  kInProgress = 4,  // the operation has not completed, but may still take effect
-  kOutputLost = 5,  // the operation succeeded, but its output could not be written
+  kInProgress = 4,    // the operation has not completed, but may still take effect
+  kOutputLost = 5,    // the operation succeeded, but its output could not be written
 };
 
 struct Subcommand {
@@ -33,19 +33,19 @@ struct Subcommand {
   // The RESP command to send. It is empty for local subcommands, which take the flags of a node.
   std::string_view command;
   std::string_view argument = {};  // placeholder for the positional argument, such as "ID"
-  bool takes_force = false;
-  bool takes_all = false;
-  bool takes_yes = false;
-  bool takes_shard = false;
-  bool takes_until = false;  // accepts --until, --archive and --without-sql
+  bool takes_force_flag = false;
+  bool takes_all_flag = false;
+  bool takes_yes_flag = false;
+  bool takes_shard_flag = false;
+  bool takes_until_flag = false;  // accepts --until, --archive and --without-sql
   bool is_backup = false;
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
   // `seshat import`; it also sets `is_restore`, to accept the flags of `seshat restore`.
   bool is_import = false;
-  bool is_live_view = false;   // shows a continuously refreshed screen; has no --json
-  bool is_sql = false;  // `seshat sql`, which takes several positional arguments
-  bool moves_keys = false;  // true for `seshat reshard` and `seshat move`
+  bool is_live_view = false;  // shows a continuously refreshed screen; has no --json
+  bool is_sql = false;        // `seshat sql`, which takes several positional arguments
+  bool moves_keys = false;    // true for `seshat reshard` and `seshat move`
   bool is_reshard = false;
   bool is_move = false;
   bool is_long_running = false;  // the node may take hours to reply
@@ -59,10 +59,10 @@ struct Subcommand {
 struct SubcommandFlag {
   std::string_view name;
   std::string_view argument;  // placeholder for the value, such as "FILE"; empty: takes no value
-  std::string_view comment;  // the flag's help text
+  std::string_view comment;   // the flag's help text
   // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
   // null, every subcommand that sends a RESP command accepts the flag.
-  bool Subcommand::* only_if = nullptr;
+  bool Subcommand::* enabling_field = nullptr;
 };
 
 inline constexpr auto kSubcommands = std::to_array<Subcommand>({
@@ -74,7 +74,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "that was asked. A node in state joining receives the data, but has no vote yet."},
     {.name = "status",
      .command = "SESHAT.STATUS",
-     .takes_all = true,
+     .takes_all_flag = true,
      .summary = "show the state of every node",
      .details =
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
@@ -92,7 +92,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "reshard",
      .command = "SESHAT.RESHARD",
      .argument = "NUMBER",
-     .takes_force = true,
+     .takes_force_flag = true,
      .moves_keys = true,
      .is_reshard = true,
      .summary = "change the number of shards, while clients are served",
@@ -105,7 +105,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "done"},
     {.name = "move",
      .command = "SESHAT.MOVE",
-     .takes_force = true,
+     .takes_force_flag = true,
      .moves_keys = true,
      .is_move = true,
      .summary = "move slots or a database to another shard",
@@ -141,7 +141,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "leave",
      .command = "SESHAT.LEAVE",
      .argument = "ID",
-     .takes_force = true,
+     .takes_force_flag = true,
      .summary = "remove a member from the cluster",
      .details =
          "The node may be running or not. Its id can only be reused with a new data directory.\n"
@@ -151,7 +151,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "promote",
      .command = "SESHAT.PROMOTE",
      .argument = "ID",
-     .takes_force = true,
+     .takes_force_flag = true,
      .summary = "make a learner a voter",
      .details =
          "Only needed if cluster.auto_promote is false. With --force, also if the node is behind,\n"
@@ -160,7 +160,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "transfer-leader",
      .command = "SESHAT.TRANSFER-LEADER",
      .argument = "ID",
-     .takes_shard = true,
+     .takes_shard_flag = true,
      .summary = "make another member the leader",
      .details =
          "Clients are redirected to it. In a cluster with many shards, name one with --shard. The\n"
@@ -183,8 +183,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "the node has compacted its data"},
     {.name = "recover",
      .command = "",
-     .takes_force = true,
-     .takes_yes = true,
+     .takes_force_flag = true,
+     .takes_yes_flag = true,
      .summary = "make a new cluster from one surviving data directory",
      .details =
          "For a cluster that has lost the majority of its nodes for good. The node must not run.\n"
@@ -208,7 +208,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "backup",
      .command = "SESHAT.BACKUP",
      .argument = "FILE",
-     .takes_until = true,
+     .takes_until_flag = true,
      .is_backup = true,
      .summary = "copy the keys, users and SQL database of a running cluster to a file",
      .details =
@@ -233,8 +233,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "restore",
      .command = "SET",
      .argument = "FILE",
-     .takes_force = true,
-     .takes_until = true,
+     .takes_force_flag = true,
+     .takes_until_flag = true,
      .is_restore = true,
      .summary = "make a new cluster from a backup, or load it into a running one",
      .details =
@@ -250,7 +250,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "sql",
      .command = "SESHAT.SQL",
      .argument = "ACTION",
-     .takes_force = true,
+     .takes_force_flag = true,
      .is_sql = true,
      .summary = "show and administer the PostgreSQL servers of the cluster",
      .details =
@@ -299,7 +299,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "import",
      .command = "SET",
      .argument = "URL",
-     .takes_force = true,
+     .takes_force_flag = true,
      .is_restore = true,
      .is_import = true,
      .summary = "copy the keys of a running Redis, Valkey or Seshat into a cluster",
@@ -343,9 +343,9 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
      "use TLS; the certificates are client.tls_ca_file, tls_cert_file\n"
      "and tls_key_file of the configuration, or come from\n"
      "SESHAT_CLIENT_TLS_CA_FILE and so on in the environment"},
-    {"--force", "", "skip a safety check; see above", &Subcommand::takes_force},
-    {"--all", "", "show every Raft group", &Subcommand::takes_all},
-    {"--shard", "NUMBER", "the shard; `seshat shards` lists them", &Subcommand::takes_shard},
+    {"--force", "", "skip a safety check; see above", &Subcommand::takes_force_flag},
+    {"--all", "", "show every Raft group", &Subcommand::takes_all_flag},
+    {"--shard", "NUMBER", "the shard; `seshat shards` lists them", &Subcommand::takes_shard_flag},
     {"--keep-database-0", "", "keep database 0 in one shard, and divide the other databases",
      &Subcommand::is_reshard},
     {"--slots", "FIRST-LAST", "slots of database 0; CLUSTER KEYSLOT gives that of a key",
@@ -354,14 +354,14 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--to", "SHARD", "a shard that `seshat shards` lists, or new", &Subcommand::is_move},
     {"--cancel", "", "end the change that is under way; what has moved stays there",
      &Subcommand::moves_keys},
-    {"--yes", "", "do it; without this flag, nothing is changed", &Subcommand::takes_yes},
+    {"--yes", "", "do it; without this flag, nothing is changed", &Subcommand::takes_yes_flag},
     {"--every", "TIME", "make a backup each TIME, such as 30m, 1h or 1d; FILE is a directory",
      &Subcommand::is_backup},
     {"--keep", "NUMBER", "with --every: delete older backups; default: keep all",
      &Subcommand::is_backup},
     {"--once", "", "with --every: make a backup if one is due, and end; for timers",
      &Subcommand::is_backup},
-    {"--without-sql", "", "leave out the SQL database", &Subcommand::takes_until},
+    {"--without-sql", "", "leave out the SQL database", &Subcommand::takes_until_flag},
     {"--data-dir", "DIR", "the data directory of the new cluster's node; it must be empty",
      &Subcommand::is_restore},
     {"--id", "ID", "with --data-dir: the id of that node; default: as in --config, or 1",
@@ -371,9 +371,9 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--until", "TIME",
      "restore or verify SQL up to this time: latest, or for example\n"
      "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
-     &Subcommand::takes_until},
+     &Subcommand::takes_until_flag},
     {"--archive", "DIR", "the archive of WAL; for --until, the default is that of --config",
-     &Subcommand::takes_until},
+     &Subcommand::takes_until_flag},
     {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
     {"--skip-unsupported", "", "leave out keys of types that Seshat lacks, and list them",
      &Subcommand::is_restore},
@@ -396,7 +396,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
 });
 
 // The description of each exit code, indexed by ExitCode.
-inline constexpr auto kExitTexts = std::to_array<std::string_view>({
+inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
     "done",
     "refused, or the cluster was not ready in time; nothing was changed",
     "wrong usage; nothing was changed",
@@ -408,8 +408,8 @@ inline constexpr auto kExitTexts = std::to_array<std::string_view>({
 [[nodiscard]] inline bool has_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
   if (subcommand.is_live_view && flag.name == "--json") return false;
-  if (flag.only_if == nullptr) return !subcommand.command.empty();
-  return subcommand.*flag.only_if;
+  if (flag.enabling_field == nullptr) return !subcommand.command.empty();
+  return subcommand.*flag.enabling_field;
 }
 
 // Returns whether the subcommand accepts any flag of kSubcommandFlags.
@@ -435,11 +435,12 @@ namespace detail {
 // Appends one option and its description to a help text. Continuation lines of `comment` are
 // aligned with its first line.
 inline void append_option(std::string& out, std::string_view option, std::string_view comment) {
-  constexpr std::size_t kWidth = 22;
-  out.append("  ").append(option).append(kWidth - std::min(option.size(), kWidth - 1), ' ');
+  constexpr std::size_t kOptionColumnWidth = 22;
+  out.append("  ").append(option).append(
+      kOptionColumnWidth - std::min(option.size(), kOptionColumnWidth - 1), ' ');
   for (const char c : comment) {
     out += c;
-    if (c == '\n') out.append(2 + kWidth, ' ');
+    if (c == '\n') out.append(2 + kOptionColumnWidth, ' ');
   }
   out += '\n';
 }
@@ -454,10 +455,10 @@ inline void append_option(std::string& out, std::string_view option, std::string
   }
   if (!subcommand.argument.empty()) usage += " " + std::string(subcommand.argument);
   if (subcommand.is_move) usage += " --slots FIRST-LAST | --database NUMBER --to SHARD";
-  if (subcommand.takes_force) usage += " [--force]";
-  if (subcommand.takes_all) usage += " [--all]";
-  if (subcommand.takes_shard) usage += " [--shard NUMBER]";
-  if (subcommand.takes_yes) usage += " [--shards] [--yes]";
+  if (subcommand.takes_force_flag) usage += " [--force]";
+  if (subcommand.takes_all_flag) usage += " [--all]";
+  if (subcommand.takes_shard_flag) usage += " [--shard NUMBER]";
+  if (subcommand.takes_yes_flag) usage += " [--shards] [--yes]";
   if (subcommand.is_restore) return usage + " --data-dir DIR | --into HOST:PORT";
   return usage + (subcommand.command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
 }
@@ -488,8 +489,8 @@ inline void append_option(std::string& out, std::string_view option, std::string
   }
   if (subcommand.command.empty()) return out;
   out += "\nExit codes:\n";
-  for (std::size_t code = 0; code < kExitTexts.size(); ++code) {
-    out.append("  " + std::to_string(code) + "  ").append(kExitTexts[code]) += '\n';
+  for (std::size_t code = 0; code < kExitCodeDescriptions.size(); ++code) {
+    out.append("  " + std::to_string(code) + "  ").append(kExitCodeDescriptions[code]) += '\n';
   }
   return out;
 }

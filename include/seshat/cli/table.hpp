@@ -111,8 +111,8 @@ class Table {
 // Formats a time, for example "2026-11-21T23:53:01Z". Returns "" for 0.
 [[nodiscard]] inline std::string time_text(std::uint64_t ms_since_1970) {
   namespace chrono = std::chrono;
-  constexpr std::uint64_t kYear9999 = 253'402'300'799'000;
-  if (ms_since_1970 == 0 || ms_since_1970 > kYear9999) return {};
+  constexpr std::uint64_t kEndOfYear9999Ms = 253'402'300'799'000;
+  if (ms_since_1970 == 0 || ms_since_1970 > kEndOfYear9999Ms) return {};
   const chrono::sys_seconds time{chrono::seconds(ms_since_1970 / 1000)};
   const chrono::sys_days day = chrono::floor<chrono::days>(time);
   const chrono::year_month_day date{day};
@@ -220,9 +220,9 @@ class Progress {
     if (is_shown_) err_ << "\r\x1b[K" << std::flush;
   }
 
-  // Returns whether it is time to call show(): every kInterval on a terminal, otherwise never.
+  // Returns whether it is time to call show(): every kRedrawInterval on a terminal, otherwise never.
   [[nodiscard]] bool is_due() const {
-    return is_terminal_ && Clock::now() - shown_at_ >= kInterval;
+    return is_terminal_ && Clock::now() - shown_at_ >= kRedrawInterval;
   }
 
   // Redraws the line, with `done` as a percentage of `total`. Pass 0 for `total` or `size_bytes` if
@@ -234,7 +234,8 @@ class Progress {
     if (total != 0) err_ << std::min<std::uint64_t>(done * 100 / total, 99) << "%  ";
     err_ << count_text(keys) << " keys";
     if (size_bytes != 0) {
-      const auto took = std::chrono::duration_cast<std::chrono::milliseconds>(shown_at_ - began_);
+      const auto took =
+          std::chrono::duration_cast<std::chrono::milliseconds>(shown_at_ - started_at_);
       const auto took_ms = std::max<std::uint64_t>(1, static_cast<std::uint64_t>(took.count()));
       err_ << "  " << size_text(size_bytes) << "  " << size_text(size_bytes * 1000 / took_ms)
            << "/s";
@@ -244,11 +245,11 @@ class Progress {
 
  private:
   using Clock = std::chrono::steady_clock;
-  static constexpr std::chrono::milliseconds kInterval{200};
+  static constexpr std::chrono::milliseconds kRedrawInterval{200};
 
   std::ostream& err_;
   const bool is_terminal_;
-  const Clock::time_point began_ = Clock::now();
+  const Clock::time_point started_at_ = Clock::now();
   Clock::time_point shown_at_ = Clock::now();
   bool is_shown_ = false;
 };

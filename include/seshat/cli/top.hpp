@@ -54,34 +54,34 @@ namespace seshat::cli {
 
 namespace top_detail {
 
-inline constexpr std::uint64_t kIntervalMs = 1000;
+inline constexpr std::uint64_t kRefreshIntervalMs = 1000;
 inline constexpr std::uint64_t kReplyTimeoutMs = 1000;
-inline constexpr std::size_t kRows = 5;  // row limit of the command table and the key table
+inline constexpr std::size_t kMaxTableRows = 5;  // row limit of the command table and the key table
 
 // ---- Calls and their durations ------------------------------------------------------------------
 
 // The number of command calls and their latencies.
-struct Calls {
+struct CallStats {
   std::uint64_t count = 0;
   // Latency histogram: the number of calls in each bucket, by the bucket's upper limit.
   std::map<std::uint64_t, std::uint64_t> histogram_us = {};
 
-  void add(const Calls& other) {
+  void add(const CallStats& other) {
     count += other.count;
     for (const auto& [limit_us, calls] : other.histogram_us) histogram_us[limit_us] += calls;
   }
   // Returns the calls made since the sample `before`. Returns all calls if the counters were reset
   // in between, by CONFIG RESETSTAT or a restart.
-  [[nodiscard]] Calls since(Calls before) const {
+  [[nodiscard]] CallStats since(CallStats before) const {
     if (count < before.count) return *this;
-    Calls added{count - before.count};
+    CallStats added{count - before.count};
     for (const auto& [limit_us, calls] : histogram_us) {
       added.histogram_us[limit_us] = calls - std::min(calls, before.histogram_us[limit_us]);
     }
     return added;
   }
   // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
-  [[nodiscard]] std::string percentile(std::uint64_t percent) const {
+  [[nodiscard]] std::string percentile_text(std::uint64_t percent) const {
     std::uint64_t all = 0;
     for (const auto& [limit_us, calls] : histogram_us) all += calls;
     std::uint64_t seen = 0;
@@ -97,13 +97,13 @@ struct Calls {
     return {};
   }
 };
-using CallsByCommand = std::map<std::string, Calls>;
+using CallsByCommand = std::map<std::string, CallStats>;
 
 // Parses a reply of LATENCY HISTOGRAM. The bucket counts in the reply are cumulative.
 inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
   CallsByCommand commands;
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
-    Calls& calls = commands[reply.elements[i].text];
+    CallStats& calls = commands[reply.elements[i].text];
     calls.count = detail::number(reply.elements[i + 1], "calls").value_or(0);
     const resp::Value* limits = detail::field(reply.elements[i + 1], "histogram_usec");
     std::uint64_t lower = 0;
@@ -147,49 +147,50 @@ class WatchedNode {
     auto replies = client_->send_pipeline(std::move(bytes), requests.size(),
                                           detail::deadline_in_ms(kReplyTimeoutMs));
     if (!replies) return disconnect_with_error(replies.error().text);
-    own_calls_[name] += requests.size();
+    own_call_counts_[name] += requests.size();
     for (const resp::Value& reply : *replies) {
-      if (reply.kind == resp::Kind::kError) problem_ = reply.text;
+      if (reply.kind == resp::Kind::kError) last_error_ = reply.text;
     }
     return *std::move(replies);
   }
   // Sends one command and returns its reply. Returns nullopt for no reply or an error reply.
-  [[nodiscard]] std::optional<resp::Value> ask(const std::string& name,
-                                               const std::vector<std::string>& words) {
+  [[nodiscard]] std::optional<resp::Value> send_command(const std::string& name,
+                                                        const std::vector<std::string>& words) {
     std::vector<resp::Value> replies = send_pipeline(name, {words});
     if (replies.empty() || replies.front().kind == resp::Kind::kError) return std::nullopt;
     return std::move(replies.front());
   }
-  [[nodiscard]] const std::string& problem() const { return problem_; }
+  [[nodiscard]] const std::string& problem() const { return last_error_; }
 
   struct Sample {
-    std::string info;  // the node's reply to INFO
+    std::string info;           // the node's reply to INFO
     CallsByCommand calls = {};  // calls since the last sample; `count` is per second
   };
   [[nodiscard]] std::optional<Sample> sample() {
-    const auto info = ask("info", {"INFO", "clients", "memory", "raft", "keyspace"});
-    const auto histograms = info ? ask("latency|histogram", {"LATENCY", "HISTOGRAM"}) : info;
+    const auto info = send_command("info", {"INFO", "clients", "memory", "raft", "keyspace"});
+    const auto histograms =
+        info ? send_command("latency|histogram", {"LATENCY", "HISTOGRAM"}) : info;
     if (!histograms) return std::nullopt;
     Sample sample{info->text};
     const auto now = detail::SteadyClock::now();
     const auto elapsed = std::chrono::ceil<std::chrono::milliseconds>(now - sampled_at_);
     CallsByCommand totals = parse_latency_histograms(*histograms);
     for (const auto& [name, total] : totals) {
-      if (!totals_ || is_monitoring(name)) continue;
-      Calls calls = total.since((*totals_)[name]);
-      if (calls.count <= own_calls_[name]) continue;
+      if (!previous_totals_ || is_monitoring_command(name)) continue;
+      CallStats calls = total.since((*previous_totals_)[name]);
+      if (calls.count <= own_call_counts_[name]) continue;
       const auto elapsed_ms = static_cast<std::uint64_t>(elapsed.count()) + 1;
-      calls.count = ((calls.count - own_calls_[name]) * 1000 + elapsed_ms / 2) / elapsed_ms;
+      calls.count = ((calls.count - own_call_counts_[name]) * 1000 + elapsed_ms / 2) / elapsed_ms;
       sample.calls[name] = std::move(calls);
     }
-    totals_ = std::move(totals);
+    previous_totals_ = std::move(totals);
     sampled_at_ = now;
-    own_calls_.clear();
+    own_call_counts_.clear();
     return sample;
   }
 
  private:
-  [[nodiscard]] static bool is_monitoring(std::string_view command) {
+  [[nodiscard]] static bool is_monitoring_command(std::string_view command) {
     constexpr std::array<std::string_view, 7> kNames = {
         "hello",         "client|setname", "info",         "latency|histogram",
         "seshat.status", "seshat.sql",     "cluster|nodes"};
@@ -197,16 +198,16 @@ class WatchedNode {
   }
   std::vector<resp::Value> disconnect_with_error(std::string problem) {
     client_.reset();
-    problem_ = std::move(problem);
+    last_error_ = std::move(problem);
     return {};
   }
 
   Options options_;
   std::unique_ptr<Client> client_;  // null: not connected
-  std::string problem_;
-  std::optional<CallsByCommand> totals_;  // the node's counters at the last sample
+  std::string last_error_;
+  std::optional<CallsByCommand> previous_totals_;  // the node's counters at the last sample
   detail::SteadyClock::time_point sampled_at_;
-  std::map<std::string, std::uint64_t> own_calls_;  // requests sent since the last sample
+  std::map<std::string, std::uint64_t> own_call_counts_;  // requests sent since the last sample
 };
 
 // ---- The largest keys ---------------------------------------------------------------------------
@@ -219,7 +220,7 @@ class LargestKeys {
 
   void scan_next_batch(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
     key_count_ = 0;
-    problem_.clear();
+    last_error_.clear();
     for (const detail::DatabaseSize& size : databases) key_count_ += size.key_count;
     const std::uint64_t batch_end = scanned_keys_ + kKeysPerBatch;
     for (const detail::DatabaseSize& size : databases) {
@@ -229,22 +230,24 @@ class LargestKeys {
       if (scanned_keys_ >= batch_end) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
       for (std::size_t pages = 0; pages < kMaxScanPages; ++pages) {
-        if (!scan(leader)) problem_ = leader.problem();
-        if (!problem_.empty() || cursor_ == "0" || scanned_keys_ + kKeysPerBatch / 2 >= batch_end)
+        if (!scan(leader)) last_error_ = leader.problem();
+        if (!last_error_.empty() || cursor_ == "0" ||
+            scanned_keys_ + kKeysPerBatch / 2 >= batch_end)
           break;
       }
-      if (!problem_.empty() || cursor_ != "0") return;
+      if (!last_error_.empty() || cursor_ != "0") return;
       ++database_;
     }
-    last_pass_ = std::exchange(largest_so_far_, {});
+    largest_of_last_scan_ = std::exchange(largest_so_far_, {});
     database_ = 0;
     cursor_ = "0";
     scanned_keys_ = 0;
   }
 
   [[nodiscard]] std::string text() const {
-    const std::vector<Key>& keys = last_pass_.empty() ? largest_so_far_ : last_pass_;
-    if (!problem_.empty()) return "The largest keys are unknown: " + problem_ + "\n";
+    const std::vector<Key>& keys =
+        largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
+    if (!last_error_.empty()) return "The largest keys are unknown: " + last_error_ + "\n";
     if (key_count_ == 0) return "There are no keys.\n";
     Table table({{"LARGEST-KEY"}, {"DB", Align::kRight}, {"TYPE"}, {"SIZE", Align::kRight}});
     for (const Key& key : keys) {
@@ -252,7 +255,7 @@ class LargestKeys {
       table.add({key.name.substr(0, kWidth) + (key.name.size() > kWidth ? "..." : ""),
                  std::to_string(key.database), key.type, size_text(key.size_bytes)});
     }
-    if (!last_pass_.empty()) return table.text();
+    if (!largest_of_last_scan_.empty()) return table.text();
     return table.text() + "These are the largest among the first " + count_text(scanned_keys_) +
            " of " + count_text(key_count_) + " keys.\n";
   }
@@ -267,8 +270,9 @@ class LargestKeys {
 
   // Scans the next page of keys and records the largest ones. Returns false on failure.
   [[nodiscard]] bool scan(WatchedNode& leader) {
-    if (!leader.ask("select", {"SELECT", std::to_string(database_)})) return false;
-    const auto page = leader.ask("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
+    if (!leader.send_command("select", {"SELECT", std::to_string(database_)})) return false;
+    const auto page =
+        leader.send_command("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
     if (!page || page->elements.size() != 2) {
       cursor_ = "0";  // an invalid cursor may have caused the failure
       return false;
@@ -286,7 +290,7 @@ class LargestKeys {
     }
     for (Key& key : largest_so_far_) {
       if (!key.type.empty() || key.database != database_) continue;
-      key.type = leader.ask("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
+      key.type = leader.send_command("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
     }
     scanned_keys_ += sizes.size();
     cursor_ = page->elements[0].text;
@@ -300,12 +304,12 @@ class LargestKeys {
     const auto smaller = std::ranges::find_if(
         largest_so_far_, [&](const Key& other) { return other.size_bytes < key.size_bytes; });
     largest_so_far_.insert(smaller, std::move(key));
-    if (largest_so_far_.size() > kRows) largest_so_far_.pop_back();
+    if (largest_so_far_.size() > kMaxTableRows) largest_so_far_.pop_back();
   }
 
   std::uint64_t key_count_ = 0;
-  std::string problem_;         // the error of the last batch; empty: none
-  std::vector<Key> last_pass_;  // the largest keys of the last complete scan, if any
+  std::string last_error_;                 // the error of the last batch; empty: none
+  std::vector<Key> largest_of_last_scan_;  // the largest keys of the last complete scan, if any
   // State of the scan that is in progress
   std::vector<Key> largest_so_far_;  // the largest keys so far, in descending size
   std::uint32_t database_ = 0;
@@ -319,27 +323,29 @@ inline std::string commands_text(const CallsByCommand& commands) {
   if (commands.empty()) return "Clients have sent no commands in the last second.\n";
   std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> busiest;
   for (const auto& command : commands) busiest.emplace(command.second.count, &command);
-  while (busiest.size() > kRows) busiest.erase(std::prev(busiest.end()));
+  while (busiest.size() > kMaxTableRows) busiest.erase(std::prev(busiest.end()));
   Table table({{"BUSIEST-COMMAND"},
                {"OPS/S", Align::kRight},
                {"P50", Align::kRight},
                {"P99", Align::kRight}});
   for (const auto& [count, command] : busiest) {
     const auto& [name, calls] = *command;
-    table.add({name, count_text(count), calls.percentile(50), calls.percentile(99)});
+    table.add({name, count_text(count), calls.percentile_text(50), calls.percentile_text(99)});
   }
   return table.text();
 }
 
 // Builds the pages of `seshat top`. A page is the text of one screen refresh.
-class Pages {
+class PageBuilder {
  public:
-  explicit Pages(const Options& options) : options_(options) { (void)node_at(options.address); }
+  explicit PageBuilder(const Options& options) : options_(options) {
+    (void)node_at(options.address);
+  }
 
   // Queries the cluster and returns the text of the next screen. The first screen shows no request
   // rates, because a rate needs two samples.
   [[nodiscard]] std::string next() {
-    const std::optional<resp::Value> status = ask_for_status();
+    const std::optional<resp::Value> status = fetch_status();
     if (!status) return "No node answers: " + node_at(options_.address).problem() + "\n";
     const bool has_shards = has_many_shards(*status);
     Table table({{"NODE", Align::kRight},
@@ -352,7 +358,7 @@ class Pages {
                  {"CLIENTS", Align::kRight},
                  {"MEMORY", Align::kRight}});
     commands_.clear();
-    problems_.clear();
+    error_lines_.clear();
     leader_ = {};
     // Sample the leader first. Otherwise writes between two samples would look like follower lag.
     std::map<std::uint64_t, std::vector<std::string>> rows;
@@ -361,17 +367,17 @@ class Pages {
         if (detail::number(row, "group") != kFirstDataGroup.value) continue;
         if ((detail::cell(row, "role") == "leader") != leads) continue;
         const std::uint64_t id = detail::number(row, "node").value_or(0);
-        std::vector<std::string>& cells = rows[id] = cells_of(row);
+        std::vector<std::string>& cells = rows[id] = sample_node_row(row);
         if (has_shards && cells[2] != "down") cells[2] = shards_led_by(*status, id);
       }
     }
     for (auto& [id, cells] : rows) table.add(std::move(cells));
-    std::string page = table.text() + problems_ + sql_text(*status);
-    if (!commands_.empty() || problems_.empty()) page += "\n" + commands_text(commands_);
+    std::string page = table.text() + error_lines_ + sql_text(*status);
+    if (!commands_.empty() || error_lines_.empty()) page += "\n" + commands_text(commands_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
-    if (has_shards) (void)leader_.node->ask("seshat.forward", {"SESHAT.FORWARD"});
-    largest_.scan_next_batch(*leader_.node, detail::databases_in(leader_.info));
-    return page + "\n" + largest_.text();
+    if (has_shards) (void)leader_.node->send_command("seshat.forward", {"SESHAT.FORWARD"});
+    largest_keys_.scan_next_batch(*leader_.node, detail::databases_in_info(leader_.info));
+    return page + "\n" + largest_keys_.text();
   }
 
  private:
@@ -389,11 +395,12 @@ class Pages {
   }
 
   // Returns a reply of SESHAT.STATUS. Tries the node that answered last, then all known nodes.
-  [[nodiscard]] std::optional<resp::Value> ask_for_status() {
+  [[nodiscard]] std::optional<resp::Value> fetch_status() {
     std::vector<WatchedNode*> nodes = {status_node_};
     for (auto& [address, node] : nodes_) nodes.push_back(&node);
     for (WatchedNode* node : nodes) {
-      auto status = node != nullptr ? node->ask("seshat.status", {"SESHAT.STATUS"}) : std::nullopt;
+      auto status =
+          node != nullptr ? node->send_command("seshat.status", {"SESHAT.STATUS"}) : std::nullopt;
       if (!status || status->elements.empty()) continue;
       status_node_ = node;
       return status;
@@ -406,7 +413,7 @@ class Pages {
     const bool has_sql = std::ranges::any_of(
         status.elements, [](const resp::Value& row) { return detail::cell(row, "kind") == "sql"; });
     if (!has_sql) return {};
-    const auto nodes = status_node_->ask("seshat.sql", {"SESHAT.SQL", "STATUS"});
+    const auto nodes = status_node_->send_command("seshat.sql", {"SESHAT.SQL", "STATUS"});
     if (!nodes) return "\nThe state of SQL is unknown: " + status_node_->problem() + "\n";
     return "\n" + sql_table(*nodes);
   }
@@ -416,8 +423,9 @@ class Pages {
   [[nodiscard]] HostPort address_of(const resp::Value& row) {
     HostPort address = split_address(detail::cell(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
-    const std::string lines =
-        status_node_->ask("cluster|nodes", {"CLUSTER", "NODES"}).value_or(resp::Value{}).text;
+    const std::string lines = status_node_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
+                                  .value_or(resp::Value{})
+                                  .text;
     const std::size_t end = lines.find('@', lines.find(hex_16(*detail::number(row, "node")) + " "));
     if (end == std::string::npos) return address;
     const std::size_t begin = lines.rfind(':', end) + 1;
@@ -425,7 +433,7 @@ class Pages {
     return address;
   }
 
-  [[nodiscard]] std::vector<std::string> cells_of(const resp::Value& row) {
+  [[nodiscard]] std::vector<std::string> sample_node_row(const resp::Value& row) {
     using detail::cell;
     std::vector<std::string> cells = {cell(row, "node"), cell(row, "address"), cell(row, "role")};
     cells.resize(9);
@@ -435,17 +443,17 @@ class Pages {
     WatchedNode& node = node_at(address_of(row));
     const std::optional<WatchedNode::Sample> sample = node.sample();
     if (!sample) {
-      problems_ += "Node " + cells[0] + ": " + node.problem() + "\n";
+      error_lines_ += "Node " + cells[0] + ": " + node.problem() + "\n";
       return cells;
     }
-    Calls all;
+    CallStats all;
     for (const auto& [name, calls] : sample->calls) {
       all.add(calls);
       commands_[name].add(calls);
     }
     cells[3] = count_text(all.count);
-    cells[4] = all.percentile(50);
-    cells[5] = all.percentile(99);
+    cells[4] = all.percentile_text(50);
+    cells[5] = all.percentile_text(99);
     const std::uint64_t clients = info_number(sample->info, "connected_clients");
     // Do not count the connection of `seshat top` itself.
     cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);
@@ -461,13 +469,13 @@ class Pages {
   const Options& options_;
   std::map<std::string, WatchedNode> nodes_;  // connections, by "host:port"
   WatchedNode* status_node_ = nullptr;        // the node that last answered SESHAT.STATUS
-  LargestKeys largest_;
+  LargestKeys largest_keys_;
   // Data collected during the current call of next()
   CallsByCommand commands_;
-  std::string problems_;
+  std::string error_lines_;
   struct Leader {
     WatchedNode* node = nullptr;  // null: no leader has answered
-    std::string info;  // the leader's reply to INFO
+    std::string info;             // the leader's reply to INFO
   } leader_;
 };
 
@@ -511,10 +519,10 @@ class Terminal {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
     pollfd keys{has_keyboard_ ? STDIN_FILENO : -1, POLLIN, 0};
-    if (::poll(&keys, 1, static_cast<int>(kIntervalMs)) <= 0) return true;
+    if (::poll(&keys, 1, static_cast<int>(kRefreshIntervalMs)) <= 0) return true;
     char key = 0;
-    constexpr std::string_view kQuit = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
-    return ::read(STDIN_FILENO, &key, 1) == 1 && kQuit.find(key) == std::string_view::npos;
+    constexpr std::string_view kQuitKeys = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
+    return ::read(STDIN_FILENO, &key, 1) == 1 && kQuitKeys.find(key) == std::string_view::npos;
   }
 
  private:
@@ -530,10 +538,10 @@ inline int top(const Options& options, std::ostream& out, std::ostream& err) {
   const detail::Answer answer = detail::ask(options, {"SESHAT.STATUS"}, client, err);
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
   client.reset();
-  top_detail::Pages pages(options);
+  top_detail::PageBuilder pages(options);
   if (::isatty(STDOUT_FILENO) != 1) {
     (void)pages.next();
-    std::this_thread::sleep_for(std::chrono::milliseconds(top_detail::kIntervalMs));
+    std::this_thread::sleep_for(std::chrono::milliseconds(top_detail::kRefreshIntervalMs));
     out << pages.next();
     return kDone;
   }

@@ -40,7 +40,7 @@ struct TracedReply {
 [[nodiscard]] inline Result<TracedReply> run_traced(Client& client,
                                                     const std::vector<std::string>& words,
                                                     Client::Deadline deadline) {
-  constexpr std::chrono::milliseconds kInterval{5};
+  constexpr std::chrono::milliseconds kPollInterval{5};
   const Result<resp::Value> id = client.ask({"SESHAT.TRACE", "NEXT"}, deadline);
   if (!id) return id.error();
   if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // tracing was refused
@@ -56,7 +56,7 @@ struct TracedReply {
     const bool is_over =
         traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= give_up_at;
     if (is_over) return TracedReply{*std::move(reply), {}};
-    std::this_thread::sleep_for(kInterval);
+    std::this_thread::sleep_for(kPollInterval);
   }
 }
 
@@ -68,11 +68,11 @@ struct Row {
   std::uint64_t node = 0;
   std::size_t depth = 0;
   std::uint64_t begin_us = 0;
-  std::uint64_t took_us = 0;
+  std::uint64_t duration_us = 0;
 };
 
 // Returns the numeric field `name` of `map`, or 0 if the field is missing.
-inline std::uint64_t number(const resp::Value& map, std::string_view name) {
+inline std::uint64_t number_field(const resp::Value& map, std::string_view name) {
   return detail::number(map, name).value_or(0);
 }
 
@@ -88,9 +88,9 @@ inline std::vector<Row> rows_of(const resp::Value& trace) {
   const resp::Value* steps = detail::field(trace, "steps");
   if (steps == nullptr) return rows;
   for (const resp::Value& step : steps->elements) {
-    rows.push_back({printable(detail::cell(step, "name")), number(step, "node"),
-                    std::min<std::size_t>(number(step, "depth"), kMaxDepth),
-                    number(step, "begin-us"), number(step, "took-us")});
+    rows.push_back({printable(detail::cell(step, "name")), number_field(step, "node"),
+                    std::min<std::size_t>(number_field(step, "depth"), kMaxDepth),
+                    number_field(step, "begin-us"), number_field(step, "took-us")});
   }
   return rows;
 }
@@ -109,7 +109,7 @@ inline std::string bar(const Row& row, std::uint64_t end_us) {
     return us * kWidth / std::max<std::uint64_t>(end_us, 1);
   };
   const std::uint64_t begin = std::min(column(row.begin_us), kWidth - 1);
-  const std::uint64_t end = std::max(column(row.begin_us + row.took_us), begin + 1);
+  const std::uint64_t end = std::max(column(row.begin_us + row.duration_us), begin + 1);
   return std::string(begin, ' ') + std::string(end - begin, '#');
 }
 
@@ -121,7 +121,7 @@ inline std::string padded(const std::string& text, std::size_t width, Align alig
 }  // namespace trace_detail
 
 // Formats the steps of a trace as a table with a bar for each step.
-[[nodiscard]] inline std::string waterfall(const resp::Value& trace) {
+[[nodiscard]] inline std::string waterfall_text(const resp::Value& trace) {
   using trace_detail::ms_text;
   using trace_detail::padded;
   const std::vector<trace_detail::Row> rows = trace_detail::rows_of(trace);
@@ -129,7 +129,7 @@ inline std::string padded(const std::string& text, std::size_t width, Align alig
   std::uint64_t end_us = 0;
   for (const trace_detail::Row& row : rows) {
     width = std::max(width, 2 * row.depth + row.name.size());
-    end_us = std::max(end_us, row.begin_us + row.took_us);
+    end_us = std::max(end_us, row.begin_us + row.duration_us);
   }
   const std::size_t time_width = std::max<std::size_t>(ms_text(end_us).size(), 8);
   std::string out = padded("STEP", width, Align::kLeft) + "  NODE  " +
@@ -139,7 +139,7 @@ inline std::string padded(const std::string& text, std::size_t width, Align alig
     out += padded(std::string(2 * row.depth, ' ') + row.name, width, Align::kLeft) + "  " +
            padded(std::to_string(row.node), 4, Align::kRight) + "  " +
            padded(ms_text(row.begin_us), time_width, Align::kRight) + "  " +
-           padded(ms_text(row.took_us), time_width, Align::kRight) + "  " +
+           padded(ms_text(row.duration_us), time_width, Align::kRight) + "  " +
            trace_detail::bar(row, end_us) + "\n";
   }
   return out;

@@ -54,21 +54,21 @@ class AutoFounding {
     return own_report_;
   }
   // Records that a cluster already exists, for example because a node with data has connected.
-  void note_cluster() { own_report_.knows_cluster = true; }
+  void note_cluster_exists() { own_report_.knows_cluster = true; }
 
   // Marks the start of a join request. Only one request may be in flight.
   void begin_request() { has_reported_undecided_ = false; }
   // Handles the reply to a join request. This node becomes a founder if it is in the reply's list
   // of founders.
   void on_reply(const CallReply& reply) {
-    if (!reply.founder || reply.founder->knows_cluster) note_cluster();
+    if (!reply.founder || reply.founder->knows_cluster) note_cluster_exists();
     if (!reply.founder) return;
     const FounderReport& other = *reply.founder;
     if (other.settings_hash != own_report_.settings_hash) {
       mismatched_node_ = other.id;
       return;
     }
-    if (other.is_undecided) undecided_[other.id] = other.incarnation;
+    if (other.is_undecided) undecided_nodes_[other.id] = other.incarnation;
     const auto listed = other.incarnations.find(own_report_.id);
     const bool is_listed =
         listed != other.incarnations.end() && listed->second == own_report_.incarnation;
@@ -88,7 +88,7 @@ class AutoFounding {
 
   // How long all initial members must report that they have no cluster before they found one. An
   // existing cluster dials its missing nodes every second, so it is noticed within this time.
-  static constexpr std::uint64_t kMinStableMs = 2'000;
+  static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
   void become_founder(const Incarnations& founders) {
@@ -101,11 +101,11 @@ class AutoFounding {
   // Whether this node has told first_founder() that it has no cluster, since begin_request().
   bool has_reported_undecided_ = false;
   // Nodes that reported in this round of join requests that they have no cluster.
-  Incarnations undecided_;
-  NodeId mismatched_node_;        // a node that reported different founding settings
-  // The initial members that have reported no cluster in every round since `stable_since_ms_`.
+  Incarnations undecided_nodes_;
+  NodeId mismatched_node_;  // a node that reported different founding settings
+  // The initial members that have reported no cluster in every round since `founders_stable_since_ms_`.
   Incarnations stable_founders_;
-  std::uint64_t stable_since_ms_ = 0;
+  std::uint64_t founders_stable_since_ms_ = 0;
   std::optional<Origin> origin_;
 };
 
@@ -113,24 +113,24 @@ class AutoFounding {
 // so only two rounds with equal results prove that there was a moment at which no founder had a
 // cluster (invariant 1 at the top of this file).
 inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
-  undecided_[own_report_.id] = own_report_.incarnation;
+  undecided_nodes_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
   std::string missing;
   for (const auto& [id, addr] : settings_.initial_members) {
-    if (undecided_.contains(id)) {
-      founders[id] = undecided_[id];
+    if (undecided_nodes_.contains(id)) {
+      founders[id] = undecided_nodes_[id];
     } else {
       missing += "; node " + std::to_string(id.value) + " at " + addr +
                  (id == mismatched_node_ ? " has other cluster.initial_members or cluster.shards"
                                          : " is missing");
     }
   }
-  undecided_.clear();
+  undecided_nodes_.clear();
   mismatched_node_ = {};
-  if (std::exchange(stable_founders_, founders) != founders) stable_since_ms_ = now_ms;
+  if (std::exchange(stable_founders_, founders) != founders) founders_stable_since_ms_ = now_ms;
   if (own_report_.knows_cluster) return {};
   if (missing.empty() && own_report_.id == first_founder() &&
-      now_ms >= stable_since_ms_ + kMinStableMs)
+      now_ms >= founders_stable_since_ms_ + kFoundingDelayMs)
     become_founder(founders);
   return "a cluster, or all founders" + missing;
 }
@@ -150,7 +150,7 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   if (!placement.map()) return "the cluster is still being founded";
   for (const GroupId shard : placement.shards_on(node)) {
     const NodeId leader = placement.leader(shard);
-    const GroupInfo& plan = *placement.planned(shard);
+    const GroupInfo& plan = *placement.map_entry(shard);
     // Count the running replicas too, because a leader needs an election timeout to notice that it
     // has lost its majority.
     const bool has_majority =

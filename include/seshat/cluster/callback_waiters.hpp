@@ -17,16 +17,16 @@ namespace seshat {
 class CallbackWaiters {
  public:
   // A callback that receives the outcome of a proposal, or an empty Outcome for a read.
-  using Done = std::function<void(const Outcome&)>;
-  using Failed = std::function<void(Refusal)>;
+  using DoneCallback = std::function<void(const Outcome&)>;
+  using FailureCallback = std::function<void(Refusal)>;
   // A single callback for success and failure. It receives null if the request was refused.
   using Callback = std::function<void(const Outcome*)>;
 
   // Returns a new Waiter that calls `done` or `failed` and then deletes itself. A follower always
   // forwards the request of this Waiter to the leader.
-  [[nodiscard]] Waiter& add(Done&& done, Failed&& failed) {
+  [[nodiscard]] Waiter& add(DoneCallback&& done, FailureCallback&& failed) {
     const std::uint64_t id = next_id_++;
-    return waiting_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;
+    return waiters_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;
   }
   [[nodiscard]] Waiter& add(const Callback& callback) {
     return add([callback](const Outcome& outcome) { callback(&outcome); },
@@ -36,28 +36,29 @@ class CallbackWaiters {
  private:
   class CallbackWaiter final : public Waiter {
    public:
-    CallbackWaiter(CallbackWaiters& owner, std::uint64_t id, Done done, Failed failed)
-        : owner_(owner), id_(id), done_(std::move(done)), failed_(std::move(failed)) {}
+    CallbackWaiter(CallbackWaiters& owner, std::uint64_t id, DoneCallback done,
+                   FailureCallback failed)
+        : owner_(owner), id_(id), on_done_(std::move(done)), on_failure_(std::move(failed)) {}
 
     void done(const Outcome& outcome) override {
-      const auto self = owner_.waiting_.extract(id_);
-      done_(outcome);
+      const auto self = owner_.waiters_.extract(id_);
+      on_done_(outcome);
     }
     void readable() override { done({}); }
     void failed(Refusal refusal) override {
-      const auto self = owner_.waiting_.extract(id_);
-      failed_(refusal);
+      const auto self = owner_.waiters_.extract(id_);
+      on_failure_(refusal);
     }
     [[nodiscard]] bool is_forwarded() const override { return true; }
 
    private:
     CallbackWaiters& owner_;
     const std::uint64_t id_;
-    const Done done_;
-    const Failed failed_;
+    const DoneCallback on_done_;
+    const FailureCallback on_failure_;
   };
 
-  std::map<std::uint64_t, CallbackWaiter> waiting_;
+  std::map<std::uint64_t, CallbackWaiter> waiters_;
   std::uint64_t next_id_ = 0;
 };
 

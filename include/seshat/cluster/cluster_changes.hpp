@@ -72,8 +72,9 @@ class ClusterChanges {
     for (const auto& [id, replica] : groups) add(*replica);
   }
   void add(Replica& replica) {
-    if (replica.kind() == GroupKind::kSql) sql_ = &replica;
-    if (sql_ != &replica) (replica.is_placed() ? shards_ : replicas_)[replica.group()] = &replica;
+    if (replica.kind() == GroupKind::kSql) sql_replica_ = &replica;
+    if (sql_replica_ != &replica)
+      (replica.is_placed() ? shards_ : replicas_)[replica.group()] = &replica;
   }
 
   // ---- requests
@@ -89,8 +90,8 @@ class ClusterChanges {
   // Records that peers have reported this node's removal, and answers the waiting requests. A
   // removed node receives no more log entries, so its own membership record can't show the removal.
   void removed() {
-    removed_ = true;
-    answer_waiting();
+    was_removed_ = true;
+    answer_pending();
   }
   // Returns the membership record that the system group's leader should propose next, if any.
   [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
@@ -112,7 +113,7 @@ class ClusterChanges {
   // How often a leaving node is asked to transfer its leadership.
   static constexpr std::uint64_t kRetryTransferMs = 1'000;
   // The maximum number of leadership transfers that one request may start in each group.
-  static constexpr int kMaxTransfers = 3;
+  static constexpr int kMaxTransferAttempts = 3;
 
   // The stage of a request. A membership change is kRequested until it is in the membership record.
   // Then it is kRecorded, and any leader will complete it. A leadership transfer is kTransferring
@@ -124,7 +125,7 @@ class ClusterChanges {
     std::function<Progress()> progress;
     Answer answer;
   };
-  struct CommittedAt {
+  struct CommitSample {
     std::uint64_t at_ms;
     Index index;
   };
@@ -136,7 +137,7 @@ class ClusterChanges {
   struct Transfer {
     Term requested_in_term;
     int attempts = 0;
-    bool has_led = false;  // the requested leader has led the group since the request
+    bool target_has_led = false;  // the requested leader has led the group since the request
   };
 
   [[nodiscard]] Replica& system() const { return *replicas_.at(kSystemGroup); }
@@ -157,17 +158,17 @@ class ClusterChanges {
     return state == MemberState::kActive && is_voter_everywhere(request.node);
   }
   void wait_for(NodeId target_node, std::function<Progress()> progress, Answer answer) {
-    waiting_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
-                        std::move(progress), std::move(answer)});
+    pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
+                                 std::move(progress), std::move(answer)});
   }
   // Drops the pending requests about `node`, so that they can't take effect long after a timeout.
   void forget_requests(NodeId node) {
-    joining_.erase(node);
+    pending_joins_.erase(node);
     requested_states_.erase(node);
   }
 
   void join(const JoinRequest& request, Answer answer);
-  void change(const AdminRequest& request, Answer answer);
+  void handle_admin(const AdminRequest& request, Answer answer);
   [[nodiscard]] std::optional<std::string> why_not_leave(NodeId node, bool force) const {
     const std::string node_name = "node " + std::to_string(node.value);
     const auto state = membership_.state(node);
@@ -235,7 +236,7 @@ class ClusterChanges {
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_to_remaining_voter(Replica& replica) {
-    if (replica.plans_transfers()) return replica.request_transfer({});
+    if (replica.has_transfer_planner()) return replica.request_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
     const raft::PeerStatus* most_advanced = nullptr;
     for (const raft::PeerStatus& peer : peers) {
@@ -251,8 +252,8 @@ class ClusterChanges {
   // without changing their members.
   void replace_leaving_leaders() {
     const std::uint64_t now_ms = clock_.now_ms();
-    if (now_ms < next_transfer_ms_) return;
-    next_transfer_ms_ = now_ms + kRetryTransferMs;
+    if (now_ms < next_transfer_attempt_ms_) return;
+    next_transfer_attempt_ms_ = now_ms + kRetryTransferMs;
     for (const auto& [id, replica] : replicas_) {
       const raft::Raft& raft = replica->raft();
       if (raft.is_leader() || membership_.state(raft.leader()) != MemberState::kLeaving) continue;
@@ -273,7 +274,7 @@ class ClusterChanges {
   // Returns whether `node` is a member of every group and has applied the current configurations.
   // Until then `node` must not vote: if its id was used before, older log entries may name it as
   // the only voter, and it would elect itself.
-  [[nodiscard]] bool knows_members(NodeId node) const {
+  [[nodiscard]] bool has_applied_configs(NodeId node) const {
     return has_applied(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
       return raft.configuration_index();
@@ -281,7 +282,7 @@ class ClusterChanges {
   }
   // Returns whether `node` has applied the current configurations and lags by at most kMaxLagMs.
   [[nodiscard]] bool has_caught_up(NodeId node) const {
-    return knows_members(node) &&
+    return has_applied_configs(node) &&
            has_applied(node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
              const auto history = commit_history_.find(group);
              if (history == commit_history_.end() || history->second.empty()) return std::nullopt;
@@ -344,22 +345,22 @@ class ClusterChanges {
   }
   // Adds each group's commit index to its history, once per tick. The history begins with the
   // newest sample that is at least kMaxLagMs old, if there is one.
-  void record_commits() {
+  void sample_commit_indexes() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : replicas_) {
-      std::deque<CommittedAt>& history = commit_history_[id];
+      std::deque<CommitSample>& history = commit_history_[id];
       history.push_back({now_ms, replica->raft().commit_index()});
       while (history.size() > 1 && history[1].at_ms + kMaxLagMs <= now_ms) history.pop_front();
     }
   }
-  void answer_waiting();
+  void answer_pending();
 
   Options options_;
   Membership& membership_;
   std::map<GroupId, Replica*> replicas_;  // replicas of the groups that are on every node
   std::map<GroupId, Replica*> shards_;    // replicas of the shards placed on selected nodes
   // The SQL group's replica, or null; it is added to `replicas_` once the group has voters.
-  Replica* sql_ = nullptr;
+  Replica* sql_replica_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
   struct LeadershipStart {
@@ -372,16 +373,16 @@ class ClusterChanges {
   OtherNodes& other_nodes_;
 
   // Requests to this leader that are not in the membership record or the shard map yet.
-  std::map<NodeId, Hello> joining_;
+  std::map<NodeId, Hello> pending_joins_;
   std::map<NodeId, RequestedState> requested_states_;
   // For each shard: the requested leader, and the shard map's epoch at the time of the request.
   std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
   std::optional<AdminRequest> move_request_;
-  std::optional<std::uint64_t> backup_ms_;
-  std::deque<PendingRequest> waiting_;
-  bool removed_ = false;
-  std::uint64_t next_transfer_ms_ = 0;
-  std::map<GroupId, std::deque<CommittedAt>> commit_history_;
+  std::optional<std::uint64_t> new_backup_time_ms_;
+  std::deque<PendingRequest> pending_requests_;
+  bool was_removed_ = false;
+  std::uint64_t next_transfer_attempt_ms_ = 0;
+  std::map<GroupId, std::deque<CommitSample>> commit_history_;
 };
 
 // =================================================================================================
@@ -395,7 +396,7 @@ inline void ClusterChanges::administer(const AdminRequest& request, Answer answe
     return transfer(request, true, std::move(answer));
   }
   const NodeId leader = system().raft().leader();
-  if (leads_system() || leader == NodeId{}) return change(request, std::move(answer));
+  if (leads_system() || leader == NodeId{}) return handle_admin(request, std::move(answer));
   other_nodes_.call(leader, make_call_request(request), std::move(answer));
 }
 
@@ -415,7 +416,7 @@ inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
   if (request.admin->action == AdminAction::kTransferLeader) {
     return transfer(*request.admin, false, std::move(answer));
   }
-  change(*request.admin, std::move(answer));
+  handle_admin(*request.admin, std::move(answer));
 }
 
 inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
@@ -423,13 +424,13 @@ inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
   const Hello& hello = request.hello;
   CallReply verdict = membership_.answer_join(hello);
   if (verdict.status != CallStatus::kAccepted) return answer(std::move(verdict));
-  const bool recorded = !membership_.joined(hello, 0).has_value();
+  const bool recorded = !membership_.with_new_member(hello, 0).has_value();
   if (recorded) return answer(std::move(verdict));
-  joining_[hello.node_id] = hello;
+  pending_joins_[hello.node_id] = hello;
   wait_for(
       hello.node_id,
       [this, hello] {
-        return membership_.joined(hello, 0) ? Progress::kRequested : Progress::kDone;
+        return membership_.with_new_member(hello, 0) ? Progress::kRequested : Progress::kDone;
       },
       // Check the join again before replying: another node with this id may have joined first.
       [this, hello, answer = std::move(answer)](CallReply outcome) {
@@ -439,7 +440,7 @@ inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
       });
 }
 
-inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
+inline void ClusterChanges::handle_admin(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
   if (!leads_system()) return answer(not_leader_reply());
   if (request.action == AdminAction::kPreferLeader)
@@ -473,7 +474,7 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
   pending.force = pending.force || request.force;
   const auto progress = [this, node, wanted] {
     const auto state = membership_.state(node);
-    const bool removed = removed_ && node == membership_.self().node_id;
+    const bool removed = was_removed_ && node == membership_.self().node_id;
     if (removed || state == MemberState::kRemoved) return Progress::kDone;
     if (wanted == MemberState::kLeaving && is_draining(node)) return Progress::kRecorded;
     if (state != wanted) return Progress::kRequested;
@@ -500,9 +501,12 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
 }
 
 inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
-  backup_ms_ = at_ms;
+  new_backup_time_ms_ = at_ms;
   wait_for(
-      {}, [this] { return backup_ms_ || !leads_system() ? Progress::kRequested : Progress::kDone; },
+      {},
+      [this] {
+        return new_backup_time_ms_ || !leads_system() ? Progress::kRequested : Progress::kDone;
+      },
       std::move(answer));
 }
 
@@ -531,7 +535,7 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
   if (shard == kFirstDataGroup && !shards_.empty())
     return answer({CallStatus::kRefused, "shard 1 is on all nodes: leave out --shard"});
   if (!shards_.contains(shard) ||
-      (placement_->map() && !owners_of(*placement_->map()).contains(shard))) {
+      (placement_->map() && !key_owning_groups(*placement_->map()).contains(shard))) {
     return answer({CallStatus::kRefused, shards_.empty()
                                              ? "this cluster has one shard, so do not name it"
                                              : "there is no shard " + std::to_string(shard.value) +
@@ -541,7 +545,7 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_not_lead(node)) return answer({CallStatus::kRefused, *why});
-  if (std::ranges::count(placement_->planned(shard)->replicas, node) == 0) {
+  if (std::ranges::count(placement_->map_entry(shard)->replicas, node) == 0) {
     return answer({CallStatus::kRefused, "node " + std::to_string(node.value) +
                                              " has no replica of this shard; see seshat shards"});
   }
@@ -557,7 +561,7 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
     return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
   requested_leaders_[shard] = {node, placement_->map()->epoch};
   const auto progress = [this, node, shard] {
-    if (placement_->planned(shard)->preferred_leader != node) return Progress::kRequested;
+    if (placement_->map_entry(shard)->preferred_leader != node) return Progress::kRequested;
     return placement_->leader(shard) == node ? Progress::kDone : Progress::kTransferring;
   };
   wait_for(node, progress, std::move(answer));
@@ -568,14 +572,14 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
 // that this node leads are transferred.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
-// So a request stops trying in a group once the target has led it, or after kMaxTransfers attempts.
+// So a request stops trying in a group once the target has led it, or after kMaxTransferAttempts attempts.
 inline void ClusterChanges::transfer(const AdminRequest& request, bool everywhere, Answer answer) {
   const NodeId to = request.node;
   if (!membership_.record()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_not_lead(to)) return answer({CallStatus::kRefused, *why});
-  if (everywhere && sql_ != nullptr && !sql_->can_take_over(to)) {
+  if (everywhere && sql_replica_ != nullptr && !sql_replica_->can_take_over(to)) {
     return answer({CallStatus::kNotReady,
                    "node " + std::to_string(to.value) +
                        " has no current copy of the SQL database; see seshat sql status"});
@@ -593,7 +597,7 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   progress();
   wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
     if (reply.status == CallStatus::kAccepted && !shards_.empty() &&
-        !(placement_->map() && owners_of(*placement_->map()).contains(kFirstDataGroup))) {
+        !(placement_->map() && key_owning_groups(*placement_->map()).contains(kFirstDataGroup))) {
       reply.reason =
           "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
     }
@@ -606,15 +610,15 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
                                                                Transfer& transfer) {
   const raft::Raft& raft = replica.raft();
   const bool leads = raft.is_leader();
-  transfer.has_led = transfer.has_led || raft.leader() == to;
-  if (transfer.has_led || (!leads && !everywhere)) return Progress::kDone;
+  transfer.target_has_led = transfer.target_has_led || raft.leader() == to;
+  if (transfer.target_has_led || (!leads && !everywhere)) return Progress::kDone;
   if (raft.leader() == NodeId{} || replica.is_transferring()) return Progress::kTransferring;
   if (transfer.requested_in_term == raft.current_term()) {
     // If this node still leads, the transfer has timed out.
     return leads ? Progress::kGivenUp : Progress::kTransferring;
   }
   transfer.requested_in_term = raft.current_term();
-  if (++transfer.attempts > kMaxTransfers) return Progress::kGivenUp;
+  if (++transfer.attempts > kMaxTransferAttempts) return Progress::kGivenUp;
   if (leads) {
     replica.request_transfer(to);
   } else {
@@ -626,9 +630,9 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
 // ---- Execution ----------------------------------------------------------------------------------
 
 inline void ClusterChanges::tick() {
-  if (sql_ != nullptr && !sql_->raft().configuration().voters.empty())
-    replicas_[sql_->group()] = sql_;
-  record_commits();
+  if (sql_replica_ != nullptr && !sql_replica_->raft().configuration().voters.empty())
+    replicas_[sql_replica_->group()] = sql_replica_;
+  sample_commit_indexes();
   for (const auto& [id, replica] : replicas_) {
     if (replica->raft().is_leader()) reconcile(id, *replica);
   }
@@ -643,24 +647,24 @@ inline void ClusterChanges::tick() {
       requested_states_.try_emplace(node, RequestedState{MemberState::kLeaving});
     }
   }
-  answer_waiting();
+  answer_pending();
 }
 
 inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_t time_ms) {
   if (!membership_.record()) return std::nullopt;
-  if (backup_ms_ == membership_.record()->last_backup_ms) backup_ms_.reset();
-  if (backup_ms_) {
+  if (new_backup_time_ms_ == membership_.record()->last_backup_ms) new_backup_time_ms_.reset();
+  if (new_backup_time_ms_) {
     ClusterMembership next = *membership_.record();
-    next.last_backup_ms = *backup_ms_;
+    next.last_backup_ms = *new_backup_time_ms_;
     ++next.membership_version;
     return next;
   }
-  while (!joining_.empty()) {
-    const Hello hello = joining_.begin()->second;
+  while (!pending_joins_.empty()) {
+    const Hello hello = pending_joins_.begin()->second;
     const bool still_accepted = membership_.answer_join(hello).status == CallStatus::kAccepted;
-    auto next = still_accepted ? membership_.joined(hello, time_ms) : std::nullopt;
+    auto next = still_accepted ? membership_.with_new_member(hello, time_ms) : std::nullopt;
     if (next) return next;
-    joining_.erase(joining_.begin());
+    pending_joins_.erase(pending_joins_.begin());
   }
   for (auto request = requested_states_.begin(); request != requested_states_.end();) {
     const NodeId node = request->first;
@@ -673,7 +677,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
     // A request that is not ready is retried in the next tick. FORCE can promote a lagging node,
     // but only after the node has applied the current configurations.
     const bool ready =
-        possible && (wanted != MemberState::kActive || knows_members(node)) &&
+        possible && (wanted != MemberState::kActive || has_applied_configs(node)) &&
         (wanted != MemberState::kLeaving || (has_successor(node) && is_drained(node) &&
                                              (request->second.force || can_elect_without(node))));
     if (ready) return membership_.with_state(node, wanted, time_ms);
@@ -710,7 +714,7 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   const bool up_to_date =
       system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
   if (!has_heard_from_system_leader(group, raft)) return;
-  if (up_to_date && replica.is_placed()) return placement_->follow_map(replica);
+  if (up_to_date && replica.is_placed()) return placement_->reconcile_members(replica);
   if (!up_to_date || (group != kSystemGroup && !system_matches_record())) return;
   raft::Configuration roles = membership_.roles();
   if (roles.voters.empty()) return;
@@ -734,22 +738,22 @@ bool ClusterChanges::has_applied(NodeId node, IndexOf index_of) const {
   });
 }
 
-inline void ClusterChanges::answer_waiting() {
+inline void ClusterChanges::answer_pending() {
   const std::uint64_t now_ms = clock_.now_ms();
   if (!leads_system()) {
-    joining_.clear();
+    pending_joins_.clear();
     requested_states_.clear();
     requested_leaders_.clear();
-    backup_ms_.reset();
+    new_backup_time_ms_.reset();
   }
   std::erase_if(requested_leaders_, [this](const auto& wanted) {
-    const GroupInfo& shard = *placement_->planned(wanted.first);
+    const GroupInfo& shard = *placement_->map_entry(wanted.first);
     const auto [node, epoch] = wanted.second;
     return (shard.preferred_leader == node && shard.preferred_in > epoch) ||
            std::ranges::count(shard.replicas, node) == 0;
   });
   std::deque<PendingRequest> still_waiting;
-  for (PendingRequest& waiting : std::exchange(waiting_, {})) {
+  for (PendingRequest& waiting : std::exchange(pending_requests_, {})) {
     Progress progress = waiting.progress();
     const bool timed_out = now_ms >= waiting.deadline_ms;
     if (progress == Progress::kTransferring && timed_out) progress = Progress::kGivenUp;
@@ -760,7 +764,7 @@ inline void ClusterChanges::answer_waiting() {
           {CallStatus::kInProgress,
            std::string(
                "it did not become leader in time: check that it is running and has caught up (") +
-               (sql_ != nullptr ? "seshat sql status" : "seshat status") +
+               (sql_replica_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
     } else if (progress == Progress::kRequested && !leads_system()) {
       waiting.answer({CallStatus::kInProgress, "the leader has changed: try again"});
@@ -768,7 +772,7 @@ inline void ClusterChanges::answer_waiting() {
       forget_requests(waiting.target_node);
       waiting.answer(
           {CallStatus::kInProgress, "no majority has accepted the change yet: try again"});
-    } else if (removed_) {
+    } else if (was_removed_) {
       waiting.answer(
           {CallStatus::kInProgress, "the change continues, but this node has left the cluster"});
     } else if (timed_out) {
@@ -777,9 +781,9 @@ inline void ClusterChanges::answer_waiting() {
       still_waiting.push_back(std::move(waiting));
     }
   }
-  // The `answer` callbacks above may have added new requests to `waiting_`.
-  for (PendingRequest& waiting : waiting_) still_waiting.push_back(std::move(waiting));
-  waiting_ = std::move(still_waiting);
+  // The `answer` callbacks above may have added new requests to `pending_requests_`.
+  for (PendingRequest& waiting : pending_requests_) still_waiting.push_back(std::move(waiting));
+  pending_requests_ = std::move(still_waiting);
 }
 
 }  // namespace seshat

@@ -94,7 +94,7 @@ class EventSink {
 };
 
 // The node, group and term in which an event happened. Unset fields are left out of the line.
-struct EventPlace {
+struct EventContext {
   NodeId node = {};
   std::optional<GroupId> group = {};
   Term term = {};
@@ -102,7 +102,7 @@ struct EventPlace {
 
 class EventLine {
  public:
-  EventLine(std::uint64_t time_us, const EventPlace& place, EventKind kind) {
+  EventLine(std::uint64_t time_us, const EventContext& place, EventKind kind) {
     text_ = R"({"time":)";
     append_ms(time_us);
     if (place.node != NodeId{}) add("node", place.node);

@@ -110,7 +110,7 @@ class EventWriter final : public RaftListener {
     write_full_state(kind, groups_[group], raft);
   }
   // Sets the client request number that is included in later "appended" events. 0 means none.
-  void set_client_request(std::uint64_t number) { client_request_ = number; }
+  void set_client_request(std::uint64_t number) { client_request_number_ = number; }
 
   // ---- RaftListener
   void on_step(GroupId group, const raft::Raft& raft) override;
@@ -123,21 +123,21 @@ class EventWriter final : public RaftListener {
 
  private:
   // Restarts of the election timer within this time are reported together.
-  static constexpr std::uint64_t kTimerIntervalUs = 50'000;
+  static constexpr std::uint64_t kTimerEventIntervalUs = 50'000;
 
   struct TermRun {  // consecutive log entries of one term
     Index first;
     Term term;
     friend bool operator==(const TermRun&, const TermRun&) = default;
   };
-  struct Peer {
+  struct PeerProgress {
     NodeId id;
     Index next_index;
     Index match_index;
     bool needs_snapshot = false;
-    friend bool operator==(const Peer&, const Peer&) = default;
+    friend bool operator==(const PeerProgress&, const PeerProgress&) = default;
   };
-  struct Vote {
+  struct VoteDecision {
     NodeId candidate;
     bool pre_vote = false;
     std::optional<std::string> refusal;  // why the vote is refused; nullopt: it is granted
@@ -150,29 +150,29 @@ class EventWriter final : public RaftListener {
     Term term;
     NodeId leader;
     std::vector<TermRun> log;  // the terms of the log's entries, run-length encoded
-    Index last;
-    Index durable;
-    Index committed;
-    Index applied;
-    Index first_on_disk;
+    Index last_index;
+    Index durable_index;
+    Index commit_index;
+    Index applied_index;
+    Index first_index_on_disk;
     Index configuration_index;
     raft::Configuration members;
-    std::vector<Peer> progress;  // the followers' progress as last reported
-    std::uint64_t lease_until_ms = 0;  // end of the lease on the Raft core's clock
-    std::uint64_t timeout_ms = 0;
-    std::uint64_t elapsed_ms = 0;
-    std::uint64_t timer_reported_us = 0;
-    bool timer_restarted = false;  // the election timer has an unreported restart
+    std::vector<PeerProgress> progress;  // the followers' progress as last reported
+    std::uint64_t lease_until_ms = 0;    // end of the lease on the Raft core's clock
+    std::uint64_t election_timeout_ms = 0;
+    std::uint64_t election_elapsed_ms = 0;
+    std::uint64_t timer_reported_at_us = 0;
+    bool has_unreported_timer_restart = false;  // the election timer has an unreported restart
     bool is_installing = false;
-    bool lost_connection = false;  // the connection to the leader broke
-    std::vector<Peer> peers;       // the followers' progress at the last on_step()
+    bool has_lost_leader_connection = false;  // the connection to the leader broke
+    std::vector<PeerProgress> peers;          // the followers' progress at the last on_step()
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message = nullptr;
-    std::optional<Vote> vote;
+    std::optional<VoteDecision> vote;
   };
 
   // The explanation of a role change, with the section of the Raft paper that covers it.
-  struct Reason {
+  struct RoleChangeReason {
     std::string text;
     std::string_view paper_section;
   };
@@ -185,9 +185,9 @@ class EventWriter final : public RaftListener {
   }
   void write_full_state(EventKind kind, ReportedGroup& reported, const raft::Raft& raft);
   static void copy_state(ReportedGroup& reported, const raft::Raft& raft);
-  [[nodiscard]] static std::vector<TermRun> runs_of(const raft::Log& log);
-  [[nodiscard]] static std::vector<Peer> peers_of(const raft::Raft& raft) {
-    std::vector<Peer> peers;
+  [[nodiscard]] static std::vector<TermRun> term_runs_of(const raft::Log& log);
+  [[nodiscard]] static std::vector<PeerProgress> peers_of(const raft::Raft& raft) {
+    std::vector<PeerProgress> peers;
     if (!raft.is_leader()) return peers;
     for (const raft::PeerStatus& peer : raft.peers()) {
       peers.push_back({peer.id, peer.next_index, peer.match_index, peer.needs_snapshot});
@@ -197,12 +197,13 @@ class EventWriter final : public RaftListener {
 
   void report_message(EventKind kind, GroupId group, const raft::Message& message);
   void report_role(ReportedGroup& reported, const raft::Raft& raft);
-  [[nodiscard]] Reason why_role_changed(const ReportedGroup& reported,
-                                        const raft::Raft& raft) const;
-  [[nodiscard]] Reason why_follower(const ReportedGroup& reported, const raft::Raft& raft) const;
+  [[nodiscard]] RoleChangeReason why_role_changed(const ReportedGroup& reported,
+                                                  const raft::Raft& raft) const;
+  [[nodiscard]] RoleChangeReason why_follower(const ReportedGroup& reported,
+                                              const raft::Raft& raft) const;
   void report_vote(ReportedGroup& reported) {
     if (!reported.vote) return;
-    const Vote vote = *std::exchange(reported.vote, std::nullopt);
+    const VoteDecision vote = *std::exchange(reported.vote, std::nullopt);
     const EventKind kind = vote.refusal ? EventKind::kVoteRefused : EventKind::kVoteGiven;
     EventLine line = this->line(kind, reported);
     line.add("to", vote.candidate).add("pre", vote.pre_vote);
@@ -210,28 +211,29 @@ class EventWriter final : public RaftListener {
     write(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
   }
   void report_log(ReportedGroup& reported, const raft::Raft& raft);
-  void report_truncation(ReportedGroup& reported, Index last) {
-    reported.last = last;
-    reported.durable = std::min(reported.durable, last);
-    while (!reported.log.empty() && reported.log.back().first > last) reported.log.pop_back();
+  void report_truncation(ReportedGroup& reported, Index last_index) {
+    reported.last_index = last_index;
+    reported.durable_index = std::min(reported.durable_index, last_index);
+    while (!reported.log.empty() && reported.log.back().first > last_index) reported.log.pop_back();
     EventLine line = this->line(EventKind::kTruncated, reported);
-    write(EventKind::kTruncated, line.add("from", last + 1), "5.3");
+    write(EventKind::kTruncated, line.add("from", last_index + 1), "5.3");
   }
   void report_entries(ReportedGroup& reported, const raft::Log& log);
   void report_members(ReportedGroup& reported, const raft::Raft& raft);
-  // Writes a "durable", "committed" or "applied" event and updates `last`, if `now` exceeds `last`.
-  void report_index(EventKind kind, ReportedGroup& reported, Index& last, Index now) {
-    if (now <= last) return;
+  // Writes a "durable", "committed" or "applied" event and updates `reported_index`, if `current_index` exceeds `reported_index`.
+  void report_index(EventKind kind, ReportedGroup& reported, Index& reported_index,
+                    Index current_index) {
+    if (current_index <= reported_index) return;
     if (!sink_.wants(kind)) return;
-    last = now;
+    reported_index = current_index;
     EventLine line = this->line(kind, reported);
-    write(kind, line.add("last", last), kind == EventKind::kDurable ? "" : "5.3");
+    write(kind, line.add("last", reported_index), kind == EventKind::kDurable ? "" : "5.3");
   }
   void report_peers(ReportedGroup& reported, const raft::Raft& raft);
   // Writes an event if a snapshot transfer to a follower has begun or failed. `peer` is the
   // follower's new state, which is compared with its previous state in `reported`.
-  void report_snapshot_transfer(const ReportedGroup& reported, const Peer& peer) {
-    const auto before = std::ranges::find(reported.peers, peer.id, &Peer::id);
+  void report_snapshot_transfer(const ReportedGroup& reported, const PeerProgress& peer) {
+    const auto before = std::ranges::find(reported.peers, peer.id, &PeerProgress::id);
     const bool needed = before != reported.peers.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
     // Only a successful snapshot transfer moves next_index past the snapshot.
@@ -253,18 +255,21 @@ class EventWriter final : public RaftListener {
     write(EventKind::kLease, line, "thesis 6.4");
   }
   void report_timer(ReportedGroup& reported, const raft::Raft& raft) {
-    const std::uint64_t timeout_ms = raft.election_timeout_ms();
-    const std::uint64_t elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
-    const bool is_new = timeout_ms != reported.timeout_ms;
-    if (is_new || elapsed_ms < reported.elapsed_ms) reported.timer_restarted = true;
-    reported.timeout_ms = timeout_ms;
-    reported.elapsed_ms = elapsed_ms;
-    const bool is_due = is_new || now_.us >= reported.timer_reported_us + kTimerIntervalUs;
-    if (!reported.timer_restarted || !is_due || !sink_.wants(EventKind::kTimer)) return;
-    reported.timer_restarted = false;
-    reported.timer_reported_us = now_.us;
+    const std::uint64_t election_timeout_ms = raft.election_timeout_ms();
+    const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
+    const bool is_new = election_timeout_ms != reported.election_timeout_ms;
+    if (is_new || election_elapsed_ms < reported.election_elapsed_ms)
+      reported.has_unreported_timer_restart = true;
+    reported.election_timeout_ms = election_timeout_ms;
+    reported.election_elapsed_ms = election_elapsed_ms;
+    const bool is_due = is_new || now_.us >= reported.timer_reported_at_us + kTimerEventIntervalUs;
+    if (!reported.has_unreported_timer_restart || !is_due || !sink_.wants(EventKind::kTimer))
+      return;
+    reported.has_unreported_timer_restart = false;
+    reported.timer_reported_at_us = now_.us;
     EventLine line = this->line(EventKind::kTimer, reported);
-    write(EventKind::kTimer, line.add("timeout", timeout_ms).add("elapsed", elapsed_ms), "5.2");
+    write(EventKind::kTimer,
+          line.add("timeout", election_timeout_ms).add("elapsed", election_elapsed_ms), "5.2");
   }
 
   NodeId node_;
@@ -272,7 +277,7 @@ class EventWriter final : public RaftListener {
   EventSink& sink_;
   Time now_;  // the timestamp for the events that are being written
   std::map<GroupId, ReportedGroup> groups_;
-  std::uint64_t client_request_ = 0;
+  std::uint64_t client_request_number_ = 0;
 };
 
 // =================================================================================================
@@ -282,7 +287,7 @@ class EventWriter final : public RaftListener {
 // ---- Messages -----------------------------------------------------------------------------------
 
 inline std::string_view message_name(const raft::Message& message) {
-  struct Namer {
+  struct MessageNamer {
     std::string_view operator()(const raft::RequestVote& request) const {
       return request.pre_vote ? "PreVote" : "RequestVote";
     }
@@ -300,14 +305,14 @@ inline std::string_view message_name(const raft::Message& message) {
       return "InstallSnapshot";
     }
   };
-  return std::visit(Namer{}, message.body);
+  return std::visit(MessageNamer{}, message.body);
 }
 
 namespace event_detail {
 
 // A visitor that adds the fields of a Raft message to `line`. Each overload returns the section of
 // the Raft paper that explains the message.
-struct Details {
+struct AddMessageFields {
   EventLine& line;
 
   std::string_view operator()(const raft::RequestVote& request) const {
@@ -347,7 +352,7 @@ struct Details {
 inline std::string message_id(GroupId group, const raft::Message& message) {
   EventLine line(0, {message.from, group, message.term}, EventKind::kSent);
   line.add("to", message.to).add("message", message_name(message));
-  std::visit(event_detail::Details{line}, message.body);
+  std::visit(event_detail::AddMessageFields{line}, message.body);
   constexpr std::string_view kDigits = "0123456789abcdefghijklmnopqrstuv";
   std::string id;
   for (std::uint64_t rest = fnv1a(line.finish()); id.size() < 8; rest >>= 5)
@@ -375,14 +380,14 @@ inline void EventWriter::report_message(EventKind kind, GroupId group,
   if (kind == EventKind::kSent) line.add("to", message.to);
   if (kind == EventKind::kReceived) line.add("from", message.from);
   line.add("message", message_name(message));
-  write(kind, line, std::visit(event_detail::Details{line}, message.body));
+  write(kind, line, std::visit(event_detail::AddMessageFields{line}, message.body));
 }
 
 // ---- The whole state ----------------------------------------------------------------------------
 
 // Splits the log into runs of entries with the same term. Terms never decrease within a log, so
 // binary search finds the end of each run.
-inline std::vector<EventWriter::TermRun> EventWriter::runs_of(const raft::Log& log) {
+inline std::vector<EventWriter::TermRun> EventWriter::term_runs_of(const raft::Log& log) {
   std::vector<TermRun> runs;
   for (Index first = std::max(log.base_index(), Index{1}); first <= log.last_index();) {
     const Term term = log.term_at(first);
@@ -400,7 +405,7 @@ inline std::vector<EventWriter::TermRun> EventWriter::runs_of(const raft::Log& l
 
 namespace event_detail {
 
-inline constexpr const char* kLostConnection = "the connection to the leader broke";
+inline constexpr const char* kLostConnectionReason = "the connection to the leader broke";
 
 inline std::string json_list(const std::vector<NodeId>& nodes) {
   std::string list = "[";
@@ -472,10 +477,10 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
   line.add_json("log", event_detail::json_table(reported.log, [](const TermRun& run) {
                   return std::array{run.first.value, run.term.value};
                 }));
-  line.add("last", reported.last)
-      .add("durable", reported.durable)
-      .add("committed", reported.committed);
-  line.add("applied", reported.applied).add("first", reported.first_on_disk);
+  line.add("last", reported.last_index)
+      .add("durable", reported.durable_index)
+      .add("committed", reported.commit_index);
+  line.add("applied", reported.applied_index).add("first", reported.first_index_on_disk);
   line.add_json("members",
                 event_detail::members_json(reported.configuration_index, reported.members));
   line.add_json("progress", event_detail::progress_json(reported.progress));
@@ -488,17 +493,17 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
 // that both get events of their own: a "state" event does not include them.
 inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
-  reported.timeout_ms = 0;
+  reported.election_timeout_ms = 0;
   reported.raft = &raft;
   reported.role = raft.role();
   reported.term = raft.current_term();
   reported.leader = raft.leader();
-  reported.log = runs_of(raft.log());
-  reported.last = raft.log().last_index();
-  reported.durable = raft.durable_index();
-  reported.committed = raft.commit_index();
-  reported.applied = raft.last_applied();
-  reported.first_on_disk = raft.first_index();
+  reported.log = term_runs_of(raft.log());
+  reported.last_index = raft.log().last_index();
+  reported.durable_index = raft.durable_index();
+  reported.commit_index = raft.commit_index();
+  reported.applied_index = raft.last_applied();
+  reported.first_index_on_disk = raft.first_index();
   reported.configuration_index = raft.configuration_index();
   reported.members = raft.configuration();
   reported.progress = peers_of(raft);
@@ -525,9 +530,9 @@ inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
   report_vote(reported);
   report_log(reported, raft);
   report_members(reported, raft);
-  report_index(EventKind::kDurable, reported, reported.durable, raft.durable_index());
-  report_index(EventKind::kCommitted, reported, reported.committed, raft.commit_index());
-  report_index(EventKind::kApplied, reported, reported.applied, raft.last_applied());
+  report_index(EventKind::kDurable, reported, reported.durable_index, raft.durable_index());
+  report_index(EventKind::kCommitted, reported, reported.commit_index, raft.commit_index());
+  report_index(EventKind::kApplied, reported, reported.applied_index, raft.last_applied());
   report_peers(reported, raft);
   report_lease(reported, raft);
   report_timer(reported, raft);
@@ -540,8 +545,8 @@ inline void EventWriter::report_role(ReportedGroup& reported, const raft::Raft& 
   const bool is_unchanged = raft.role() == reported.role && raft.current_term() == reported.term &&
                             raft.leader() == reported.leader;
   if (is_unchanged) return;
-  const Reason reason = why_role_changed(reported, raft);
-  reported.lost_connection = reason.text == event_detail::kLostConnection;
+  const RoleChangeReason reason = why_role_changed(reported, raft);
+  reported.has_lost_leader_connection = reason.text == event_detail::kLostConnectionReason;
   reported.role = raft.role();
   reported.term = raft.current_term();
   reported.leader = raft.leader();
@@ -551,8 +556,8 @@ inline void EventWriter::report_role(ReportedGroup& reported, const raft::Raft& 
   write(kind, line.add("why", reason.text), reason.paper_section);
 }
 
-inline EventWriter::Reason EventWriter::why_role_changed(const ReportedGroup& reported,
-                                                         const raft::Raft& raft) const {
+inline EventWriter::RoleChangeReason EventWriter::why_role_changed(const ReportedGroup& reported,
+                                                                   const raft::Raft& raft) const {
   const raft::Configuration& members = raft.configuration();
   const bool is_only_voter = !members.is_joint() && members.voters == std::vector{raft.id()};
   const bool got_timeout_now = reported.message != nullptr &&
@@ -561,7 +566,8 @@ inline EventWriter::Reason EventWriter::why_role_changed(const ReportedGroup& re
     case raft::Role::kFollower:
       return why_follower(reported, raft);
     case raft::Role::kPreCandidate:
-      if (reported.lost_connection) return {event_detail::kLostConnection, "thesis 9.6"};
+      if (reported.has_lost_leader_connection)
+        return {event_detail::kLostConnectionReason, "thesis 9.6"};
       return {"its election timer has ended", "thesis 9.6"};
     case raft::Role::kCandidate:
       if (is_only_voter) return {"it is the only voter", "5.2"};
@@ -573,8 +579,8 @@ inline EventWriter::Reason EventWriter::why_role_changed(const ReportedGroup& re
   return {is_only_voter ? "it is the only voter" : "a majority has voted for it", "5.2"};
 }
 
-inline EventWriter::Reason EventWriter::why_follower(const ReportedGroup& reported,
-                                                     const raft::Raft& raft) const {
+inline EventWriter::RoleChangeReason EventWriter::why_follower(const ReportedGroup& reported,
+                                                               const raft::Raft& raft) const {
   const std::string leader = "node " + std::to_string(raft.leader().value);
   if (raft.current_term() > reported.term) {
     if (raft.leader() != NodeId{}) return {leader + " leads a higher term", "5.1"};
@@ -589,9 +595,9 @@ inline EventWriter::Reason EventWriter::why_follower(const ReportedGroup& report
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
   if (reported.vote && !reported.vote->refusal) return {"it votes for another node", "5.2"};
   // Tell an election timeout from a broken connection: only the timeout restarts the timer.
-  const bool has_ended = raft.election_timeout_ms() != reported.timeout_ms ||
-                         raft.election_elapsed_ms(now_.raft_ms) < reported.elapsed_ms;
-  if (!has_ended) return {event_detail::kLostConnection, ""};
+  const bool has_ended = raft.election_timeout_ms() != reported.election_timeout_ms ||
+                         raft.election_elapsed_ms(now_.raft_ms) < reported.election_elapsed_ms;
+  if (!has_ended) return {event_detail::kLostConnectionReason, ""};
   return {"its election timer has ended, but it may not stand for election now", "5.2"};
 }
 
@@ -601,17 +607,18 @@ inline EventWriter::Reason EventWriter::why_follower(const ReportedGroup& report
 // terms: logs that agree on the term of an entry agree on all entries before it (§5.3).
 inline void EventWriter::report_log(ReportedGroup& reported, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
-  if (raft.first_index() > reported.first_on_disk) {
-    reported.first_on_disk = raft.first_index();
-    while (reported.log.size() > 1 && reported.log[1].first <= reported.first_on_disk) {
+  if (raft.first_index() > reported.first_index_on_disk) {
+    reported.first_index_on_disk = raft.first_index();
+    while (reported.log.size() > 1 && reported.log[1].first <= reported.first_index_on_disk) {
       reported.log.erase(reported.log.begin());
     }
     EventLine line = this->line(EventKind::kCompacted, reported);
-    write(EventKind::kCompacted, line.add("first", reported.first_on_disk), "7");
+    write(EventKind::kCompacted, line.add("first", reported.first_index_on_disk), "7");
   }
   // If unreported entries are no longer in memory, report the full state instead.
-  if (reported.last < log.base_index()) return write_full_state(EventKind::kState, reported, raft);
-  Index last_matching = std::min(reported.last, log.last_index());
+  if (reported.last_index < log.base_index())
+    return write_full_state(EventKind::kState, reported, raft);
+  Index last_matching = std::min(reported.last_index, log.last_index());
   for (auto run = reported.log.rbegin();
        run != reported.log.rend() && last_matching > log.base_index();) {
     if (run->first > last_matching) {
@@ -622,29 +629,29 @@ inline void EventWriter::report_log(ReportedGroup& reported, const raft::Raft& r
       break;
     }
   }
-  if (last_matching < reported.last) report_truncation(reported, last_matching);
-  if (reported.last < log.last_index() && sink_.wants(EventKind::kAppended)) {
+  if (last_matching < reported.last_index) report_truncation(reported, last_matching);
+  if (reported.last_index < log.last_index() && sink_.wants(EventKind::kAppended)) {
     report_entries(reported, log);
   }
 }
 
 // Writes one "appended" event for each run of new entries with the same term and type.
 inline void EventWriter::report_entries(ReportedGroup& reported, const raft::Log& log) {
-  while (reported.last < log.last_index()) {
-    const raft::Entry& first = log.at(reported.last + 1);
-    Index last = first.index;
-    while (last < log.last_index() && log.at(last + 1).term == first.term &&
-           log.at(last + 1).type == first.type) {
-      ++last;
+  while (reported.last_index < log.last_index()) {
+    const raft::Entry& first = log.at(reported.last_index + 1);
+    Index last_index = first.index;
+    while (last_index < log.last_index() && log.at(last_index + 1).term == first.term &&
+           log.at(last_index + 1).type == first.type) {
+      ++last_index;
     }
     if (reported.log.empty() || reported.log.back().term != first.term) {
       reported.log.push_back({first.index, first.term});
     }
-    reported.last = last;
+    reported.last_index = last_index;
     EventLine line = this->line(EventKind::kAppended, reported);
-    line.add("first", first.index).add("last", last).add("entry_term", first.term);
+    line.add("first", first.index).add("last", last_index).add("entry_term", first.term);
     line.add("type", event_detail::name_of(first.type));
-    if (client_request_ != 0) line.add("client", client_request_);
+    if (client_request_number_ != 0) line.add("client", client_request_number_);
     write(EventKind::kAppended, line, "5.3");
   }
 }
@@ -667,8 +674,8 @@ inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raf
 // Writes events for the followers' progress and for snapshot transfers. A busy sink may skip
 // progress events, but snapshot events are always written.
 inline void EventWriter::report_peers(ReportedGroup& reported, const raft::Raft& raft) {
-  std::vector<Peer> peers = peers_of(raft);
-  for (const Peer& peer : peers) report_snapshot_transfer(reported, peer);
+  std::vector<PeerProgress> peers = peers_of(raft);
+  for (const PeerProgress& peer : peers) report_snapshot_transfer(reported, peer);
   reported.peers = std::move(peers);
   if (!raft.is_leader()) return reported.progress.clear();
   if (reported.peers == reported.progress || !sink_.wants(EventKind::kProgress)) return;

@@ -17,8 +17,8 @@
 // accepts only requests that were sent to it in its current term. A write that was sent but not
 // answered may have been applied: kUnknown or kTimeout. A write that was refused or never sent was
 // not applied. A read sees the earlier writes of its connection, answered or not.
-// Bounds:     for each group, kMaxWaiting own requests with kMaxWaitingSizeBytes of operations, and
-//             kMaxWaiting requests from each other node. Further ones are refused with kBusy. To
+// Bounds:     for each group, kMaxPendingRequests own requests with kMaxPendingSizeBytes of operations, and
+//             kMaxPendingRequests requests from each other node. Further ones are refused with kBusy. To
 //             avoid that, the owner delays writes while is_full(). A leader executes remote reads
 //             only as fast as their replies leave. While its log is full, it delays kMaxDelayedBytes of
 //             requests for half of their timeout; beyond that, it refuses them with kLogFull.
@@ -48,8 +48,8 @@ namespace seshat {
 
 class Forwarding {
  public:
-  static constexpr std::size_t kMaxWaiting = 65536;
-  static constexpr std::size_t kMaxWaitingSizeBytes = 64U << 20;
+  static constexpr std::size_t kMaxPendingRequests = 65536;
+  static constexpr std::size_t kMaxPendingSizeBytes = 64U << 20;
   // Total size of the requests that may wait for room in the logs of all groups.
   static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
   // A request's timeout grows by 1 ms for every kBytesPerTimeoutMs bytes of its size.
@@ -58,12 +58,12 @@ class Forwarding {
   // leader. A deposed leader still answers the requests that it has received.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
 
-  enum class Sent : std::uint8_t { kYes, kNo, kTooLarge };
+  enum class SendResult : std::uint8_t { kYes, kNo, kTooLarge };
 
   // The services that Forwarding needs from the node that owns it.
   class Host {
    public:
-    virtual Sent send_forwarded(NodeId to, Forwarded forwarded) = 0;
+    virtual SendResult send_forwarded(NodeId to, Forwarded forwarded) = 0;
     // Proposes a forwarded operation, with the same checks as for a local client. Returns its
     // index. If it is refused, calls waiter.failed() and returns 0.
     virtual Index propose_forwarded(GroupId group, const std::string& operation,
@@ -77,7 +77,9 @@ class Forwarding {
       return std::nullopt;
     }
     // ---- RPCs (remote reads and backups). A Waiter gets the reply in Outcome::reply.
-    virtual Sent send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) { return Sent::kNo; }
+    virtual SendResult send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) {
+      return SendResult::kNo;
+    }
     virtual void serve_rpc(MessageKind /*kind*/, GroupId /*group*/, const std::string& /*body*/,
                            Waiter& waiter) {
       waiter.failed(Refusal::kNotLeader);
@@ -96,7 +98,7 @@ class Forwarding {
       : replicas_(std::move(replicas)),
         clock_(clock),
         timeout_ms_(timeout_ms),
-        last_id_(first_id),
+        last_request_id_(first_id),
         host_(host),
         listener_(listener) {}
   Forwarding(const Forwarding&) = delete;
@@ -113,28 +115,29 @@ class Forwarding {
   // `after_id` is the id from propose() of a write that the read must see, or 0.
   void read(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool follows_write = has_write_in_flight(after_id);
-    ReadBatch& batch = batches_[{group, follows_write}];
+    ReadBatch& batch = read_batches_[{group, follows_write}];
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
   // Sends a read to the leader, which executes it once its state is new enough. Remote reads and
   // writes use different queues, so the read is held back until the write `after_id` is answered.
   void read_remotely(GroupId group, std::uint64_t after_id, std::string body, Waiter& waiter) {
-    if (writes_.contains(after_id)) {
-      sent_.at(after_id).later_reads.emplace_back(std::move(body), &waiter);
+    if (in_flight_write_ids_.contains(after_id)) {
+      sent_requests_.at(after_id).dependent_reads.emplace_back(std::move(body), &waiter);
       return;
     }
     const Leadership to = leadership(group);
     if (to.leader == NodeId{}) return waiter.failed(no_leader_refusal(group));
-    call(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term}, timeout_ms_,
-         waiter);
+    start_rpc(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term}, timeout_ms_,
+              waiter);
   }
   void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
   // Sets the longer timeout that applies while the leader is slow but still sends heartbeats.
   // Clients that are connected directly to the leader have the same timeout.
   void set_request_timeout_ms(std::uint64_t timeout_ms) { request_timeout_ms_ = timeout_ms; }
-  void call_backup(NodeId node, std::string_view body, std::uint64_t timeout_ms, Waiter& waiter) {
-    call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
+  void send_backup_request(NodeId node, std::string_view body, std::uint64_t timeout_ms,
+                           Waiter& waiter) {
+    start_rpc(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
   // Returns the latest clock reading received from the current leader, or 0 if there is none.
   [[nodiscard]] std::uint64_t last_leader_time_ms(GroupId group) const {
@@ -143,36 +146,39 @@ class Forwarding {
   }
   // Returns whether a write with an id up to `up_to_id` is still unanswered.
   [[nodiscard]] bool has_write_in_flight(std::uint64_t up_to_id) const {
-    return !writes_.empty() && *writes_.begin() <= up_to_id;
+    return !in_flight_write_ids_.empty() && *in_flight_write_ids_.begin() <= up_to_id;
   }
   // Returns the highest log index of a forwarded write that was answered. Once this node has
   // applied that index, its state includes all answered writes.
-  [[nodiscard]] Index answered_index(GroupId group) const {
-    const auto answered = answered_index_.find(group);
-    return answered == answered_index_.end() ? Index{} : answered->second;
+  [[nodiscard]] Index last_answered_write_index(GroupId group) const {
+    const auto answered = last_answered_write_index_.find(group);
+    return answered == last_answered_write_index_.end() ? Index{} : answered->second;
   }
   // Returns whether further writes should wait because too many requests are in flight. The limit
   // is low because, if the leader is lost, all these requests fail in one event loop iteration.
   [[nodiscard]] bool is_full(GroupId group) const {
-    const auto load = loads_.find(group);
-    return load != loads_.end() && (load->second.count >= kMaxWaiting / 16 ||
-                                    load->second.size_bytes >= kMaxWaitingSizeBytes);
+    const auto load = in_flight_totals_.find(group);
+    return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
+                                               load->second.size_bytes >= kMaxPendingSizeBytes);
   }
   [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
-  [[nodiscard]] bool has_delayed_requests() const { return !delayed_.empty(); }
+  [[nodiscard]] bool has_delayed_requests() const { return !delayed_requests_.empty(); }
   // Returns the number of this node's requests that have no answer yet.
-  [[nodiscard]] std::size_t waiting() const { return sent_.size() + batches_.size(); }
+  [[nodiscard]] std::size_t pending_requests() const {
+    return sent_requests_.size() + read_batches_.size();
+  }
 
   // ---- events
   void receive(NodeId from, const ForwardedRequest& request);
   // Serves the requests that have waited for room in the log. Call it before Replica::pump().
-  void serve_delayed();
+  void serve_delayed_requests();
   void receive(NodeId from, ForwardedReply reply) {
-    const auto found = sent_.find(reply.id);
-    if (found == sent_.end() || found->second.to != from) return;  // the request has timed out
-    auto request = take_sent(found);
-    finish(request.mapped(), reply);
-    for (auto& [body, reader] : request.mapped().later_reads) {
+    const auto found = sent_requests_.find(reply.id);
+    if (found == sent_requests_.end() || found->second.to != from)
+      return;  // the request has timed out
+    auto request = take_sent_request(found);
+    complete_request(request.mapped(), reply);
+    for (auto& [body, reader] : request.mapped().dependent_reads) {
       read_remotely(request.mapped().group, reply.id, std::move(body), *reader);
     }
   }
@@ -180,21 +186,22 @@ class Forwarding {
   void receive(NodeId from, const EncodedMessage& message);
   // Fails all requests in flight to `peer`. Call it when a stream to or from the peer breaks.
   void peer_down(NodeId peer) {
-    fail_where([&](const SentRequest& request) { return request.to == peer; }, Refusal::kUnknown);
+    fail_requests_if([&](const SentRequest& request) { return request.to == peer; },
+                     Refusal::kUnknown);
   }
   void leadership_changed(GroupId group);
   void tick();
   // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
   void end_iteration() {
-    for (auto& [key, batch] : std::exchange(batches_, {})) {
+    for (auto& [key, batch] : std::exchange(read_batches_, {})) {
       send_reads(key.first, std::move(batch));
     }
     if (has_queued_reads()) run_remote_reads();
   }
   // Fails all waiting requests. Call it when this node has failed or is stopping.
   void abandon(Refusal unsent_read_refusal = Refusal::kStorage) {
-    fail_where([](const SentRequest&) { return true; }, Refusal::kUnknown);
-    for (auto& [key, batch] : std::exchange(batches_, {})) {
+    fail_requests_if([](const SentRequest&) { return true; }, Refusal::kUnknown);
+    for (auto& [key, batch] : std::exchange(read_batches_, {})) {
       for (Waiter* reader : batch.readers) reader->failed(unsent_read_refusal);
     }
   }
@@ -207,14 +214,14 @@ class Forwarding {
     std::uint64_t deadline_ms = 0;
     std::size_t size_bytes = 0;
     bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
-    bool is_rpc = false;  // the request is a remote read or a backup request
+    bool is_rpc = false;          // the request is a remote read or a backup request
     OperationType type = OperationType::kCommand;  // set only for a write
-    Waiter* writer = nullptr;                      // the waiter of a write or an RPC
+    Waiter* waiter = nullptr;                      // the waiter of a write or an RPC
     std::vector<Waiter*> readers{};                // the waiters of a batch of reads
     // Remote reads that are sent once this write is answered.
-    std::vector<std::pair<std::string, Waiter*>> later_reads{};
+    std::vector<std::pair<std::string, Waiter*>> dependent_reads{};
   };
-  using SentMap = std::map<std::uint64_t, SentRequest>;
+  using SentRequestMap = std::map<std::uint64_t, SentRequest>;
   // Reads of one group that are sent to the leader as one request. Reads that follow an unanswered
   // write get a separate batch, because the leader must wait for that write first.
   struct ReadBatch {
@@ -227,21 +234,22 @@ class Forwarding {
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
     void done(const Outcome& outcome) override { owner.answer(*this, outcome); }
     void readable() override {
-      rpc ? owner.remote_reads_[{from, group}].waiting.push_back(this) : owner.answer_read(*this);
+      rpc_kind ? owner.remote_reads_[{from, group}].queue.push_back(this)
+               : owner.answer_read(*this);
     }
     void failed(Refusal refusal) override { owner.answer(*this, refusal); }
-    [[nodiscard]] Traced traced() const override { return trace; }
+    [[nodiscard]] TraceHandle traced() const override { return trace; }
     Forwarding& owner;
     NodeId from;
     std::uint64_t id;
     GroupId group;
     bool is_read;
-    std::optional<MessageKind> rpc;
+    std::optional<MessageKind> rpc_kind;
     std::string body;               // the payload of an RPC
     std::uint64_t deadline_ms = 0;  // when the sender of a remote read stops waiting
     bool is_running = false;
-    Index index;   // the log index of a write
-    Traced trace;  // set if the sender has requested a trace
+    Index index;        // the log index of a write
+    TraceHandle trace;  // set if the sender has requested a trace
   };
   struct IncomingKey {
     NodeId from;
@@ -250,20 +258,20 @@ class Forwarding {
     friend auto operator<=>(const IncomingKey&, const IncomingKey&) = default;
   };
   struct RemoteReads {
-    std::deque<IncomingRequest*> waiting;
-    std::size_t running = 0;
+    std::deque<IncomingRequest*> queue;
+    std::size_t running_count = 0;
   };
   // A forwarded request that waits for room in the leader's log.
-  struct Delayed {
+  struct DelayedRequest {
     NodeId from;
     ForwardedRequest request;
     std::uint64_t deadline_ms;
 
     [[nodiscard]] std::size_t size_bytes() const {
-      return sizeof(Delayed) + request.operation.size();
+      return sizeof(DelayedRequest) + request.operation.size();
     }
   };
-  struct Load {
+  struct InFlightTotals {
     std::size_t count = 0;
     std::size_t size_bytes = 0;
   };
@@ -296,40 +304,40 @@ class Forwarding {
     for (const Waiter* reader : request.readers) {
       report(Kind::kAnswered, request.group, *reader, &reply.steps);
     }
-    if (request.writer == nullptr) return;
-    report(Kind::kAnswered, request.group, *request.writer, &reply.steps);
-    report(Kind::kReply, request.group, *request.writer);
+    if (request.waiter == nullptr) return;
+    report(Kind::kAnswered, request.group, *request.waiter, &reply.steps);
+    report(Kind::kReply, request.group, *request.waiter);
   }
   // Returns the lowest trace threshold among `waiters`, or 0 if no waiter is traced. The leader
   // sends trace steps back only for a request that takes at least that many microseconds.
   [[nodiscard]] std::uint32_t steps_from_us(const std::vector<Waiter*>& waiters) const {
     std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
-      const Traced traced = waiter->traced();
+      const TraceHandle traced = waiter->traced();
       if (traced) lowest_us = lowest_us == 0 ? traced.min_us : std::min(lowest_us, traced.min_us);
     }
     return lowest_us;
   }
-  SentRequest& note_sent(std::uint64_t id, GroupId group, NodeId to, Term term,
-                         std::size_t size_bytes = 0) {
-    Load& load = loads_[group];
+  SentRequest& add_sent_request(std::uint64_t id, GroupId group, NodeId to, Term term,
+                                std::size_t size_bytes = 0) {
+    InFlightTotals& load = in_flight_totals_[group];
     load = {load.count + 1, load.size_bytes + size_bytes};
     // A large request gets extra time to cross the network and to be written to two disks.
     const std::uint64_t deadline_ms =
         clock_.now_ms() + timeout_ms_ + size_bytes / kBytesPerTimeoutMs;
-    return sent_[id] = {to, group, term, deadline_ms, size_bytes};
+    return sent_requests_[id] = {to, group, term, deadline_ms, size_bytes};
   }
   void send_reads(GroupId group, ReadBatch batch);
-  void call(NodeId to, MessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
-            Waiter& waiter);
-  void serve(NodeId from, const ForwardedRequest& request, std::optional<MessageKind> rpc);
+  void start_rpc(NodeId to, MessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
+                 Waiter& waiter);
+  void serve(NodeId from, const ForwardedRequest& request, std::optional<MessageKind> rpc_kind);
   void run_remote_reads();
-  void finish(SentRequest& request, ForwardedReply& reply);
+  void complete_request(SentRequest& request, ForwardedReply& reply);
   static void fail(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
     if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
         write_refusal != Refusal::kRetry)
       write_refusal = read_refusal;
-    if (request.writer != nullptr) return request.writer->failed(write_refusal);
+    if (request.waiter != nullptr) return request.waiter->failed(write_refusal);
     for (Waiter* reader : request.readers) reader->failed(read_refusal);
   }
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
@@ -338,12 +346,12 @@ class Forwarding {
     return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   template <class Predicate>
-  void fail_where(Predicate matches, Refusal write_refusal);
-  [[nodiscard]] SentMap::node_type take_sent(SentMap::iterator at) {
-    Load& load = loads_[at->second.group];
+  void fail_requests_if(Predicate matches, Refusal write_refusal);
+  [[nodiscard]] SentRequestMap::node_type take_sent_request(SentRequestMap::iterator at) {
+    InFlightTotals& load = in_flight_totals_[at->second.group];
     load = {load.count - 1, load.size_bytes - at->second.size_bytes};
-    writes_.erase(at->first);
-    return sent_.extract(at);
+    in_flight_write_ids_.erase(at->first);
+    return sent_requests_.extract(at);
   }
 
   // Returns the log index of the last unanswered write that node `up_to.from` has forwarded for
@@ -358,15 +366,15 @@ class Forwarding {
     }
     return {};
   }
-  Sent send_reply(NodeId to, std::optional<MessageKind> rpc, ForwardedReply reply) {
-    if (!rpc) return host_.send_forwarded(to, std::move(reply));
+  SendResult send_reply(NodeId to, std::optional<MessageKind> rpc_kind, ForwardedReply reply) {
+    if (!rpc_kind) return host_.send_forwarded(to, std::move(reply));
     return host_.send_rpc(
-        to,
-        {rpc == MessageKind::kRemoteRead ? MessageKind::kRemoteReply : MessageKind::kBackupReply,
-         protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
+        to, {rpc_kind == MessageKind::kRemoteRead ? MessageKind::kRemoteReply
+                                                  : MessageKind::kBackupReply,
+             protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
   }
-  void refuse(NodeId to, std::optional<MessageKind> rpc, std::uint64_t id, Refusal refusal) {
-    (void)send_reply(to, rpc, {id, static_cast<std::uint32_t>(refusal), {}});
+  void refuse(NodeId to, std::optional<MessageKind> rpc_kind, std::uint64_t id, Refusal refusal) {
+    (void)send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
   }
   void answer(IncomingRequest& incoming, const Outcome& outcome) {
     ForwardedReply reply;
@@ -398,38 +406,39 @@ class Forwarding {
     const IncomingKey key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
       reply.steps = listener_->end_forwarded(incoming.trace, incoming.group, incoming.index);
-    const std::optional<MessageKind> rpc = incoming.rpc;
-    if (incoming.is_running) --remote_reads_[{key.from, key.group}].running;
+    const std::optional<MessageKind> rpc_kind = incoming.rpc_kind;
+    if (incoming.is_running) --remote_reads_[{key.from, key.group}].running_count;
     (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
-    --incoming_count_[{key.from, key.group}];
+    --incoming_request_counts_[{key.from, key.group}];
     reply.id = key.id;
-    if (send_reply(key.from, rpc, std::move(reply)) != Sent::kTooLarge) return;
-    refuse(key.from, rpc, key.id, Refusal::kReplyTooLarge);
+    if (send_reply(key.from, rpc_kind, std::move(reply)) != SendResult::kTooLarge) return;
+    refuse(key.from, rpc_kind, key.id, Refusal::kReplyTooLarge);
   }
 
   std::map<GroupId, Replica*> replicas_;
   const Clock& clock_;
   std::uint64_t timeout_ms_;
   std::uint64_t request_timeout_ms_ = 0;
-  std::uint64_t last_id_;
+  std::uint64_t last_request_id_;
   Host& host_;
   RaftListener* const listener_;
 
   // This node's requests in flight, by id. Ids increase in the order of sending.
-  SentMap sent_;
-  std::set<std::uint64_t> writes_;  // ids of the writes in sent_
-  std::map<GroupId, Load> loads_;   // count and size of requests in `sent_`
+  SentRequestMap sent_requests_;
+  std::set<std::uint64_t> in_flight_write_ids_;  // ids of the writes in sent_requests_
+  std::map<GroupId, InFlightTotals>
+      in_flight_totals_;  // count and size of requests in `sent_requests_`
   // Unsent reads, by group and by whether they follow an unanswered write.
-  std::map<std::pair<GroupId, bool>, ReadBatch> batches_;
+  std::map<std::pair<GroupId, bool>, ReadBatch> read_batches_;
   std::map<GroupId, std::uint64_t> last_leader_time_ms_;
-  std::map<GroupId, Index> answered_index_;
+  std::map<GroupId, Index> last_answered_write_index_;
 
   IncomingMap incoming_writes_;
   IncomingMap incoming_reads_;
-  std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_count_;
+  std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_request_counts_;
   std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
   // Requests that wait for room in the log; empty queues are erased.
-  std::map<GroupId, std::deque<Delayed>> delayed_;
+  std::map<GroupId, std::deque<DelayedRequest>> delayed_requests_;
   std::size_t delayed_bytes_ = 0;
 };
 
@@ -448,24 +457,24 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
     return std::uint64_t{0};
   };
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
-  const Load& load = loads_[group];
-  if (load.count >= kMaxWaiting || load.size_bytes >= kMaxWaitingSizeBytes)
+  const InFlightTotals& load = in_flight_totals_[group];
+  if (load.count >= kMaxPendingRequests || load.size_bytes >= kMaxPendingSizeBytes)
     return refuse(Refusal::kBusy);
-  const std::uint64_t id = ++last_id_;
+  const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
   if (has_listener()) request.steps_from_us = steps_from_us({&waiter});
   switch (host_.send_forwarded(to, std::move(request))) {
-    case Sent::kNo:
+    case SendResult::kNo:
       return refuse(Refusal::kNotLeader);
-    case Sent::kTooLarge:
+    case SendResult::kTooLarge:
       return refuse(Refusal::kRequestTooLarge);
-    case Sent::kYes:
+    case SendResult::kYes:
       break;
   }
   if (has_listener()) report(RequestEvent::Kind::kForward, group, waiter);
-  writes_.insert(id);
-  SentRequest& sent = note_sent(id, group, to, term, size_bytes);
-  sent.writer = &waiter;
+  in_flight_write_ids_.insert(id);
+  SentRequest& sent = add_sent_request(id, group, to, term, size_bytes);
+  sent.waiter = &waiter;
   sent.type = type;
   return id;
 }
@@ -482,11 +491,11 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
   if (host_.remote_leader(group)) return refuse(Refusal::kNotLeader);
   const NodeId to = raft(group).leader();
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
-  if (loads_[group].count >= kMaxWaiting) return refuse(Refusal::kBusy);
-  const std::uint64_t id = ++last_id_;
+  if (in_flight_totals_[group].count >= kMaxPendingRequests) return refuse(Refusal::kBusy);
+  const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, {}, batch.after_id, raft(group).current_term()};
   if (has_listener()) request.steps_from_us = steps_from_us(batch.readers);
-  if (host_.send_forwarded(to, std::move(request)) != Sent::kYes) {
+  if (host_.send_forwarded(to, std::move(request)) != SendResult::kYes) {
     return refuse(Refusal::kNotLeader);
   }
   if (has_listener()) {
@@ -494,20 +503,22 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
       report(RequestEvent::Kind::kAskLeader, group, *reader);
     }
   }
-  note_sent(id, group, to, raft(group).current_term()).readers = std::move(batch.readers);
+  add_sent_request(id, group, to, raft(group).current_term()).readers = std::move(batch.readers);
 }
 
-inline void Forwarding::call(NodeId to, MessageKind kind, RpcRequest request,
-                             std::uint64_t timeout_ms, Waiter& waiter) {
-  if (loads_[request.group].count >= kMaxWaiting) return waiter.failed(Refusal::kBusy);
-  request.id = ++last_id_;
-  const Sent result = host_.send_rpc(to, {kind, protobuf::encode<proto::RpcRequest>(request)});
-  if (result == Sent::kTooLarge) return waiter.failed(Refusal::kRequestTooLarge);
-  if (result == Sent::kNo) return waiter.failed(Refusal::kNotLeader);
-  SentRequest& sent = note_sent(request.id, request.group, to, request.term);
+inline void Forwarding::start_rpc(NodeId to, MessageKind kind, RpcRequest request,
+                                  std::uint64_t timeout_ms, Waiter& waiter) {
+  if (in_flight_totals_[request.group].count >= kMaxPendingRequests)
+    return waiter.failed(Refusal::kBusy);
+  request.id = ++last_request_id_;
+  const SendResult result =
+      host_.send_rpc(to, {kind, protobuf::encode<proto::RpcRequest>(request)});
+  if (result == SendResult::kTooLarge) return waiter.failed(Refusal::kRequestTooLarge);
+  if (result == SendResult::kNo) return waiter.failed(Refusal::kNotLeader);
+  SentRequest& sent = add_sent_request(request.id, request.group, to, request.term);
   sent.deadline_ms = clock_.now_ms() + timeout_ms;
   sent.is_rpc = true;
-  sent.writer = &waiter;
+  sent.waiter = &waiter;
 }
 
 inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
@@ -524,7 +535,7 @@ inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
               .id = rpc.id, .refusal = rpc.refusal, .index = {}, .reply = std::string(rpc.body)});
 }
 
-inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
+inline void Forwarding::complete_request(SentRequest& request, ForwardedReply& reply) {
   if (has_listener()) report_answer(request, reply);
   if (reply.refusal != 0) {
     // A newer node may send a refusal code that this version does not know.
@@ -532,16 +543,16 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
     const Refusal refusal = is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kUnknown;
     return fail(request, refusal, no_leader_refusal(request.group));
   }
-  if (request.writer != nullptr) {
+  if (request.waiter != nullptr) {
     if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
-      return request.writer->failed(Refusal::kUnknown);
+      return request.waiter->failed(Refusal::kUnknown);
     }
-    Index& answered = answered_index_[request.group];
+    Index& answered = last_answered_write_index_[request.group];
     answered = std::max(answered, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow, std::move(reply.called)};
     set_wire_number(outcome, reply.integer, request.type);
-    return request.writer->done(outcome);
+    return request.waiter->done(outcome);
   }
   if (host_.remote_leader(request.group))
     return fail(request, Refusal::kUnknown, Refusal::kNotLeader);
@@ -556,19 +567,19 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
 // fail with a timeout or a no-leader error. New requests that a waiter sends from its failed()
 // callback are not affected.
 template <class Predicate>
-void Forwarding::fail_where(Predicate matches, Refusal write_refusal) {
-  const std::uint64_t last = last_id_;
-  for (auto at = sent_.begin(); at != sent_.end() && at->first <= last;) {
+void Forwarding::fail_requests_if(Predicate matches, Refusal write_refusal) {
+  const std::uint64_t last = last_request_id_;
+  for (auto at = sent_requests_.begin(); at != sent_requests_.end() && at->first <= last;) {
     const std::uint64_t id = at->first;
     if (matches(at->second)) {
-      auto request = take_sent(at);
+      auto request = take_sent_request(at);
       const bool too_late = write_refusal == Refusal::kTimeout;
       fail(request.mapped(), write_refusal,
            too_late ? Refusal::kTimeout : no_leader_refusal(request.mapped().group));
-      for (const auto& read : request.mapped().later_reads)
+      for (const auto& read : request.mapped().dependent_reads)
         read.second->failed(Refusal::kNotLeader);
     }
-    at = sent_.upper_bound(id);
+    at = sent_requests_.upper_bound(id);
   }
 }
 
@@ -580,7 +591,7 @@ inline void Forwarding::leadership_changed(GroupId group) {
   const auto [leader, term, lacks_quorum] = leadership(group);
   if (leader == NodeId{}) return;
   const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderTimeoutMs;
-  for (auto& [id, request] : sent_) {
+  for (auto& [id, request] : sent_requests_) {
     const bool is_awaited = request.to == leader && request.term == term;
     if (request.group != group || is_awaited || request.leader_is_gone) continue;
     request.leader_is_gone = true;
@@ -596,8 +607,8 @@ inline void Forwarding::tick() {
              !awaits_slow_leader(request, now_ms);
     };
   };
-  fail_where(is_overdue(true), Refusal::kUnknown);
-  fail_where(is_overdue(false), Refusal::kTimeout);
+  fail_requests_if(is_overdue(true), Refusal::kUnknown);
+  fail_requests_if(is_overdue(false), Refusal::kTimeout);
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
@@ -607,17 +618,17 @@ inline void Forwarding::tick() {
 inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
   const bool is_ordered = !request.operation.empty() || request.after_id != 0;
   const bool is_full = replicas_.contains(request.group) && raft(request.group).log_is_full();
-  if (!is_ordered || (!is_full && !delayed_.contains(request.group)))
+  if (!is_ordered || (!is_full && !delayed_requests_.contains(request.group)))
     return serve(from, request, std::nullopt);
-  std::deque<Delayed>& queue = delayed_[request.group];
+  std::deque<DelayedRequest>& queue = delayed_requests_[request.group];
   queue.push_back({from, request, clock_.now_ms() + timeout_ms_ / 2});
   delayed_bytes_ += queue.back().size_bytes();
 }
 
-inline void Forwarding::serve_delayed() {
-  for (auto& [group, queue] : delayed_) {
+inline void Forwarding::serve_delayed_requests() {
+  for (auto& [group, queue] : delayed_requests_) {
     for (; !queue.empty(); queue.pop_front()) {
-      const Delayed& next = queue.front();
+      const DelayedRequest& next = queue.front();
       const bool may_wait = clock_.now_ms() < next.deadline_ms &&
                             delayed_bytes_ <= kMaxDelayedBytes && host_.serves_forwarded();
       if (may_wait && raft(group).log_is_full()) break;
@@ -625,22 +636,22 @@ inline void Forwarding::serve_delayed() {
       serve(next.from, next.request, std::nullopt);
     }
   }
-  std::erase_if(delayed_, [](const auto& each) { return each.second.empty(); });
+  std::erase_if(delayed_requests_, [](const auto& each) { return each.second.empty(); });
 }
 
 inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
-                              std::optional<MessageKind> rpc) {
+                              std::optional<MessageKind> rpc_kind) {
   const IncomingKey key{from, request.group, request.id};
-  const bool is_read = request.operation.empty() || rpc;
-  const bool is_for_any_node = rpc == MessageKind::kBackupRequest;
+  const bool is_read = request.operation.empty() || rpc_kind;
+  const bool is_for_any_node = rpc_kind == MessageKind::kBackupRequest;
   IncomingMap& all = is_read ? incoming_reads_ : incoming_writes_;
   const bool is_in_term =
       replicas_.contains(request.group) && request.term == raft(request.group).current_term();
   const bool can_serve =
       (is_in_term || is_for_any_node) && host_.serves_forwarded() && !all.contains(key);
-  if (!can_serve) return refuse(from, rpc, request.id, Refusal::kNotLeader);
-  std::size_t& count = incoming_count_[{from, request.group}];
-  if (count >= kMaxWaiting) return refuse(from, rpc, request.id, Refusal::kBusy);
+  if (!can_serve) return refuse(from, rpc_kind, request.id, Refusal::kNotLeader);
+  std::size_t& count = incoming_request_counts_[{from, request.group}];
+  if (count >= kMaxPendingRequests) return refuse(from, rpc_kind, request.id, Refusal::kBusy);
   ++count;
   IncomingRequest& incoming = *(all[key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
@@ -653,8 +664,9 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
     if (pending != incoming_writes_.end()) pending->second->index = index;
     return;
   }
-  incoming.rpc = rpc;
-  if (is_for_any_node) return host_.serve_rpc(*rpc, request.group, request.operation, incoming);
+  incoming.rpc_kind = rpc_kind;
+  if (is_for_any_node)
+    return host_.serve_rpc(*rpc_kind, request.group, request.operation, incoming);
   incoming.body = request.operation;
   incoming.deadline_ms = clock_.now_ms() + timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
@@ -667,14 +679,14 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
 // Executes queued remote reads, a few at a time and only while their replies can be sent. This
 // bounds memory: a reply may be a million times as large as its request.
 inline void Forwarding::run_remote_reads() {
-  constexpr std::size_t kMaxRunning = 4;  // concurrent reads per requesting node and group
+  constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
   for (auto& [key, reads] : remote_reads_) {
-    while (!reads.waiting.empty() && reads.running < kMaxRunning &&
+    while (!reads.queue.empty() && reads.running_count < kMaxRunningReads &&
            host_.has_room_for_reply(key.first)) {
-      IncomingRequest& incoming = *reads.waiting.front();
-      reads.waiting.pop_front();
+      IncomingRequest& incoming = *reads.queue.front();
+      reads.queue.pop_front();
       incoming.is_running = true;
-      ++reads.running;
+      ++reads.running_count;
       clock_.now_ms() > incoming.deadline_ms
           ? incoming.failed(Refusal::kTimeout)
           : host_.serve_rpc(MessageKind::kRemoteRead, incoming.group,
@@ -682,7 +694,7 @@ inline void Forwarding::run_remote_reads() {
     }
   }
   std::erase_if(remote_reads_, [](const auto& each) {
-    return each.second.waiting.empty() && each.second.running == 0;
+    return each.second.queue.empty() && each.second.running_count == 0;
   });
 }
 

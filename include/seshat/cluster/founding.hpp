@@ -56,7 +56,7 @@ struct FoundingSettings {
 
 // What the data directory records about the node's earlier runs.
 struct StoredFoundingState {
-  Origin origin;  // how the node was first started
+  Origin origin;                            // how the node was first started
   std::string cluster_id;                   // empty: not in a cluster yet
   std::optional<ClusterMembership> record;  // the system group's membership record
   bool is_empty = true;                     // the node has no log and no vote
@@ -75,7 +75,7 @@ struct ResolvedOrigin {
 // hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
 [[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
                                                  std::uint32_t shards) {
-  std::uint64_t hash = kFnv1aStart;
+  std::uint64_t hash = kFnv1aOffsetBasis;
   for (const auto& [id, addr] : founders)
     hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", hash);
   return shards <= 1 ? hash : fnv1a("shards=" + std::to_string(shards), hash);

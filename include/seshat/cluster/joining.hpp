@@ -34,15 +34,15 @@ class Joining {
   Joining(std::string addr, SendRpc send_rpc)
       : addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
   Joining(AutoFounding founding, SendRpc send_rpc)
-      : send_rpc_(std::move(send_rpc)), founding_(std::move(founding)) {}
+      : send_rpc_(std::move(send_rpc)), auto_founding_(std::move(founding)) {}
 
   // Starts the next attempt to join, if one is due. Call it every tick with this node's handshake.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     hello_ = hello;
-    const bool has_ended = membership_ || failure_ || (founding_ && founding_->origin());
+    const bool has_ended = membership_ || failure_ || (auto_founding_ && auto_founding_->origin());
     if (is_request_in_flight_ || has_ended || now_ms < next_attempt_ms_) return;
-    tried_addrs_ = redirects_ = 0;
+    tried_addr_count_ = redirects_ = 0;
     ++attempts_;
     try_next_address();
   }
@@ -60,34 +60,35 @@ class Joining {
   [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
 
   // Returns the state of automatic founding, or null if cluster.auto_join is off.
-  [[nodiscard]] AutoFounding* founding() { return founding_ ? &*founding_ : nullptr; }
+  [[nodiscard]] AutoFounding* founding() { return auto_founding_ ? &*auto_founding_ : nullptr; }
   // Returns a description of what this node is waiting for, to be used in log messages.
   [[nodiscard]] std::string waits_for() const {
-    return founding_ ? waits_for_ : "the node at " + addrs_.front();
+    return auto_founding_ ? wait_reason_ : "the node at " + addrs_.front();
   }
 
-  static constexpr std::uint64_t kRetryMs = 2'000;
-  static constexpr std::size_t kAttempts = 5;
-  static constexpr std::uint64_t kAutomaticRetryMs = 500;
+  static constexpr std::uint64_t kRetryIntervalMs = 2'000;
+  static constexpr std::size_t kMaxAttempts = 5;
+  static constexpr std::uint64_t kAutoJoinRetryIntervalMs = 500;
 
  private:
   void send_join_request(const std::string& addr) {
     is_request_in_flight_ = true;
-    if (founding_) founding_->begin_request();
-    send_rpc_(addr,
-              {hello_.node_id, hello_.cluster_id, JoinRequest{hello_, founding_.has_value()}, {}},
-              [this, addr](const Result<CallReply>& answer) {
-                is_request_in_flight_ = false;
-                on_reply(addr, answer);
-              });
+    if (auto_founding_) auto_founding_->begin_request();
+    send_rpc_(
+        addr,
+        {hello_.node_id, hello_.cluster_id, JoinRequest{hello_, auto_founding_.has_value()}, {}},
+        [this, addr](const Result<CallReply>& answer) {
+          is_request_in_flight_ = false;
+          on_reply(addr, answer);
+        });
   }
   void on_reply(const std::string& addr, const Result<CallReply>& answer) {
     if (!answer) {
-      if (!founding_ || last_problem_.empty()) last_problem_ = answer.error().text;
+      if (!auto_founding_ || last_problem_.empty()) last_problem_ = answer.error().text;
       return try_next_address();
     }
-    if (founding_) founding_->on_reply(*answer);
-    if (founding_ && founding_->origin()) return;
+    if (auto_founding_) auto_founding_->on_reply(*answer);
+    if (auto_founding_ && auto_founding_->origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
     if (answer->founder && answer->founder->is_undecided) return try_next_address();
     switch (answer->status) {
@@ -99,7 +100,7 @@ class Joining {
         return;
       case CallStatus::kNotLeader:
         last_problem_ = addr + " replied: " + answer->reason;
-        if (founding_ && answer->leader_addr.empty())
+        if (auto_founding_ && answer->leader_addr.empty())
           last_problem_ += " (if it has lost its majority for good, see docs/recovery.md)";
         add_address(answer->leader_addr);
         // Follow only a few redirects, because two nodes may each report the other as the leader.
@@ -118,18 +119,19 @@ class Joining {
     }
   }
   void try_next_address() {
-    if (tried_addrs_ < addrs_.size()) return send_join_request(addrs_[tried_addrs_++]);
-    next_attempt_ms_ = now_ms_ + (founding_ ? kAutomaticRetryMs : kRetryMs);
-    if (founding_) {
-      waits_for_ = founding_->end_round(now_ms_);
-      if (waits_for_.empty()) waits_for_ = "the existing cluster";
-      if (!last_problem_.empty()) waits_for_ += "; one reason: " + std::exchange(last_problem_, {});
+    if (tried_addr_count_ < addrs_.size()) return send_join_request(addrs_[tried_addr_count_++]);
+    next_attempt_ms_ = now_ms_ + (auto_founding_ ? kAutoJoinRetryIntervalMs : kRetryIntervalMs);
+    if (auto_founding_) {
+      wait_reason_ = auto_founding_->end_round(now_ms_);
+      if (wait_reason_.empty()) wait_reason_ = "the existing cluster";
+      if (!last_problem_.empty())
+        wait_reason_ += "; one reason: " + std::exchange(last_problem_, {});
       return;
     }
-    if (attempts_ < kAttempts) return;
+    if (attempts_ < kMaxAttempts) return;
     std::string addr_list;
     for (const std::string& addr : addrs_) addr_list += (addr_list.empty() ? "" : ", ") + addr;
-    failure_ = "this node could not join the cluster, after " + std::to_string(kAttempts) +
+    failure_ = "this node could not join the cluster, after " + std::to_string(kMaxAttempts) +
                " attempts at " + addr_list + ": " + last_problem_ +
                ". Check that a member listens there (its --internal-addr), and that the cluster "
                "has a leader (seshat status)";
@@ -137,14 +139,14 @@ class Joining {
 
   std::vector<std::string> addrs_;  // addresses of the known members
   SendRpc send_rpc_;
-  std::optional<AutoFounding> founding_;
-  std::string waits_for_ = "the other nodes";
+  std::optional<AutoFounding> auto_founding_;
+  std::string wait_reason_ = "the other nodes";
   Hello hello_;
   std::uint64_t now_ms_ = 0;
   std::uint64_t next_attempt_ms_ = 0;
   std::size_t attempts_ = 0;
-  std::size_t tried_addrs_ = 0;  // how many of addrs_ were asked in this attempt
-  std::size_t redirects_ = 0;    // redirects followed in this attempt
+  std::size_t tried_addr_count_ = 0;  // how many of addrs_ were asked in this attempt
+  std::size_t redirects_ = 0;         // redirects followed in this attempt
   ShardMap map_;
   bool is_request_in_flight_ = false;
   std::string last_problem_;

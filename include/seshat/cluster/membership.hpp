@@ -4,7 +4,7 @@
 //   initial_members ─┐
 //   handshakes ──────┼──> Membership ──> why_refused(hello): whether to accept a peer
 //   system group ────┘              ├──> may_vote(): a node without data may have voted before
-//                                   ├──> proposal(): the next record of the system group
+//                                   ├──> membership_proposal(): the next record of the system group
 //                                   └──> roles(): voters and learners of every group
 //
 // The record contains the desired state. The leader of each group changes Raft's configuration to
@@ -43,7 +43,7 @@ class Membership {
  public:
   // This node's handshake data, and whether it started without a log and without a vote.
   struct Self : Hello {
-    bool new_at_start = false;
+    bool started_empty = false;
   };
 
   // Creates the membership state of the node `self`. `addresses` is cluster.initial_members,
@@ -55,7 +55,7 @@ class Membership {
   // Sets the founders' addresses and data directory ids, which come from resolve_origin().
   void set_founders(std::map<NodeId, std::string> addresses,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
-    agreed_founders_ = std::move(incarnations);
+    founder_incarnations_ = std::move(incarnations);
     is_joiner_ = !addresses.contains(self_.node_id);
     set_addresses(std::move(addresses));
   }
@@ -90,7 +90,7 @@ class Membership {
   void set_map(const ShardMap& map) {
     fenced_incarnations_ = map.fenced;
     self_.shards = founding_shards(map);
-    set_addresses(addresses_);
+    set_addresses(initial_members_);
   }
   // Returns whether `peer` has joined so recently that this node does not list it yet. The evidence
   // is that the peer knows the cluster id, which it can only have learned from a member.
@@ -100,30 +100,30 @@ class Membership {
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
   // join at the same time refuse each other until they have received the newer record.
   [[nodiscard]] bool is_unaware_of_our_join(const Hello& peer) const {
-    return is_of_this_cluster(peer) && peer.membership_version < joined_version_;
+    return is_of_this_cluster(peer) && peer.membership_version < version_at_join_;
   }
   // Records that this node has accepted the peer that sent `hello`.
   void note_peer(const Hello& hello) {
-    peers_[hello.node_id] = hello;
+    peer_hellos_[hello.node_id] = hello;
     reset_silence_timer(hello);
   }
   // Records that the peer that sent `hello` has refused this node.
   void note_refusal(const Hello& hello);
-  void note_acceptance(NodeId id) { refused_by_.erase(id); }
-  void forget_peer(NodeId id) { peers_.erase(id); }
+  void note_acceptance(NodeId id) { refusing_peers_.erase(id); }
+  void forget_peer(NodeId id) { peer_hellos_.erase(id); }
   // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
   // keep the others from founding the cluster even after it was stopped. Call it once a second on a
   // node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
   [[nodiscard]] bool is_peer(NodeId id, std::uint64_t incarnation) const {
-    const auto found = peers_.find(id);
-    return found != peers_.end() && found->second.incarnation == incarnation;
+    const auto found = peer_hellos_.find(id);
+    return found != peer_hellos_.end() && found->second.incarnation == incarnation;
   }
   // Returns the last accepted handshake of peer `id`, or nullopt if there is none.
   [[nodiscard]] std::optional<Hello> peer(NodeId id) const {
-    const auto found = peers_.find(id);
-    return found == peers_.end() ? std::nullopt : std::optional(found->second);
+    const auto found = peer_hellos_.find(id);
+    return found == peer_hellos_.end() ? std::nullopt : std::optional(found->second);
   }
 
   // ---- the system group
@@ -135,8 +135,8 @@ class Membership {
   [[nodiscard]] const std::optional<ClusterMembership>& record() const { return record_; }
   // Returns the membership record that the leader should propose, or nullopt if the current one is
   // up to date. A new cluster gets the id `fresh_cluster_id`.
-  [[nodiscard]] std::optional<ClusterMembership> proposal(const std::string& fresh_cluster_id,
-                                                          std::uint64_t time_ms) const;
+  [[nodiscard]] std::optional<ClusterMembership> membership_proposal(
+      const std::string& fresh_cluster_id, std::uint64_t time_ms) const;
 
   // ---- the cluster version (format/cluster_version.hpp)
   [[nodiscard]] ClusterVersion cluster_version() const {
@@ -144,7 +144,7 @@ class Membership {
   }
   // Returns the membership record with a higher cluster version, or nullopt unless all members
   // accept that version and are connected. A member that is down may return with an older release.
-  [[nodiscard]] std::optional<ClusterMembership> upgraded(
+  [[nodiscard]] std::optional<ClusterMembership> upgraded_record(
       const std::function<bool(NodeId)>& is_connected) const;
 
   // ---- members
@@ -160,7 +160,7 @@ class Membership {
   // Returns whether every founder has started, or is being removed.
   [[nodiscard]] bool has_seen_all_founders() const {
     return record_ && std::ranges::none_of(record_->members, [](const auto& member) {
-             return is_unseen(member.second);
+             return has_never_started(member.second);
            });
   }
   // Returns whether all members can run Lua scripts. Ignores founders that have never started.
@@ -173,14 +173,14 @@ class Membership {
   [[nodiscard]] CallReply answer_join(const Hello& hello) const;
   // Returns a copy of the membership record with the sender of `hello` added as a learner. Returns
   // nullopt if the sender is already a member.
-  [[nodiscard]] std::optional<ClusterMembership> joined(const Hello& hello,
-                                                        std::uint64_t time_ms) const;
+  [[nodiscard]] std::optional<ClusterMembership> with_new_member(const Hello& hello,
+                                                                 std::uint64_t time_ms) const;
   // Returns a copy of the membership record in which member `id` has `state`.
   [[nodiscard]] ClusterMembership with_state(NodeId id, MemberState state,
                                              std::uint64_t time_ms) const;
   // Takes the cluster id and the peers from the reply to a successful join request. This node uses
   // them until the membership record arrives through the log.
-  void set_joined(const ClusterMembership& membership);
+  void on_join_accepted(const ClusterMembership& membership);
 
   // ---- voting
   // Returns whether this node may vote in `group`. `has_voted` says whether this process has
@@ -224,7 +224,9 @@ class Membership {
   [[nodiscard]] std::string http_addr(NodeId id) const {
     return node_attribute(id, &Hello::http_addr, &NodeInfo::http_addr);
   }
-  [[nodiscard]] const std::map<NodeId, std::string>& initial_members() const { return addresses_; }
+  [[nodiscard]] const std::map<NodeId, std::string>& initial_members() const {
+    return initial_members_;
+  }
   [[nodiscard]] const Self& self() const { return self_; }
   // Returns the cluster's id as 32 hex digits, or "" if it is not known yet.
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
@@ -234,8 +236,8 @@ class Membership {
     return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
   void set_addresses(std::map<NodeId, std::string> addresses) {
-    addresses_ = std::move(addresses);
-    self_.members_hash = founders_hash(addresses_, self_.shards);
+    initial_members_ = std::move(addresses);
+    self_.members_hash = founders_hash(initial_members_, self_.shards);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
@@ -254,7 +256,7 @@ class Membership {
   [[nodiscard]] static bool is_active_or_joining(const NodeInfo& info) {
     return info.state == MemberState::kActive || info.state == MemberState::kJoining;
   }
-  [[nodiscard]] static bool is_unseen(const NodeInfo& info) {
+  [[nodiscard]] static bool has_never_started(const NodeInfo& info) {
     return is_active_or_joining(info) && info.incarnation == 0;
   }
   // Returns the data directory id that node `id` is known to have, or 0 if none is known.
@@ -265,17 +267,17 @@ class Membership {
         return member->second.incarnation;
       }
     }
-    if (agreed_founders_.contains(id)) return agreed_founders_.at(id);
-    const auto peer = peers_.find(id);
-    return peer == peers_.end() ? 0 : peer->second.incarnation;
+    if (founder_incarnations_.contains(id)) return founder_incarnations_.at(id);
+    const auto peer = peer_hellos_.find(id);
+    return peer == peer_hellos_.end() ? 0 : peer->second.incarnation;
   }
-  [[nodiscard]] std::optional<std::string> why_too_old(const Hello& hello) const {
+  [[nodiscard]] std::optional<std::string> why_release_too_old(const Hello& hello) const {
     if (hello.max_cluster_version() >= cluster_version()) return std::nullopt;
     return "node " + std::to_string(hello.node_id.value) +
            " runs a release of seshat that is older than the cluster's version, " +
            version_text(cluster_version()) + ": upgrade it";
   }
-  [[nodiscard]] std::optional<CallReply> check_address(const Hello& hello) const;
+  [[nodiscard]] std::optional<CallReply> check_address_conflict(const Hello& hello) const;
   [[nodiscard]] std::optional<std::string> why_other_cluster(const Hello& hello) const;
   [[nodiscard]] bool is_of_this_cluster(const Hello& hello) const {
     return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
@@ -295,22 +297,22 @@ class Membership {
   // while that peer restarts.
   void reset_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
-      silent_secs_.erase(hello.node_id);
+      peer_silence_secs_.erase(hello.node_id);
     } else {
-      silent_secs_[hello.node_id] = 0;
+      peer_silence_secs_[hello.node_id] = 0;
     }
   }
 
   Self self_;
-  bool is_joiner_ = false;            // this node joins a cluster instead of founding it
-  std::uint64_t joined_version_ = 0;  // the membership version at which this process joined
-  std::map<NodeId, std::string> addresses_;
+  bool is_joiner_ = false;             // this node joins a cluster instead of founding it
+  std::uint64_t version_at_join_ = 0;  // the membership version at which this process joined
+  std::map<NodeId, std::string> initial_members_;
   // The ids of the founders' data directories, as agreed through cluster.auto_join.
-  std::map<NodeId, std::uint64_t> agreed_founders_;
-  std::map<NodeId, Hello> peers_;  // the last accepted handshake of each peer
-  std::set<NodeId> refused_by_;    // peers that refused this node and have not accepted it since
+  std::map<NodeId, std::uint64_t> founder_incarnations_;
+  std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
+  std::set<NodeId> refusing_peers_;  // peers that refused this node and have not accepted it since
   // How long each peer has been silent. forget_silent_peers() considers only these peers.
-  std::map<NodeId, std::uint64_t> silent_secs_;
+  std::map<NodeId, std::uint64_t> peer_silence_secs_;
   // The data directory ids of nodes that a shard recovery declared lost. These nodes are refused.
   std::vector<std::uint64_t> fenced_incarnations_;
   std::optional<ClusterMembership> record_;
@@ -364,7 +366,7 @@ inline std::optional<std::string> Membership::why_refused(const Hello& hello) co
            "cluster.initial_members";
   }
   if (auto problem = why_other_cluster(hello)) return problem;
-  if (auto problem = why_too_old(hello)) return problem;
+  if (auto problem = why_release_too_old(hello)) return problem;
   const std::uint64_t known = known_incarnation(hello.node_id);
   if (known == 0 || known == hello.incarnation) return std::nullopt;
   return node_name +
@@ -386,9 +388,9 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
   // Accept the peer if an accepted peer has the same cluster id. This node may be a founder that
   // started late, after new members had joined.
   const bool is_cluster_of_founders =
-      !hello.cluster_id.empty() && std::any_of(peers_.begin(), peers_.end(), [&](const auto& peer) {
-        return peer.second.cluster_id == hello.cluster_id;
-      });
+      !hello.cluster_id.empty() &&
+      std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
+                  [&](const auto& peer) { return peer.second.cluster_id == hello.cluster_id; });
   if (is_cluster_of_founders) return std::nullopt;
   return node_name + " has other cluster.initial_members than this node: use the same list " +
          "on every node";
@@ -400,7 +402,7 @@ inline void Membership::note_refusal(const Hello& hello) {
   const bool founds_another =
       hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
   if (founds_another) return note_acceptance(hello.node_id);
-  refused_by_.insert(hello.node_id);
+  refusing_peers_.insert(hello.node_id);
   reset_silence_timer(hello);
 }
 
@@ -408,33 +410,34 @@ inline void Membership::note_refusal(const Hello& hello) {
 // a restart or a brief network failure.
 inline void Membership::forget_silent_peers(const std::function<bool(NodeId)>& is_connected) {
   if (record_) return;
-  for (auto& [id, silent_secs] : silent_secs_) silent_secs = is_connected(id) ? 0 : silent_secs + 1;
-  std::erase_if(silent_secs_, [this](const auto& peer) {
+  for (auto& [id, silent_secs] : peer_silence_secs_)
+    silent_secs = is_connected(id) ? 0 : silent_secs + 1;
+  std::erase_if(peer_silence_secs_, [this](const auto& peer) {
     constexpr std::uint64_t kMaxSilentSecs = 5;
     if (peer.second <= kMaxSilentSecs) return false;
-    peers_.erase(peer.first);
-    refused_by_.erase(peer.first);
+    peer_hellos_.erase(peer.first);
+    refusing_peers_.erase(peer.first);
     return true;
   });
 }
 
-inline std::optional<ClusterMembership> Membership::proposal(const std::string& fresh_cluster_id,
-                                                             std::uint64_t time_ms) const {
+inline std::optional<ClusterMembership> Membership::membership_proposal(
+    const std::string& fresh_cluster_id, std::uint64_t time_ms) const {
   ClusterMembership next = record_.value_or(ClusterMembership{});
   if (next.cluster_id.empty()) next.cluster_id = fresh_cluster_id;
   if (!record_) {
-    for (const auto& [id, addr] : addresses_) {
+    for (const auto& [id, addr] : initial_members_) {
       NodeInfo& info = next.members[id];
       info.id = id;
       info.addr = addr;
-      if (agreed_founders_.contains(id)) info.incarnation = agreed_founders_.at(id);
+      if (founder_incarnations_.contains(id)) info.incarnation = founder_incarnations_.at(id);
       info.joined_at_ms = time_ms;
     }
   }
   for (auto& [id, info] : next.members) {
-    const auto peer = peers_.find(id);
+    const auto peer = peer_hellos_.find(id);
     const bool is_self = id == self_.node_id;
-    if ((!is_self && peer == peers_.end()) || info.state == MemberState::kRemoved) continue;
+    if ((!is_self && peer == peer_hellos_.end()) || info.state == MemberState::kRemoved) continue;
     const Hello known = is_self ? hello(false, false) : peer->second;
     if (info.incarnation != 0 && info.incarnation != known.incarnation) continue;
     copy_from_hello(known, info);
@@ -444,14 +447,14 @@ inline std::optional<ClusterMembership> Membership::proposal(const std::string& 
   return next;
 }
 
-inline std::optional<ClusterMembership> Membership::upgraded(
+inline std::optional<ClusterMembership> Membership::upgraded_record(
     const std::function<bool(NodeId)>& is_connected) const {
   ClusterVersion version = self_.max_cluster_version();
   if (!record_ || version <= cluster_version() || self_.holds_version) return std::nullopt;
   for (const auto& [id, info] : record_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
-    const auto peer = peers_.find(id);
-    if (peer == peers_.end() || !is_connected(id) || peer->second.holds_version)
+    const auto peer = peer_hellos_.find(id);
+    if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.holds_version)
       return std::nullopt;
     version = std::min(version, peer->second.max_cluster_version());
   }
@@ -467,13 +470,13 @@ inline std::optional<ClusterMembership> Membership::upgraded(
 inline std::map<NodeId, std::string> Membership::members() const {
   std::map<NodeId, std::string> members;
   if (!record_) {
-    members = addresses_;
+    members = initial_members_;
   } else {
     for (const auto& [id, info] : record_->members) {
       if (info.state != MemberState::kRemoved) members[id] = info.addr;
     }
   }
-  for (const auto& [id, hello] : peers_) {
+  for (const auto& [id, hello] : peer_hellos_) {
     if (has_newer_record(hello) && !hello.addr.empty()) members[id] = hello.addr;
   }
   return members;
@@ -490,7 +493,7 @@ inline raft::Configuration Membership::roles() const {
 }
 
 // Returns a refusal if another member already has the address of the joining node.
-inline std::optional<CallReply> Membership::check_address(const Hello& hello) const {
+inline std::optional<CallReply> Membership::check_address_conflict(const Hello& hello) const {
   for (const auto& [id, info] : record_->members) {
     const bool taken = id != hello.node_id && info.addr == hello.addr;
     if (!taken || info.state == MemberState::kRemoved) continue;
@@ -533,8 +536,8 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
                 ": use another node.id, or remove that node first (seshat leave " +
                 std::to_string(hello.node_id.value) + ")"};
   }
-  if (auto taken = check_address(hello)) return *std::move(taken);
-  if (auto problem = why_too_old(hello)) return {CallStatus::kRefused, *std::move(problem)};
+  if (auto taken = check_address_conflict(hello)) return *std::move(taken);
+  if (auto problem = why_release_too_old(hello)) return {CallStatus::kRefused, *std::move(problem)};
   if (has_different_shard_count(hello)) {
     return {.status = CallStatus::kRefused,
             .reason = "the cluster has " + shards_text(self_.shards) + ", but " + node_name +
@@ -549,7 +552,7 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
                 "help` says how to build Seshat with Lua"};
   }
   for (const auto& [id, info] : record_->members) {
-    if (!is_unseen(info)) continue;
+    if (!has_never_started(info)) continue;
     return {CallStatus::kNotReady,
             "node " + std::to_string(id.value) +
                 " has never been seen: start it, or remove it (seshat leave " +
@@ -558,8 +561,8 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
   return {.status = CallStatus::kAccepted, .membership = record_};
 }
 
-inline std::optional<ClusterMembership> Membership::joined(const Hello& hello,
-                                                           std::uint64_t time_ms) const {
+inline std::optional<ClusterMembership> Membership::with_new_member(const Hello& hello,
+                                                                    std::uint64_t time_ms) const {
   const auto member = record_->members.find(hello.node_id);
   if (member != record_->members.end() && member->second.state != MemberState::kRemoved) {
     return std::nullopt;
@@ -586,8 +589,8 @@ inline ClusterMembership Membership::with_state(NodeId id, MemberState state,
   return next;
 }
 
-inline void Membership::set_joined(const ClusterMembership& membership) {
-  joined_version_ = membership.membership_version;
+inline void Membership::on_join_accepted(const ClusterMembership& membership) {
+  version_at_join_ = membership.membership_version;
   if (record_) return;
   self_.cluster_id = membership.cluster_id;
   std::map<NodeId, std::string> addresses;
@@ -605,7 +608,7 @@ inline void Membership::set_joined(const ClusterMembership& membership) {
 // With a membership record:
 // - A node that is listed with its current data directory may vote in the system group. In a data
 //   group it may vote only after its promotion: if its id was used before, older log entries may
-//   name it as the only voter (ClusterChanges::knows_members).
+//   name it as the only voter (ClusterChanges::has_applied_configs).
 // - A node that is not listed may not vote. A leader exists and will add the node.
 //
 // Without a membership record:
@@ -621,24 +624,24 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
     return info.incarnation == self_.incarnation && (group == kSystemGroup || promoted);
   }
   if (is_joiner_) return false;
-  if (!self_.new_at_start || has_voted || !agreed_founders_.empty()) return true;
+  if (!self_.started_empty || has_voted || !founder_incarnations_.empty()) return true;
   if (!self_.cluster_id.empty()) return false;
   return !vote_blocked_by();
 }
 
 inline std::optional<NodeId> Membership::vote_blocked_by() const {
   if (record_) return std::nullopt;
-  if (!refused_by_.empty()) return *refused_by_.begin();
+  if (!refusing_peers_.empty()) return *refusing_peers_.begin();
   // If no founder has a log entry, there never was a leader, and lost votes do not matter. Without
   // this rule, a founder that voted early would block the votes of later founders forever.
   const bool had_no_leader =
-      std::all_of(addresses_.begin(), addresses_.end(), [&](const auto& founder) {
-        const auto peer = peers_.find(founder.first);
+      std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
+        const auto peer = peer_hellos_.find(founder.first);
         return founder.first == self_.node_id ||
-               (peer != peers_.end() && peer->second.log_is_empty);
+               (peer != peer_hellos_.end() && peer->second.log_is_empty);
       });
   if (had_no_leader) return std::nullopt;
-  for (const auto& [id, hello] : peers_) {
+  for (const auto& [id, hello] : peer_hellos_) {
     if (!hello.empty) return id;
   }
   return std::nullopt;
@@ -649,8 +652,8 @@ template <class Value>
 Value Membership::node_attribute(NodeId id, Value Hello::* reported,
                                  Value NodeInfo::* recorded) const {
   if (id == self_.node_id) return self_.*reported;
-  const auto peer = peers_.find(id);
-  if (peer != peers_.end()) return peer->second.*reported;
+  const auto peer = peer_hellos_.find(id);
+  if (peer != peer_hellos_.end()) return peer->second.*reported;
   if (!record_) return {};
   const auto member = record_->members.find(id);
   return member == record_->members.end() ? Value{} : member->second.*recorded;

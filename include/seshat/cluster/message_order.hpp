@@ -41,27 +41,27 @@ class MessageOrder {
 
   MessageOrder(const Clock& clock, Deliver deliver) : clock_(clock), deliver_(std::move(deliver)) {}
 
-  // Accepts message `id`, which must be delivered after message `after`. Returns true if the caller
+  // Accepts message `id`, which must be delivered after message `predecessor`. Returns true if the caller
   // must deliver the message now. Otherwise queues the message for release().
-  [[nodiscard]] bool admit(MessageId id, MessageId after, bool is_sharded, std::string_view channel,
-                           std::string_view text) {
+  [[nodiscard]] bool admit(MessageId id, MessageId predecessor, bool is_sharded,
+                           std::string_view channel, std::string_view text) {
     Source& source = sources_[id.source];
-    if (source.waiting.empty() && is_handled(after)) {
+    if (source.queue.empty() && is_handled(predecessor)) {
       mark_handled(id);
       return true;
     }
-    source.waiting.push_back({id.number, after, clock_.now_ms() + kMaxWaitMs, is_sharded,
-                              std::string(channel), std::string(text)});
-    size_bytes_ += source.waiting.back().size_bytes();
-    may_release_ = may_release_ || size_bytes_ > kMaxBytes;
+    source.queue.push_back({id.number, predecessor, clock_.now_ms() + kMaxWaitMs, is_sharded,
+                            std::string(channel), std::string(text)});
+    queued_bytes_ += source.queue.back().size_bytes();
+    may_release_ = may_release_ || queued_bytes_ > kMaxBytes;
     return false;
   }
   // Marks message `id` and all earlier messages of its source as handled. This unblocks the
   // messages that wait for them.
   void mark_handled(MessageId id) {
-    std::uint64_t& handled_up_to = sources_[id.source].handled_up_to;
-    handled_up_to = std::max(handled_up_to, id.number);
-    may_release_ = size_bytes_ != 0;
+    std::uint64_t& last_handled_number = sources_[id.source].last_handled_number;
+    last_handled_number = std::max(last_handled_number, id.number);
+    may_release_ = queued_bytes_ != 0;
   }
 
   // Returns whether release() may have messages to deliver now. Timeouts are not considered, so
@@ -69,7 +69,7 @@ class MessageOrder {
   [[nodiscard]] bool may_release() const { return may_release_; }
   // Delivers the messages that need not wait any more.
   void release() {
-    while (size_bytes_ != 0 && (deliver_unblocked() || give_up_oldest())) {
+    while (queued_bytes_ != 0 && (deliver_unblocked() || unblock_oldest_message())) {
     }
     may_release_ = false;
   }
@@ -77,14 +77,14 @@ class MessageOrder {
   // it numbers its messages from 1 again.
   void forget(NodeId node) {
     Source& source = sources_[node];
-    while (!source.waiting.empty()) deliver_first(node, source);
+    while (!source.queue.empty()) deliver_first(node, source);
     sources_.erase(node);
   }
 
  private:
   struct WaitingMessage {
     std::uint64_t number;
-    MessageId after;  // the message that must be delivered first
+    MessageId predecessor;  // the message that must be delivered first
     std::uint64_t deadline_ms;
     bool is_sharded;
     std::string channel;
@@ -96,55 +96,55 @@ class MessageOrder {
   };
   // The ordering state for one source of messages: a node, or the log of a group.
   struct Source {
-    std::deque<WaitingMessage> waiting;
-    std::uint64_t handled_up_to = 0;
+    std::deque<WaitingMessage> queue;
+    std::uint64_t last_handled_number = 0;
     // The sequence number of a message that never arrived and is no longer awaited. Lower numbers
     // are still awaited, because the source may have restarted its numbering.
-    std::uint64_t lost_number = 0;
+    std::uint64_t lost_message_number = 0;
   };
 
   [[nodiscard]] bool is_handled(MessageId id) const {
     if (id.number == 0) return true;
     const auto found = sources_.find(id.source);
-    return found != sources_.end() &&
-           (id.number <= found->second.handled_up_to || id.number == found->second.lost_number);
+    return found != sources_.end() && (id.number <= found->second.last_handled_number ||
+                                       id.number == found->second.lost_message_number);
   }
   void deliver_first(NodeId node, Source& source) {
-    const WaitingMessage first = std::move(source.waiting.front());
-    source.waiting.pop_front();
-    size_bytes_ -= first.size_bytes();
+    const WaitingMessage first = std::move(source.queue.front());
+    source.queue.pop_front();
+    queued_bytes_ -= first.size_bytes();
     mark_handled({node, first.number});
     deliver_(first.is_sharded, first.channel, first.text);
   }
   // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
   bool deliver_unblocked() {
-    const std::size_t before_bytes = size_bytes_;
+    const std::size_t before_bytes = queued_bytes_;
     for (auto& [node, source] : sources_) {
-      while (!source.waiting.empty() && is_handled(source.waiting.front().after)) {
+      while (!source.queue.empty() && is_handled(source.queue.front().predecessor)) {
         deliver_first(node, source);
       }
     }
-    return size_bytes_ != before_bytes;
+    return queued_bytes_ != before_bytes;
   }
   // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxBytes. Returns
   // whether a message was unblocked.
-  bool give_up_oldest() {
+  bool unblock_oldest_message() {
     const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : sources_) {
-      if (source.waiting.empty()) continue;
-      const WaitingMessage& first = source.waiting.front();
+      if (source.queue.empty()) continue;
+      const WaitingMessage& first = source.queue.front();
       if (oldest == nullptr || first.deadline_ms < oldest->deadline_ms) oldest = &first;
     }
     if (oldest == nullptr) return false;
-    if (clock_.now_ms() < oldest->deadline_ms && size_bytes_ <= kMaxBytes) return false;
-    sources_[oldest->after.source].lost_number = oldest->after.number;
+    if (clock_.now_ms() < oldest->deadline_ms && queued_bytes_ <= kMaxBytes) return false;
+    sources_[oldest->predecessor.source].lost_message_number = oldest->predecessor.number;
     return true;
   }
 
   const Clock& clock_;
   const Deliver deliver_;
   std::map<NodeId, Source> sources_;
-  std::size_t size_bytes_ = 0;
+  std::size_t queued_bytes_ = 0;
   bool may_release_ = false;
 };
 

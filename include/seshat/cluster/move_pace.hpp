@@ -28,43 +28,45 @@ struct ClientActivity {
 class MovePace {
  public:
   // Counts bytes that the key migration has sent, for the fixed rate limit of must_pause().
-  void count_bytes(std::uint64_t size_bytes) { unpaced_bytes_ += size_bytes; }
+  void count_bytes(std::uint64_t size_bytes) { bytes_since_rate_check_ += size_bytes; }
   // Counts a log entry of the key migration itself, so that it is not mistaken for client traffic.
-  void count_step() { ++steps_; }
+  void count_own_entry() { ++own_entry_count_; }
 
   // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
   // rate limit, or 0 to adapt to client load. activity() must return the current ClientActivity.
   template <class Activity>
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
     if (mb_per_sec != 0) return exceeds_rate(now_ms * 1000, mb_per_sec);
-    unpaced_bytes_ = 0;
+    bytes_since_rate_check_ = 0;
     if (now_ms < period_end_ms_) return is_paused_;
 
-    const Period ended = end_period(now_ms, activity());
-    (is_paused_ ? pauses_ : work_).add(ended);
-    is_paused_ = !is_paused_ && (work_.has_clients() || pauses_.has_clients());
-    period_end_ms_ = now_ms + (is_paused_ ? pause_ms(ended.ms) : kWorkMs);
+    const PeriodTraffic ended = end_period(now_ms, activity());
+    (is_paused_ ? pause_traffic_ : work_traffic_).add(ended);
+    is_paused_ = !is_paused_ && (work_traffic_.has_clients() || pause_traffic_.has_clients());
+    period_end_ms_ = now_ms + (is_paused_ ? pause_ms(ended.duration_ms) : kWorkPeriodMs);
     return is_paused_;
   }
 
  private:
-  static constexpr std::uint64_t kWorkMs = 200;
+  static constexpr std::uint64_t kWorkPeriodMs = 200;
   // The fraction of their normal speed that clients should keep while keys move.
-  static constexpr double kClientShare = 0.8;
+  static constexpr double kTargetClientSpeed = 0.8;
 
   // The client traffic in one work period or pause, or a decaying sum over several of them.
-  struct Period {
-    double ms = 0;
+  struct PeriodTraffic {
+    double duration_ms = 0;
     double requests = 0;
     double replies = 0;
     double latency_us = 0;
 
     // Adds the period `next`, after halving the weight of the earlier periods.
-    void add(const Period& next) {
-      *this = {ms / 2 + next.ms, requests / 2 + next.requests, replies / 2 + next.replies,
-               latency_us / 2 + next.latency_us};
+    void add(const PeriodTraffic& next) {
+      *this = {duration_ms / 2 + next.duration_ms, requests / 2 + next.requests,
+               replies / 2 + next.replies, latency_us / 2 + next.latency_us};
     }
-    [[nodiscard]] double requests_per_second() const { return 1000 * requests / std::max(ms, 1.0); }
+    [[nodiscard]] double requests_per_second() const {
+      return 1000 * requests / std::max(duration_ms, 1.0);
+    }
     [[nodiscard]] bool has_clients() const { return requests_per_second() >= 10; }
     // Returns the mean latency, plus 1 ms as an estimate for the network and the client itself.
     [[nodiscard]] double round_trip_us() const {
@@ -72,60 +74,62 @@ class MovePace {
     }
   };
 
-  [[nodiscard]] Period end_period(std::uint64_t now_ms, const ClientActivity& now) {
+  [[nodiscard]] PeriodTraffic end_period(std::uint64_t now_ms, const ClientActivity& now) {
     // The difference is clamped at 0, because CONFIG RESETSTAT resets the counters.
     const auto since = [](std::uint64_t from, std::uint64_t to) {
       return static_cast<double>(to - std::min(from, to));
     };
     const ClientActivity began = std::exchange(activity_at_period_begin_, now).value_or(now);
     const std::uint64_t began_ms = std::exchange(period_begin_ms_, now_ms).value_or(now_ms);
-    return {since(began_ms, now_ms), since(began.requests + std::exchange(steps_, 0), now.requests),
+    return {since(began_ms, now_ms),
+            since(began.requests + std::exchange(own_entry_count_, 0), now.requests),
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
   // Returns the clients' speed while keys are copied, as a fraction of their speed during pauses.
   // Compares request rates as well as latencies, because the measured latency covers neither the
   // clients of other nodes nor the time that requests wait in a socket.
-  [[nodiscard]] double client_speed() const {
+  [[nodiscard]] double relative_client_speed() const {
     // Short periods can't measure request rates below this value.
-    constexpr double kNoise = 50;
-    return std::min(
-        pauses_.round_trip_us() / work_.round_trip_us(),
-        (work_.requests_per_second() + kNoise) / (pauses_.requests_per_second() + kNoise));
+    constexpr double kNoiseRequestsPerSec = 50;
+    return std::min(pause_traffic_.round_trip_us() / work_traffic_.round_trip_us(),
+                    (work_traffic_.requests_per_second() + kNoiseRequestsPerSec) /
+                        (pause_traffic_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
-  // Returns how long to pause so that clients keep kClientShare of their speed. The pause is never
+  // Returns how long to pause so that clients keep kTargetClientSpeed of their speed. The pause is never
   // 0, because the clients' undisturbed speed is measured during it.
   [[nodiscard]] std::uint64_t pause_ms(double worked_ms) const {
-    const double needed_ms = worked_ms * (kClientShare - client_speed()) / (1 - kClientShare);
+    const double needed_ms =
+        worked_ms * (kTargetClientSpeed - relative_client_speed()) / (1 - kTargetClientSpeed);
     return static_cast<std::uint64_t>(std::clamp(needed_ms, 50.0, 800.0));
   }
 
   [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
     // How much unused time may be made up later, because a pause can end one tick too late.
-    constexpr std::uint64_t kCatchUpUs = 100'000;
+    constexpr std::uint64_t kMaxCatchUpUs = 100'000;
     // The limit for one pause. After a longer pause, MoveSender would be considered stuck.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
     if (now_us < resume_at_us_) return true;
-    const std::uint64_t bytes = std::exchange(unpaced_bytes_, 0);
+    const std::uint64_t bytes = std::exchange(bytes_since_rate_check_, 0);
     if (std::exchange(is_paused_, false)) return false;
     resume_at_us_ += std::min(bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
-    if (resume_at_us_ + kCatchUpUs < now_us) resume_at_us_ = now_us - kCatchUpUs;
+    if (resume_at_us_ + kMaxCatchUpUs < now_us) resume_at_us_ = now_us - kMaxCatchUpUs;
     is_paused_ = now_us < resume_at_us_;
     return is_paused_;
   }
 
   bool is_paused_ = false;
   // State for adaptive pacing
-  Period work_;
-  Period pauses_;
+  PeriodTraffic work_traffic_;
+  PeriodTraffic pause_traffic_;
   std::optional<ClientActivity> activity_at_period_begin_;
   std::optional<std::uint64_t> period_begin_ms_;
   std::uint64_t period_end_ms_ = 0;
-  std::uint64_t steps_ = 0;
+  std::uint64_t own_entry_count_ = 0;
   // State for pacing at a fixed rate
-  std::uint64_t unpaced_bytes_ = 0;
+  std::uint64_t bytes_since_rate_check_ = 0;
   std::uint64_t resume_at_us_ = 0;
 };
 

@@ -28,7 +28,7 @@ inline constexpr std::string_view kSeparatesDatabases = "this puts databases int
 
 // Returns the lowest group id that is neither in the map nor in `taken`.
 [[nodiscard]] inline GroupId unused_id(const ShardMap& map, std::set<GroupId> taken = {}) {
-  taken.merge(owners_of(map));
+  taken.merge(key_owning_groups(map));
   taken.insert(map.retired.begin(), map.retired.end());
   for (const GroupInfo& group : groups_of(map)) taken.insert(group.id);
   GroupId id;
@@ -117,8 +117,8 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
                incoming_keys);
   if (request.keeps_database_0 && shards.size() > 1) shards.erase(*database_0_shards.begin());
   const auto round = static_cast<KeyUnit>(shards.size());
-  for (KeyUnit first = unit_of(1, 0); first < kUnitCount; first += round)
-    divide_units(routing, first, std::min(round, kUnitCount - first), shards, incoming_keys);
+  for (KeyUnit first = unit_of(1, 0); first < kKeyUnitCount; first += round)
+    divide_units(routing, first, std::min(round, kKeyUnitCount - first), shards, incoming_keys);
   return incoming_keys;
 }
 
@@ -134,17 +134,17 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
   if (request.shard == GroupId{}) {
     if (std::ranges::any_of(map.shards, [&](const auto& shard) { return shard.keys() == keys; }))
       return IncomingKeys{};
-    if (owners_of(map).size() >= kMaxShards) return too_many;
+    if (key_owning_groups(map).size() >= kMaxShards) return too_many;
     return IncomingKeys{{spare_or_new_shard(map, {}), keys}};
   }
-  if (!owners_of(map).contains(request.shard))
+  if (!key_owning_groups(map).contains(request.shard))
     return Error{"there is no shard " + std::to_string(request.shard.value) +
                  "; seshat shards lists them, and --to new adds one"};
   const KeySet missing = keys - keys_of(map, request.shard);
   return missing.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing}};
 }
 
-[[nodiscard]] inline std::string goal_of(const AdminRequest& request) {
+[[nodiscard]] inline std::string goal_text(const AdminRequest& request) {
   if (request.action == AdminAction::kReshard)
     return "reshard to " + shards_text(request.shards) +
            (request.keeps_database_0 ? ", with database 0 in one of them" : "");
@@ -161,7 +161,7 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
     map.shards.front().databases.push_back(i);
   const auto incoming_keys = incoming_keys_for(map, request);
   if (!incoming_keys) return incoming_keys.error();
-  map.plan = {.goal = goal_of(request)};
+  map.plan = {.goal = goal_text(request)};
   for (const auto& [to, keys] : *incoming_keys) {
     map.plan->targets.push_back({to, keys});
     map.plan->total_units += static_cast<std::uint32_t>(keys.units().count());
@@ -182,15 +182,15 @@ inline void cancel(MovePlan& plan) {
 }
 
 // Gives the plan's next move a new destination shard. Cancels the plan if no group id is left.
-inline void replace_target(ShardMap& map, std::set<GroupId> unusable) {
-  unusable.merge(owners_of(map));
-  const GroupId other = spare_or_new_shard(map, unusable);
+inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shards) {
+  unusable_shards.merge(key_owning_groups(map));
+  const GroupId other = spare_or_new_shard(map, unusable_shards);
   if (other.value >= kMaxGroups) return cancel(*map.plan);
   map.plan->targets.front().to = other;
 }
 
 // Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
-inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
+inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   constexpr std::uint32_t kMaxHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;
@@ -218,7 +218,7 @@ inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
     return CallReply{CallStatus::kRefused, "the request names no keys"};
   if (is_moving(map)) {
     if (cancels && !map.plan->targets.empty()) return std::nullopt;
-    if (cancels || (!map.plan->is_cancelled && map.plan->goal == detail::goal_of(request)))
+    if (cancels || (!map.plan->is_cancelled && map.plan->goal == detail::goal_text(request)))
       return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
     return CallReply{CallStatus::kRefused,
                      "another change is under way (" + map.plan->goal +
@@ -262,15 +262,15 @@ inline void decide_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
 
 // The inputs of advance(): the cluster's state as the leader of the system group sees it.
 struct LeaderView {
-  std::uint64_t epoch = 0;  // the epoch (version) that the changed shard map will have
+  std::uint64_t epoch = 0;              // the epoch (version) that the changed shard map will have
   std::optional<AdminRequest> request;  // an operator's pending request, if any
-  MoveReport report;  // the latest progress report from the node that sends keys
+  MoveReport report;                    // the latest progress report from the node that sends keys
   // The number of the last key move that both its source and its destination have finished.
-  std::uint64_t finished = 0;
-  std::function<bool(NodeId)> reaches;
+  std::uint64_t finished_move_number = 0;
+  std::function<bool(NodeId)> can_reach;
   std::function<NodeId(GroupId)> leader_of;
   // Shards without keys that can't be reused, because they are abandoned or lack a majority.
-  std::set<GroupId> unusable = {};
+  std::set<GroupId> unusable_shards = {};
 };
 
 // Advances the resharding plan in `map` by one state transition, if possible. If a shard is added,
@@ -293,13 +293,13 @@ inline void advance(ShardMap& map, const LeaderView& view) {
     // Check that the node chosen to send the keys can still do so. A node whose disk stalls stops
     // leading, and may never learn that it was chosen.
     const bool has_sender =
-        view.reaches(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
+        view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)
-      detail::decide_move(map, state == State::kComplete && is_wanted, view.epoch);
+      detail::commit_or_cancel_move(map, state == State::kComplete && is_wanted, view.epoch);
   } else if (map.move) {
-    if (view.finished == map.move->number) map.move.reset();
-  } else if (is_moving(map) && view.unusable.contains(map.plan->targets.front().to)) {
-    detail::replace_target(map, view.unusable);
+    if (view.finished_move_number == map.move->number) map.move.reset();
+  } else if (is_moving(map) && view.unusable_shards.contains(map.plan->targets.front().to)) {
+    detail::replace_target_shard(map, view.unusable_shards);
   } else if (is_moving(map)) {
     Move move = next_move(map);
     move.number = view.epoch;
@@ -307,7 +307,7 @@ inline void advance(ShardMap& map, const LeaderView& view) {
     if (std::ranges::count(groups_of(map), move.to, &GroupInfo::id) == 0) {
       map.shards.push_back({.id = move.to, .is_placed = true});
       std::ranges::sort(map.shards, {}, &GroupInfo::id);
-    } else if (move.sender != NodeId{} && view.reaches(move.sender) &&
+    } else if (move.sender != NodeId{} && view.can_reach(move.sender) &&
                view.leader_of(move.to) != NodeId{}) {
       map.move = move;
     }

@@ -2,8 +2,8 @@
 // seshat/cluster/placement.hpp - where the replicas of placed shards are, and how they move.
 //
 //   1. The leader of the system group records where they should be    wanted_map()
-//   2. The leader of a shard adds a new node as a learner             follow_map()
-//   3. When that has caught up, one joint change replaces the old     follow_map()
+//   2. The leader of a shard adds a new node as a learner             reconcile_members()
+//   3. When that has caught up, one joint change replaces the old     reconcile_members()
 //      voter. A leader that is replaced hands over first.
 //   4. The leader reports the committed members to all nodes          add_to(), heard()
 //   5. The old node sees that it was removed, and deletes its keys    is_removed()
@@ -54,7 +54,8 @@ class Placement {
     const Membership& membership;
     const RoutingTable& routing;
     const Clock& clock;
-    std::function<bool(NodeId)> reaches;  // whether a node is reachable; true for this node itself
+    std::function<bool(NodeId)>
+        can_reach;  // whether a node is reachable; true for this node itself
     PreferredLeaders::StatusOf status_of;
     std::uint32_t replication_factor = 0;  // used only when a cluster is founded
     // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
@@ -63,7 +64,7 @@ class Placement {
   // Changes to the shard map that operators have requested.
   struct Overrides {
     std::map<GroupId, NodeId> leaders = {};  // the requested leader of each shard
-    std::vector<NodeId> leaving = {};  // nodes that were asked to leave the cluster
+    std::vector<NodeId> leaving = {};        // nodes that were asked to leave the cluster
     bool wants_sql = false;
     std::optional<AdminRequest> moves = {};  // a request to reshard, move keys or cancel moves
   };
@@ -75,7 +76,7 @@ class Placement {
   void add(Replica& replica) {
     replicas_[replica.group()] = &replica;
     if (!replica.is_placed()) return;
-    by_id_.at(replica.group().value) = &shards_.emplace_back();
+    shards_by_id_.at(replica.group().value) = &shards_.emplace_back();
     shards_.back().replica = &replica;
     shards_.back().had_leader_at_ms = environment_.clock.now_ms();
   }
@@ -86,7 +87,7 @@ class Placement {
   // Returns the desired shard map, which the system group's leader proposes if map() differs.
   [[nodiscard]] ShardMap wanted_map(const Overrides& overrides) const;
   // Returns the entry for `shard` in the shard map, or null if no map is recorded yet.
-  [[nodiscard]] const GroupInfo* planned(GroupId shard) const {
+  [[nodiscard]] const GroupInfo* map_entry(GroupId shard) const {
     return map_ ? &*std::ranges::find(map_->shards, shard, &GroupInfo::id) : nullptr;
   }
   [[nodiscard]] bool is_leaving(NodeId node) const { return map_ && has(map_->leaving, node); }
@@ -95,9 +96,9 @@ class Placement {
   [[nodiscard]] std::vector<GroupId> shards_on(NodeId node) const {
     std::vector<GroupId> found;
     for (const Shard& shard : shards_) {
-      if (map_ && planned(shard.id())->is_abandoned) continue;
+      if (map_ && map_entry(shard.id())->is_abandoned) continue;
       const bool is_gone = map_ && has_current_report(shard) && !shard.members.has(node) &&
-                           !has(planned(shard.id())->replicas, node);
+                           !has(map_entry(shard.id())->replicas, node);
       if (!is_gone) found.push_back(shard.id());
     }
     return found;
@@ -106,18 +107,18 @@ class Placement {
   // ---- on the leader of a shard, every tick
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
-  void follow_map(Replica& replica);
+  void reconcile_members(Replica& replica);
   // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all
   // groups must reach each other, so a partly partitioned node transfers to a fully connected voter
   // instead, if there is one.
-  void follow_preference(Replica& replica, bool is_unused) {
+  void apply_leader_preference(Replica& replica, bool is_unused) {
     if (!map_) return;
-    const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
+    const GroupInfo* info = is_placed(replica.group()) ? map_entry(replica.group()) : nullptr;
     // A shard without keys may still prefer a node that is about to lose its replica.
     NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self();
-    if (priorities_.differ() && replica.raft().is_leader() && !has_cut_link()) {
+    if (priorities_.are_unequal() && replica.raft().is_leader() && !has_cut_link()) {
       preferred = leader_by_priority(replica, preferred);
       preferred_leaders_.restart_stability_timer(replica.group(), preferred,
                                                  environment_.clock.now_ms());
@@ -129,9 +130,9 @@ class Placement {
   }
 
   // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
-  void follow_priority(Replica& replica) {
-    if (priorities_.differ() && !has_cut_link() && !replica.is_transferring())
-      follow_preference(replica, false);
+  void apply_leader_priority(Replica& replica) {
+    if (priorities_.are_unequal() && !has_cut_link() && !replica.is_transferring())
+      apply_leader_preference(replica, false);
   }
   // Returns the node that should lead the group: `preferred`, unless an eligible node has a higher
   // node.leader_priority.
@@ -141,12 +142,12 @@ class Placement {
   [[nodiscard]] bool recover(GroupId id);
 
   // ---- moves of keys (node/moves.hpp)
-  void note_report(const MoveReport& report) {
+  void note_move_report(const MoveReport& report) {
     if (report.move < move_report_.move) return;
     move_report_ = report;
     if (report.state != MoveReport::State::kCopying) last_ended_move_ = report;
   }
-  void note_finished(std::uint64_t move) { finished_move_ = move; }
+  void note_move_finished(std::uint64_t move) { finished_move_number_ = move; }
 
   // ---- reports
   // Adds the reachable voters and the state of the shards to `own`, this node's status report.
@@ -163,23 +164,24 @@ class Placement {
   // ---- what this node knows, for any group
   // Returns whether `group` is a shard with replicas on selected nodes instead of on all nodes.
   [[nodiscard]] bool is_placed(GroupId group) const {
-    return group.value < kMaxGroups && by_id_[group.value] != nullptr;
+    return group.value < kMaxGroups && shards_by_id_[group.value] != nullptr;
   }
   // Returns whether this node is partly partitioned: for several seconds, it has been unable to
   // reach a node that one of its peers can reach.
   [[nodiscard]] bool has_cut_link() const {
-    return cut_since_ms_ &&
+    return partitioned_since_ms_ &&
            environment_.clock.now_ms() >=
-               *cut_since_ms_ + (shards_.empty() ? kCutLinkOfOneShardMs : kCutLinkMs);
+               *partitioned_since_ms_ +
+                   (shards_.empty() ? kSingleShardPartitionDelayMs : kPartitionDelayMs);
   }
   // Returns whether this node or one of its peers reaches `node`.
   [[nodiscard]] bool is_reached_by_any(NodeId node) const {
-    return std::ranges::any_of(reached_by_, [&](const auto& other) {
-      return environment_.reaches(other.first) && has(other.second, node);
+    return std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
+      return environment_.can_reach(other.first) && has(other.second, node);
     });
   }
   // Returns whether `node` has enough disk space. Returns true unless it has reported otherwise.
-  [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
+  [[nodiscard]] bool has_room(NodeId node) const { return !low_disk_nodes_.contains(node); }
   // Returns a number that changes each time this node gains a replica of `group`, or 0 while it has
   // no replica.
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const {
@@ -192,11 +194,11 @@ class Placement {
   }
   // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
-    return has_replica(group) ? std::nullopt : std::optional(shard_state(group).remote);
+    return has_replica(group) ? std::nullopt : std::optional(shard_state(group).remote_leadership);
   }
   [[nodiscard]] NodeId leader(GroupId group) const {
     return has_replica(group) ? replicas_.at(group)->raft().leader()
-                              : shard_state(group).remote.leader;
+                              : shard_state(group).remote_leadership.leader;
   }
   // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
@@ -209,11 +211,11 @@ class Placement {
   static constexpr std::uint64_t kRetryTransferMs = 3'000;
   // How long a link must be down before has_cut_link() reports a partial partition. All nodes
   // notice a crash within this time, so a crash is not mistaken for a partition.
-  static constexpr std::uint64_t kCutLinkMs = 3'000;
-  // The value used instead of kCutLinkMs in a cluster with one shard. It is longer because a
+  static constexpr std::uint64_t kPartitionDelayMs = 3'000;
+  // The value used instead of kPartitionDelayMs in a cluster with one shard. It is longer because a
   // partial partition makes no key of such a cluster unavailable.
-  static constexpr std::uint64_t kCutLinkOfOneShardMs = 15'000;
-  static constexpr std::uint64_t kAbandonAfterMs = 10'000;
+  static constexpr std::uint64_t kSingleShardPartitionDelayMs = 15'000;
+  static constexpr std::uint64_t kAbandonShardAfterMs = 10'000;
 
   struct ReplicaReport {
     Index commit_index;
@@ -226,9 +228,10 @@ class Placement {
     // State taken from the status reports of the shard's leaders
     NodeId last_leader;
     Term term;
-    bool still_leads = false;
+    bool last_leader_still_leads = false;
     raft::Configuration members;  // the committed configuration
-    raft::Position members_at;    // the leader's term and commit index when it reported `members`
+    raft::Position
+        members_position;  // the leader's term and commit index when it reported `members`
     // The system group's applied index on the shard's leader; 0 during a membership change.
     Index leader_system_index;
     ShardUsage usage;
@@ -238,13 +241,13 @@ class Placement {
     bool has_replica = false;
     bool is_removed = false;
     std::uint64_t replicas_created = 0;
-    Leadership remote;  // the reported leader, used while this node has no replica
+    Leadership remote_leadership;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
     // When the shard last had a leader. It is also reset while the system group has no leader.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
     std::uint64_t next_check_ms = 0;
-    Index committed_at_check;
+    Index commit_index_at_last_check;
   };
 
   [[nodiscard]] static bool has(const std::vector<NodeId>& nodes, NodeId node) {
@@ -255,29 +258,32 @@ class Placement {
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
   }
   [[nodiscard]] NodeId self() const { return environment_.membership.self().node_id; }
-  [[nodiscard]] const Shard& shard_state(GroupId shard) const { return *by_id_.at(shard.value); }
-  [[nodiscard]] Index system_applied() const {
+  [[nodiscard]] const Shard& shard_state(GroupId shard) const {
+    return *shards_by_id_.at(shard.value);
+  }
+  [[nodiscard]] Index system_applied_index() const {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
-  [[nodiscard]] std::uint64_t next_epoch() const { return system_applied().value + 1; }
+  [[nodiscard]] std::uint64_t next_epoch() const { return system_applied_index().value + 1; }
   // Returns whether `shard.members` was reported by a leader that knew the current shard map.
   [[nodiscard]] bool has_current_report(const Shard& shard) const {
-    return shard.leader_system_index != Index{} && shard.leader_system_index >= system_applied();
+    return shard.leader_system_index != Index{} &&
+           shard.leader_system_index >= system_applied_index();
   }
-  [[nodiscard]] bool is_as_planned(const Shard& shard) const {
+  [[nodiscard]] bool members_match_map(const Shard& shard) const {
     return has_current_report(shard) &&
-           shard.members == raft::Configuration{planned(shard.id())->replicas, {}, {}};
+           shard.members == raft::Configuration{map_entry(shard.id())->replicas, {}, {}};
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
   [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
-  void check_links();
+  void detect_partial_partition();
   // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for it.
-  [[nodiscard]] bool is_dead_spare(const Shard& shard) const {
-    return map_ && leader(shard.id()) == NodeId{} && !planned(shard.id())->has_keys();
+  [[nodiscard]] bool is_leaderless_spare(const Shard& shard) const {
+    return map_ && leader(shard.id()) == NodeId{} && !map_entry(shard.id())->has_keys();
   }
-  void abandon_dead_spares(ShardMap& map) const;
-  [[nodiscard]] std::set<GroupId> unusable_spares() const;
-  void place(ShardMap& map, const Overrides& overrides) const;
+  void abandon_leaderless_spare_shards(ShardMap& map) const;
+  [[nodiscard]] std::set<GroupId> unusable_spare_shards() const;
+  void update_placement(ShardMap& map, const Overrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
                                                 std::size_t needed) const;
@@ -285,7 +291,7 @@ class Placement {
   void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
                                                   Index required) const;
-  [[nodiscard]] ClusterShard view_of(const GroupInfo& info) const;
+  [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   [[nodiscard]] Leadership reported_leadership(const Shard& shard) const;
 
   const Environment environment_;
@@ -293,16 +299,17 @@ class Placement {
   LeaderPriorities priorities_;
   std::map<GroupId, Replica*> replicas_;
   std::deque<Shard> shards_;  // the shards that are placed on selected nodes
-  std::array<Shard*, kMaxGroups> by_id_{};
-  std::set<NodeId> low_disks_;
-  std::map<NodeId, std::vector<NodeId>> reached_by_;
-  std::optional<std::uint64_t> cut_since_ms_;
+  std::array<Shard*, kMaxGroups> shards_by_id_{};
+  std::set<NodeId> low_disk_nodes_;
+  std::map<NodeId, std::vector<NodeId>> reachable_nodes_by_peer_;
+  std::optional<std::uint64_t> partitioned_since_ms_;
   std::optional<ShardMap> map_;
   MoveReport move_report_;
   MoveReport last_ended_move_;
-  std::uint64_t finished_move_ = 0;
-  std::map<NodeId, std::uint64_t> reached_at_ms_;
-  std::vector<std::uint64_t> last_state_;  // the state that take_dirty() saw in its last call
+  std::uint64_t finished_move_number_ = 0;
+  std::map<NodeId, std::uint64_t> last_reachable_at_ms_;
+  std::vector<std::uint64_t>
+      last_reported_state_;  // the state that take_dirty() saw in its last call
 };
 
 // =================================================================================================
@@ -324,13 +331,14 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   ShardMap map = map_ ? *map_ : environment_.routing.map();
   if (map.replication_factor == 0) map.replication_factor = environment_.replication_factor;
   if (map_) {
-    if (environment_.membership.cluster_version() >= ClusterVersion::k1_1) abandon_dead_spares(map);
-    move_plans::advance(
-        map, {next_epoch(), overrides.moves, move_report_, finished_move_, environment_.reaches,
-              [this](GroupId id) { return leader(id); }, unusable_spares()});
+    if (environment_.membership.cluster_version() >= ClusterVersion::k1_1)
+      abandon_leaderless_spare_shards(map);
+    move_plans::advance(map, {next_epoch(), overrides.moves, move_report_, finished_move_number_,
+                              environment_.can_reach, [this](GroupId id) { return leader(id); },
+                              unusable_spare_shards()});
   }
   if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && environment_.membership.record())
-    place(map, overrides);
+    update_placement(map, overrides);
   for (GroupInfo& shard : map.shards) {
     if (!shard.is_placed) shard.replicas = voters();
   }
@@ -342,34 +350,34 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   return map;
 }
 
-// Marks shards without keys as abandoned once they have had no leader for kAbandonAfterMs. Group
+// Marks shards without keys as abandoned once they have had no leader for kAbandonShardAfterMs. Group
 // ids are scarce, so a shard is abandoned only if it blocks a key move or a node's removal.
-inline void Placement::abandon_dead_spares(ShardMap& map) const {
+inline void Placement::abandon_leaderless_spare_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_placed(info.id) || !is_dead_spare(shard_state(info.id))) continue;
-    const bool blocks = !map.leaving.empty() || owners_of(map).contains(info.id) ||
+    if (!is_placed(info.id) || !is_leaderless_spare(shard_state(info.id))) continue;
+    const bool blocks = !map.leaving.empty() || key_owning_groups(map).contains(info.id) ||
                         (map.move && map.move->from == info.id);
     if (blocks &&
-        environment_.clock.now_ms() >= shard_state(info.id).had_leader_at_ms + kAbandonAfterMs)
+        environment_.clock.now_ms() >= shard_state(info.id).had_leader_at_ms + kAbandonShardAfterMs)
       info.is_abandoned = true;
   }
 }
 
-inline std::set<GroupId> Placement::unusable_spares() const {
+inline std::set<GroupId> Placement::unusable_spare_shards() const {
   std::set<GroupId> found;
   for (const Shard& shard : shards_) {
-    if (planned(shard.id())->is_abandoned ||
-        (is_dead_spare(shard) && reported_leadership(shard).lacks_quorum))
+    if (map_entry(shard.id())->is_abandoned ||
+        (is_leaderless_spare(shard) && reported_leadership(shard).lacks_quorum))
       found.insert(shard.id());
   }
   return found;
 }
 
-inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
+inline void Placement::update_placement(ShardMap& map, const Overrides& overrides) const {
   ReplicaHosts hosts;
   for (const auto& [node, info] : environment_.membership.record()->members) {
     if (info.state == MemberState::kActive)
-      hosts[node] = {info.zone, environment_.reaches(node), has_room(node)};
+      hosts[node] = {info.zone, environment_.can_reach(node), has_room(node)};
   }
   std::vector<NodeId> leaving = std::exchange(map.leaving, {});
   leaving.insert(leaving.end(), overrides.leaving.begin(), overrides.leaving.end());
@@ -389,7 +397,7 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
 // Chooses the replicas and preferred leaders of the shards that are on selected nodes. Rebalancing
 // ignores shards without keys, moves one replica at a time, and needs a stable cluster.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
-  const std::set<GroupId> owners = owners_of(map);
+  const std::set<GroupId> owners = key_owning_groups(map);
   ShardMap used{{}, map.replication_factor};
   ShardMap spare = used;
   for (const GroupInfo& shard : map.shards) {
@@ -405,12 +413,13 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   }
   const bool is_stable =
       map == map_ && !is_moving(map) &&
-      std::ranges::all_of(shards_,
-                          [&](auto& each) { return is_as_planned(each) || is_dead_spare(each); }) &&
+      std::ranges::all_of(
+          shards_,
+          [&](auto& each) { return members_match_map(each) || is_leaderless_spare(each); }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  const bool has_changed = is_stable
-                               ? move_one_replica(used, hosts)
-                               : !map_ || map.shards != map_->shards || owners != owners_of(*map_);
+  const bool has_changed =
+      is_stable ? move_one_replica(used, hosts)
+                : !map_ || map.shards != map_->shards || owners != key_owning_groups(*map_);
   if (has_changed) balance_leaders(used.shards);
   for (GroupInfo& shard : used.shards) {
     if (is_placed(shard.id)) continue;  // a running shard keeps its initial members
@@ -426,17 +435,17 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
   const auto is_led = [this](const Shard& shard) {
-    return leader(shard.id()) != NodeId{} || is_dead_spare(shard);
+    return leader(shard.id()) != NodeId{} || is_leaderless_spare(shard);
   };
   const auto can_replace = [](const auto& host) {
     return host.second.is_reachable && host.second.has_room;
   };
-  if (reached_at_ms_.empty() || !std::ranges::all_of(shards_, is_led) ||
+  if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shards_, is_led) ||
       static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < needed)
     return hosts;
   ReplicaHosts living = hosts;
-  for (const auto& [node, at_ms] : reached_at_ms_) {
-    if (!environment_.reaches(node) &&
+  for (const auto& [node, at_ms] : last_reachable_at_ms_) {
+    if (!environment_.can_reach(node) &&
         environment_.clock.now_ms() - at_ms >= environment_.replace_after_ms)
       living.erase(node);
   }
@@ -487,7 +496,7 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id)) continue;
     const Shard& shard = shard_state(info.id);
-    if (!hosts.contains(info.survivor) || is_as_planned(shard)) info.survivor = {};
+    if (!hosts.contains(info.survivor) || members_match_map(shard)) info.survivor = {};
     if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
     std::tuple<Index, bool, NodeId> newest;
     for (const auto& [node, host] : hosts) {
@@ -501,7 +510,7 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
     for (const NodeId node : map.leaving) {
       const std::uint64_t incarnation =
           environment_.membership.record()->members.at(node).incarnation;
-      if (!environment_.reaches(node) && std::ranges::count(map.fenced, incarnation) == 0)
+      if (!environment_.can_reach(node) && std::ranges::count(map.fenced, incarnation) == 0)
         map.fenced.push_back(incarnation);
     }
   }
@@ -511,7 +520,7 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
 // lost nodes. The local Raft configuration may be stale, so the check skips members that have left
 // the cluster or no longer have a replica.
 inline bool Placement::recover(GroupId id) {
-  Shard& shard = *by_id_.at(id.value);
+  Shard& shard = *shards_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
   const Membership& membership = environment_.membership;
   shard.wants_recovery = false;
@@ -520,10 +529,10 @@ inline bool Placement::recover(GroupId id) {
   for (const auto& [node, info] : membership.record()->members) {
     if (node == self() || !members.has(node) || info.state != MemberState::kActive) continue;
     if (environment_.status_of(node) && !shard.replica_reports.contains(node)) continue;
-    if (!is_leaving(node) || environment_.reaches(node)) return false;
+    if (!is_leaving(node) || environment_.can_reach(node)) return false;
     are_fenced = are_fenced && membership.is_fenced(info.incarnation);
   }
-  shard.wants_recovery = !are_fenced || planned(id)->survivor != self();
+  shard.wants_recovery = !are_fenced || map_entry(id)->survivor != self();
   if (!shard.wants_recovery) shard.replica->recover_alone();
   return !shard.wants_recovery;
 }
@@ -532,14 +541,14 @@ inline bool Placement::recover(GroupId id) {
 
 // Adds the shard's new nodes as learners, and changes the voters once those have caught up. A
 // leader that is to be removed transfers leadership first, so that it loses no writes in flight.
-inline void Placement::follow_map(Replica& replica) {
-  Shard& shard = *by_id_.at(replica.group().value);
+inline void Placement::reconcile_members(Replica& replica) {
+  Shard& shard = *shards_by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (!map_ || !leads_with_committed_members(raft) || now_ms < shard.next_check_ms) return;
   shard.next_check_ms = now_ms + kCheckIntervalMs;
-  const Index required = std::exchange(shard.committed_at_check, raft.commit_index());
-  const std::vector<NodeId>& wanted = planned(shard.id())->replicas;
+  const Index required = std::exchange(shard.commit_index_at_last_check, raft.commit_index());
+  const std::vector<NodeId>& wanted = map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
   std::vector<NodeId> added;
   std::ranges::set_difference(wanted, voters, std::back_inserter(added));
@@ -563,9 +572,9 @@ inline void Placement::follow_map(Replica& replica) {
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
 // shards are distributed among them, but groups that are on every node all choose the first node.
 inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
-  std::vector<NodeId> nodes = replica.is_placed() ? planned(replica.group())->replicas : voters();
+  std::vector<NodeId> nodes = replica.is_placed() ? map_entry(replica.group())->replicas : voters();
   std::erase_if(nodes, [&](NodeId node) {
-    return node != self() && (!environment_.reaches(node) || !replica.can_take_over(node));
+    return node != self() && (!environment_.can_reach(node) || !replica.can_take_over(node));
   });
   const std::vector<NodeId> best = priorities_.best_of(std::move(nodes));
   if (best.empty() || has(best, preferred) ||
@@ -581,8 +590,8 @@ inline NodeId Placement::well_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
   NodeId last_choice = self();
   for (const NodeId voter : replica.raft().configuration().voters) {
-    if (voter == self() || !environment_.reaches(voter)) continue;
-    if (replica.is_placed() && !has(planned(replica.group())->replicas, voter)) continue;
+    if (voter == self() || !environment_.can_reach(voter)) continue;
+    if (replica.is_placed() && !has(map_entry(replica.group())->replicas, voter)) continue;
     const std::optional<NodeStatus> status = environment_.status_of(voter);
     if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
     if (!status->disk_has_stalled) healthy_voters.push_back(voter);
@@ -607,7 +616,7 @@ inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, Grou
              !found->lacks_replica && !found->has_forgotten;
     };
     if (has_applied(id, raft.configuration_index()) &&
-        has_applied(kSystemGroup, system_applied())) {
+        has_applied(kSystemGroup, system_applied_index())) {
       ready.push_back(peer.id);
     }
   }
@@ -618,7 +627,7 @@ inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, Grou
 // ---- Reports ------------------------------------------------------------------------------------
 
 inline void Placement::add_to(NodeStatus& own) const {
-  std::ranges::copy_if(voters(), std::back_inserter(own.reached), environment_.reaches);
+  std::ranges::copy_if(voters(), std::back_inserter(own.reached), environment_.can_reach);
   own.has_cut_link = has_cut_link();
   for (GroupStatus& status : own.groups) {
     if (!is_placed(status.group)) continue;
@@ -630,9 +639,9 @@ inline void Placement::add_to(NodeStatus& own) const {
 }
 
 inline void Placement::heard(NodeId from, const NodeStatus& status) {
-  status.disk_low ? void(low_disks_.insert(from)) : void(low_disks_.erase(from));
-  if (status.move) note_report(*status.move);
-  reached_by_[from] = status.reached;
+  status.disk_low ? void(low_disk_nodes_.insert(from)) : void(low_disk_nodes_.erase(from));
+  if (status.move) note_move_report(*status.move);
+  reachable_nodes_by_peer_[from] = status.reached;
   priorities_.heard(from, status);
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
@@ -644,26 +653,26 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
       shard.replica_reports[from] = {group->commit_index, group->wants_recovery};
     if (group->term < shard.term) continue;
     if (group->role != raft::Role::kLeader) {
-      if (from == shard.last_leader) shard.still_leads = false;
+      if (from == shard.last_leader) shard.last_leader_still_leads = false;
       continue;
     }
     shard.last_leader = from;
     shard.term = group->term;
-    shard.still_leads = true;
+    shard.last_leader_still_leads = true;
     shard.wants_recovery = false;
     shard.usage = group->usage.value_or(shard.usage);
     const raft::Position position{group->term, group->commit_index};
-    if (position < shard.members_at) continue;
+    if (position < shard.members_position) continue;
     shard.leader_system_index = group->members ? system->applied_index : Index{};
     if (!group->members) continue;
     shard.members = *group->members;
-    shard.members_at = position;
+    shard.members_position = position;
   }
 }
 
 inline bool Placement::take_dirty() {
   if (shards_.empty()) return false;
-  std::vector<std::uint64_t> state = {system_applied().value};
+  std::vector<std::uint64_t> state = {system_applied_index().value};
   for (const Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
     const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
@@ -671,31 +680,32 @@ inline bool Placement::take_dirty() {
                  {replica_number(shard.id()), leads_with_committed_members(raft) ? 1U : 0U,
                   has_applied_members ? raft.configuration_index().value : 0});
   }
-  return std::exchange(last_state_, state) != state;
+  return std::exchange(last_reported_state_, state) != state;
 }
 
 // Detects whether a peer reaches a node that this node does not. A connected node counts as reached
 // only once it has sent a status, because one direction of the link may have failed.
-inline void Placement::check_links() {
+inline void Placement::detect_partial_partition() {
   const auto is_reporting = [this](NodeId node) {
-    return environment_.reaches(node) && reached_by_.contains(node);
+    return environment_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
   };
-  const bool is_cut = std::ranges::any_of(reached_by_, [&](const auto& other) {
+  const bool is_cut = std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
     return other.first != self() && is_reporting(other.first) &&
            !std::ranges::all_of(other.second, is_reporting);
   });
-  cut_since_ms_ =
-      is_cut ? std::optional(cut_since_ms_.value_or(environment_.clock.now_ms())) : std::nullopt;
+  partitioned_since_ms_ =
+      is_cut ? std::optional(partitioned_since_ms_.value_or(environment_.clock.now_ms()))
+             : std::nullopt;
 }
 
 inline std::vector<GroupId> Placement::refresh() {
   if (environment_.replace_after_ms != 0) {
     for (const auto& [node, addr] : environment_.membership.members()) {
-      if (environment_.reaches(node) || !reached_at_ms_.contains(node))
-        reached_at_ms_[node] = environment_.clock.now_ms();
+      if (environment_.can_reach(node) || !last_reachable_at_ms_.contains(node))
+        last_reachable_at_ms_[node] = environment_.clock.now_ms();
     }
   }
-  check_links();
+  detect_partial_partition();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   std::vector<GroupId> changed;
   for (Shard& shard : shards_) {
@@ -704,29 +714,30 @@ inline std::vector<GroupId> Placement::refresh() {
       shard.had_leader_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
     shard.is_removed = !shard.members.voters.empty() && !shard.members.has(self()) &&
-                       log_end <= shard.members_at && !raft.is_leader();
+                       log_end <= shard.members_position && !raft.is_leader();
     const bool is_member = raft.is_leader() || raft.configuration().has(self());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
-    Leadership remote = has_replica ? Leadership{} : reported_leadership(shard);
+    Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
     // Report a lost quorum only after an election timeout, as a replica does. Peer connections may
     // still be opening, and clients do not retry after a NOQUORUM error.
-    if (!remote.lacks_quorum) shard.had_quorum_at_ms = now_ms;
-    remote.lacks_quorum = now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
-    if (has_replica == shard.has_replica && remote == shard.remote) continue;
+    if (!remote_leadership.lacks_quorum) shard.had_quorum_at_ms = now_ms;
+    remote_leadership.lacks_quorum =
+        now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
+    if (has_replica == shard.has_replica && remote_leadership == shard.remote_leadership) continue;
     if (has_replica) ++shard.replicas_created;
     shard.has_replica = has_replica;
-    shard.remote = remote;
+    shard.remote_leadership = remote_leadership;
     changed.push_back(shard.id());
   }
   return changed;
 }
 
 inline Leadership Placement::reported_leadership(const Shard& shard) const {
-  const bool is_led = shard.still_leads && shard.last_leader != self();
-  if (is_led && environment_.reaches(shard.last_leader)) return {shard.last_leader, shard.term};
+  const bool is_led = shard.last_leader_still_leads && shard.last_leader != self();
+  if (is_led && environment_.can_reach(shard.last_leader)) return {shard.last_leader, shard.term};
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
-      static_cast<std::size_t>(std::ranges::count_if(voters, environment_.reaches));
+      static_cast<std::size_t>(std::ranges::count_if(voters, environment_.can_reach));
   // A leaving node can't tell whether the shard has lost its quorum, because peers disconnect it.
   const bool is_remaining_voter = !is_leaving(self()) && has(this->voters(), self());
   return {{},
@@ -734,7 +745,7 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
           is_remaining_voter && !voters.empty() && reached < raft::majority_of(voters.size())};
 }
 
-inline ClusterShard Placement::view_of(const GroupInfo& info) const {
+inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
   const Replica& replica = *replicas_.at(info.id);
   ClusterShard shard{info.slots,
                      replica.last_leader(),
@@ -758,14 +769,15 @@ inline void Placement::add_to(Topology& topology, bool has_gateway) const {
   const ShardMap map = map_ ? *map_ : wanted_map({});
   for (const GroupInfo& info : map.shards) {
     if (!info.has_keys()) continue;
-    topology.shards.push_back(view_of(info));
+    topology.shards.push_back(describe_shard(info));
     const Term term = has_replica(info.id) ? replicas_.at(info.id)->raft().current_term()
                                            : shard_state(info.id).term;
     topology.epoch.value += term.value;
     topology.ok = topology.ok || topology.shards.back().is_led;
   }
   topology.moves = move_status(map);
-  if (has_gateway) topology.gateway = view_of({kFirstDataGroup, {{0, kSlotCount - 1}}, voters()});
+  if (has_gateway)
+    topology.gateway = describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, voters()});
 }
 
 }  // namespace seshat

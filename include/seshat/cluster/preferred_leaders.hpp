@@ -35,7 +35,8 @@ inline std::ptrdiff_t preference_count(const std::vector<GroupInfo>& shards, Nod
   return std::ranges::count(shards, node, &GroupInfo::preferred_leader);
 }
 
-inline NodeId least_busy(const std::vector<GroupInfo>& shards, const std::vector<NodeId>& nodes) {
+inline NodeId least_preferred_node(const std::vector<GroupInfo>& shards,
+                                   const std::vector<NodeId>& nodes) {
   return std::ranges::min(nodes, {}, [&](NodeId node) { return preference_count(shards, node); });
 }
 
@@ -47,7 +48,7 @@ inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>
   const NodeId from = path.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != from) continue;
-    const NodeId to = least_busy(shards, shard.replicas);
+    const NodeId to = least_preferred_node(shards, shard.replicas);
     if (preference_count(shards, to) > max_count) continue;
     shard.preferred_leader = to;
     return true;
@@ -72,7 +73,8 @@ inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>
 inline void balance_leaders(std::vector<GroupInfo>& shards) {
   for (GroupInfo& shard : shards) {
     const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
-    if (!has_replica) shard.preferred_leader = leaders_detail::least_busy(shards, shard.replicas);
+    if (!has_replica)
+      shard.preferred_leader = leaders_detail::least_preferred_node(shards, shard.replicas);
   }
   std::vector<NodeId> nodes(shards.size());
   const auto try_offload = [&](NodeId node) {
@@ -96,10 +98,10 @@ class LeaderPriorities {
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
     nodes_[node] = {status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
                     can_lead};
-    differ_ = std::ranges::any_of(
+    are_unequal_ = std::ranges::any_of(
         nodes_, [&](const auto& other) { return other.second.priority != of(node); });
   }
-  [[nodiscard]] bool differ() const { return differ_; }
+  [[nodiscard]] bool are_unequal() const { return are_unequal_; }
   [[nodiscard]] std::uint32_t of(NodeId node) const {
     const auto found = nodes_.find(node);
     return found == nodes_.end() ? kDefaultLeaderPriority : found->second.priority;
@@ -116,31 +118,31 @@ class LeaderPriorities {
   }
 
  private:
-  struct Report {
+  struct NodePriority {
     std::uint32_t priority = 0;
     bool can_lead = false;
   };
 
-  std::map<NodeId, Report> nodes_;
-  bool differ_ = false;
+  std::map<NodeId, NodePriority> nodes_;
+  bool are_unequal_ = false;
 };
 
 class PreferredLeaders {
  public:
   // How long a preferred node must be healthy before it gets the leadership back. A node that has
   // just returned may fail again, and its caches are empty.
-  static constexpr std::uint64_t kSteadyMs = 10'000;
+  static constexpr std::uint64_t kMinHealthyMs = 10'000;
 
   // Returns the last status of a connected node, or nullopt if there is no recent one.
   using StatusOf = std::function<std::optional<NodeStatus>(NodeId)>;
 
   explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
 
-  // Transfers leadership to `preferred` once that node is ready. Call it every tick for each shard.
+  // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each shard.
   // `is_unused` means that no client has written to the shard, so a transfer disturbs nobody.
   // `preferred_in` is the shard map epoch in which an operator last chose the leader. `is_urgent`
   // skips the waiting period, as an operator's request does.
-  void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms,
+  void tick(Replica& replica, NodeId preferred_node, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
@@ -148,31 +150,33 @@ class PreferredLeaders {
       return;
     }
     TransferState& transfer =
-        transfers_.try_emplace(replica.group(), TransferState{preferred, preferred_in, now_ms})
+        transfers_.try_emplace(replica.group(), TransferState{preferred_node, preferred_in, now_ms})
             .first->second;
-    if (std::exchange(transfer.preferred, preferred) != preferred) transfer.is_new_choice = true;
+    if (std::exchange(transfer.preferred_node, preferred_node) != preferred_node)
+      transfer.has_preference_changed = true;
     if (std::exchange(transfer.preferred_in, preferred_in) != preferred_in || is_urgent)
       transfer.is_requested = true;
-    if (preferred == raft.id()) transfer.is_requested = false;
-    if (preferred == raft.id() || raft.transferring() || now_ms < transfer.next_check_ms) return;
+    if (preferred_node == raft.id()) transfer.is_requested = false;
+    if (preferred_node == raft.id() || raft.transferring() || now_ms < transfer.next_check_ms)
+      return;
     transfer.next_check_ms = now_ms + kCheckIntervalMs;
     if (!may_lead(replica, transfer, now_ms)) {
       transfer.healthy_since_ms = now_ms;
       return;
     }
-    const bool is_due = is_unused || transfer.is_requested || transfer.is_new_choice ||
-                        now_ms - transfer.healthy_since_ms >= kSteadyMs;
+    const bool is_due = is_unused || transfer.is_requested || transfer.has_preference_changed ||
+                        now_ms - transfer.healthy_since_ms >= kMinHealthyMs;
     if (!is_due) return;
-    replica.request_transfer(preferred);
+    replica.request_transfer(preferred_node);
     // Delay the next attempt, in case this transfer fails.
-    transfer = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};
+    transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyMs};
   }
-  // Makes a newly preferred node wait kSteadyMs before it gets the leadership. Call it before
-  // tick() if `preferred` was chosen by its priority, because the node may have just restarted.
-  void restart_stability_timer(GroupId group, NodeId preferred, std::uint64_t now_ms) {
+  // Makes a newly preferred node wait kMinHealthyMs before it gets the leadership. Call it before
+  // tick() if `preferred_node` was chosen by its priority, because the node may have just restarted.
+  void restart_stability_timer(GroupId group, NodeId preferred_node, std::uint64_t now_ms) {
     const auto found = transfers_.find(group);
-    if (found != transfers_.end() && found->second.preferred != preferred)
-      found->second = {preferred, found->second.preferred_in, now_ms};
+    if (found != transfers_.end() && found->second.preferred_node != preferred_node)
+      found->second = {preferred_node, found->second.preferred_in, now_ms};
   }
 
  private:
@@ -181,33 +185,34 @@ class PreferredLeaders {
   static constexpr std::uint64_t kMaxLagMs = 2'000;
 
   struct TransferState {
-    NodeId preferred;
+    NodeId preferred_node;
     // The shard map epoch in which an operator last chose the leader.
     std::uint64_t preferred_in = 0;
     std::uint64_t healthy_since_ms = 0;
     std::uint64_t next_check_ms = 0;
-    bool is_new_choice = false;  // `preferred` has changed since the last transfer attempt
+    bool has_preference_changed =
+        false;                  // `preferred_node` has changed since the last transfer attempt
     bool is_requested = false;  // an operator has requested the transfer
     // The index that the preferred node must have applied to count as caught up. It is an earlier
     // commit index, and is replaced by `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};
     Index next_required_index = {};
-    std::uint64_t advance_required_at_ms = 0;
+    std::uint64_t next_index_update_ms = 0;
   };
 
   [[nodiscard]] bool may_lead(const Replica& replica, TransferState& transfer,
                               std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();
-    if (now_ms >= transfer.advance_required_at_ms) {
+    if (now_ms >= transfer.next_index_update_ms) {
       transfer.required_index =
           transfer.required_index ? transfer.next_required_index : raft.commit_index();
       transfer.next_required_index = raft.commit_index();
-      transfer.advance_required_at_ms = now_ms + kMaxLagMs;
+      transfer.next_index_update_ms = now_ms + kMaxLagMs;
     }
     const std::vector<raft::PeerStatus> peers = raft.peers();
-    const auto peer = std::ranges::find(peers, transfer.preferred, &raft::PeerStatus::id);
+    const auto peer = std::ranges::find(peers, transfer.preferred_node, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
-    const std::optional<NodeStatus> status = status_of_(transfer.preferred);
+    const std::optional<NodeStatus> status = status_of_(transfer.preferred_node);
     if (!status || status->is_stopping || status->disk_low || status->has_cut_link) return false;
     if (status->disk_has_stalled && !transfer.is_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);

@@ -4,7 +4,7 @@
 //   PUBLISH on node 1 ──> publish() ── Published ──> receive() on node 2
 //                                                    deliver() ──> LocalSubscribers
 //
-//   ask() ── kCountRequest ──> LocalSubscribers::answer() ── kCountReply ──> done(answers)
+//   query_peers() ── kCountRequest ──> LocalSubscribers::answer() ── kCountReply ──> done(answers)
 //
 //   node 2 has no subscribers, but
 //   many messages arrive:                  kPause   ──> node 1 sends it no more messages
@@ -17,7 +17,7 @@
 // lost: because a connection breaks, because this node is too slow, or because another node did
 // not answer within kResumeTimeoutMs. Nothing is logged or repeated. Messages also keep their
 // order with those of scripts (cluster/message_order.hpp).
-// Cost:    a node without subscribers receives at most kMaxUnwantedPerSec in a second.
+// Cost:    a node without subscribers receives at most kMaxUnwantedMessagesPerSec in a second.
 // Bounds:  those of the queues in peer/link.hpp.
 // Threads: the loop.
 // Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
@@ -49,7 +49,7 @@ class LocalSubscribers {
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Returns this node's subscriber counts, for a request that a peer sent with Publishing::ask().
+  // Returns this node's subscriber counts, for a request that a peer sent with Publishing::query_peers().
   [[nodiscard]] virtual std::string answer(std::string_view /*request*/) const { return {}; }
 
  protected:
@@ -61,17 +61,17 @@ class Publishing {
   // How long a new subscription waits for peers to confirm that they send messages again.
   static constexpr std::uint64_t kResumeTimeoutMs = 1'000;
   // The interval at which a pause or resume request to a peer is repeated.
-  static constexpr std::uint64_t kRepeatMs = 250;
+  static constexpr std::uint64_t kResendIntervalMs = 250;
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kKeepReceivingMs = 10'000;
   // The message rate above which a node without subscribers asks its peers to stop sending. Pausing
   // has a cost: programs often publish right after sending SUBSCRIBE to another node, without
   // waiting for the reply, and the subscriber would miss that message.
-  static constexpr std::uint64_t kMaxUnwantedPerSec = 1'000;
+  static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
   static constexpr std::uint64_t kAnswerTimeoutMs = 1'000;
   // The maximum number of messages that wait for deliver(). A longer queue is delivered at once.
-  static constexpr std::size_t kMaxReceived = 4096;
+  static constexpr std::size_t kMaxQueuedMessages = 4096;
 
   using Answers = std::vector<std::string>;
 
@@ -100,9 +100,9 @@ class Publishing {
   void publish_locally(GroupId group, Index entry, MessageId after, bool is_sharded,
                        std::string_view channel, std::string_view text) {
     const MessageId id{log_source_id(group), entry.value};
-    if (!has_subscribers()) return order_.mark_handled(id);
+    if (!has_subscribers()) return message_order_.mark_handled(id);
     if (after.source != self_ && !host_.is_connected(after.source)) after = {};
-    if (order_.admit(id, after, is_sharded, channel, text)) {
+    if (message_order_.admit(id, after, is_sharded, channel, text)) {
       subscribers_->deliver(is_sharded, channel, text);
     }
   }
@@ -116,10 +116,10 @@ class Publishing {
 
   // Returns the id of the last message that this node has published, or an empty id if that message
   // is old. A script that is proposed now must order its own messages after that message.
-  [[nodiscard]] MessageId last_sent() const { return id_if_recent(last_sent_); }
+  [[nodiscard]] MessageId last_sent() const { return id_if_recent(last_sent_message_); }
   // Records that the script in log entry `entry` has published messages, which later messages must
   // not overtake. Call it when a client of this node gets the script's reply.
-  void published_in(GroupId group, Index entry) {
+  void note_script_published(GroupId group, Index entry) {
     SentMessage& last = last_script_messages_[group];
     last = {{log_source_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
     group_of_last_script_ = group;
@@ -127,7 +127,7 @@ class Publishing {
 
   // Sends `request` to all connected nodes. Calls `done`, perhaps before returning, with the
   // answers that arrive within kAnswerTimeoutMs.
-  void ask(const std::string& request, std::function<void(const Answers&)> done);
+  void query_peers(const std::string& request, std::function<void(const Answers&)> done);
 
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
   // Call it before a client subscribes. If it returns false, retry when take_all_resumed() is true.
@@ -136,8 +136,9 @@ class Publishing {
   // once for each wait.
   [[nodiscard]] bool take_all_resumed() {
     if (!is_awaiting_resume_) return false;
-    is_awaiting_resume_ = std::ranges::any_of(
-        paused_, [&](const auto& each) { return is_awaited(each.first, each.second); });
+    is_awaiting_resume_ = std::ranges::any_of(paused_peers_, [&](const auto& each) {
+      return is_resume_pending(each.first, each.second);
+    });
     return !is_awaiting_resume_;
   }
 
@@ -145,16 +146,19 @@ class Publishing {
   // requests that have arrived: a program may publish on another node right after it has sent
   // SUBSCRIBE to this one.
   void deliver() {
-    for (auto& [from, message] : std::exchange(received_, {})) handle_message(from, message);
-    order_.release();
+    for (auto& [from, message] : std::exchange(received_messages_, {}))
+      handle_message(from, message);
+    message_order_.release();
   }
   // Returns whether messages wait for deliver().
-  [[nodiscard]] bool has_messages() const { return !received_.empty() || order_.may_release(); }
+  [[nodiscard]] bool has_messages() const {
+    return !received_messages_.empty() || message_order_.may_release();
+  }
 
   // ---- events
   void receive(NodeId from, Published message) {
-    received_.emplace_back(from, std::move(message));
-    if (received_.size() > kMaxReceived) deliver();
+    received_messages_.emplace_back(from, std::move(message));
+    if (received_messages_.size() > kMaxQueuedMessages) deliver();
   }
   // Stops waiting for messages and answers of `peer`. Call it when a stream to or from it ends.
   void peer_down(NodeId peer);
@@ -163,9 +167,9 @@ class Publishing {
  private:
   // A peer that was asked to stop sending messages, and has not yet confirmed that it has resumed.
   struct PausedPeer {
-    std::uint64_t last_request_ms = 0;  // when the last pause or resume request was sent
-    std::uint64_t number = 0;           // identifies the resume request; 0: none was sent
-    std::uint64_t resumed_ms = 0;       // when the resume request was first sent
+    std::uint64_t last_request_ms = 0;         // when the last pause or resume request was sent
+    std::uint64_t number = 0;                  // identifies the resume request; 0: none was sent
+    std::uint64_t resume_requested_at_ms = 0;  // when the resume request was first sent
   };
 
   struct SentMessage {
@@ -175,7 +179,7 @@ class Publishing {
 
   // A request in flight to all peers. It ends when all have answered, or at `deadline_ms`.
   struct Request {
-    std::set<NodeId> awaited;
+    std::set<NodeId> awaited_peers;
     Answers answers;
     std::uint64_t deadline_ms = 0;
     std::function<void(const Answers&)> done;
@@ -189,49 +193,49 @@ class Publishing {
   [[nodiscard]] MessageId id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageOrder::kMaxWaitMs ? sent.id : MessageId{};
   }
-  [[nodiscard]] bool is_awaited(NodeId node, const PausedPeer& paused) const {
+  [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused) const {
     if (!host_.is_connected(node)) return false;
-    return paused.number == 0 || clock_.now_ms() < paused.resumed_ms + kResumeTimeoutMs;
+    return paused.number == 0 || clock_.now_ms() < paused.resume_requested_at_ms + kResumeTimeoutMs;
   }
   void ask_to_resume(NodeId node, PausedPeer& paused) {
     paused.last_request_ms = clock_.now_ms();
     if (paused.number == 0) {
       paused.number = ++last_request_number_;
-      paused.resumed_ms = paused.last_request_ms;
+      paused.resume_requested_at_ms = paused.last_request_ms;
     }
     host_.send_published(node, {PublishedKind::kResume, paused.number});
   }
   void ask_to_pause(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
-    if (!count_unwanted(now_ms)) return;
-    const auto [position, is_new] = paused_.try_emplace(node);
+    if (!count_unwanted_message(now_ms)) return;
+    const auto [position, is_new] = paused_peers_.try_emplace(node);
     // Do not repeat the pause request at once: messages in flight keep arriving for a moment.
-    if (!is_new && now_ms < position->second.last_request_ms + kRepeatMs) return;
+    if (!is_new && now_ms < position->second.last_request_ms + kResendIntervalMs) return;
     position->second = {now_ms};
     host_.send_published(node, {PublishedKind::kPause});
   }
   // Counts a message that arrived without subscribers. Returns whether its sender should pause.
-  [[nodiscard]] bool count_unwanted(std::uint64_t now_ms) {
-    if (now_ms >= unwanted_since_ms_ + 1'000) {
-      unwanted_since_ms_ = now_ms;
-      unwanted_count_ = 0;
+  [[nodiscard]] bool count_unwanted_message(std::uint64_t now_ms) {
+    if (now_ms >= rate_window_start_ms_ + 1'000) {
+      rate_window_start_ms_ = now_ms;
+      unwanted_message_count_ = 0;
     }
-    return ++unwanted_count_ > kMaxUnwantedPerSec &&
-           (!had_subscribers_ms_ || now_ms >= *had_subscribers_ms_ + kKeepReceivingMs);
+    return ++unwanted_message_count_ > kMaxUnwantedMessagesPerSec &&
+           (!had_subscribers_at_ms_ || now_ms >= *had_subscribers_at_ms_ + kKeepReceivingMs);
   }
   void handle_message(NodeId from, Published& message);
   void handle_answer(NodeId node, std::uint64_t number, std::string answer) {
     const auto request = requests_.find(number);
-    if (request == requests_.end() || request->second.awaited.erase(node) == 0) return;
+    if (request == requests_.end() || request->second.awaited_peers.erase(node) == 0) return;
     request->second.answers.push_back(std::move(answer));
-    end_requests(number);
+    complete_requests(number);
   }
   // Completes the requests that have all their answers or have timed out. Skips requests numbered
-  // below `number`. The `done` callbacks may call ask().
-  void end_requests(std::uint64_t number = 0) {
+  // below `number`. The `done` callbacks may call query_peers().
+  void complete_requests(std::uint64_t number = 0) {
     for (auto each = requests_.lower_bound(number); each != requests_.end();) {
       number = each->first;
-      if (each->second.awaited.empty() || clock_.now_ms() >= each->second.deadline_ms) {
+      if (each->second.awaited_peers.empty() || clock_.now_ms() >= each->second.deadline_ms) {
         const Request ended = std::move(each->second);
         requests_.erase(each);
         ended.done(ended.answers);
@@ -244,21 +248,21 @@ class Publishing {
   const Clock& clock_;
   Host& host_;
   LocalSubscribers* subscribers_ = nullptr;
-  MessageOrder order_{clock_,
-                      [this](const auto&... message) { subscribers_->deliver(message...); }};
-  SentMessage last_sent_;
+  MessageOrder message_order_{
+      clock_, [this](const auto&... message) { subscribers_->deliver(message...); }};
+  SentMessage last_sent_message_;
   std::map<GroupId, SentMessage> last_script_messages_;
   GroupId group_of_last_script_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, Published>> received_;  // messages that wait for deliver()
-  std::set<NodeId> paused_by_;  // peers that want no messages from this node
-  std::map<NodeId, PausedPeer> paused_;
+  std::vector<std::pair<NodeId, Published>> received_messages_;  // messages that wait for deliver()
+  std::set<NodeId> uninterested_peers_;  // peers that want no messages from this node
+  std::map<NodeId, PausedPeer> paused_peers_;
   std::map<std::uint64_t, Request> requests_;
   std::uint64_t last_request_number_ = 0;
   // The number of messages that arrived without subscribers in the current one-second window.
-  std::uint64_t unwanted_count_ = 0;
-  std::uint64_t unwanted_since_ms_ = 0;
-  std::optional<std::uint64_t> had_subscribers_ms_;  // when this node last had subscribers
-  bool is_awaiting_resume_ = false;                  // try_resume_all_peers() has returned false
+  std::uint64_t unwanted_message_count_ = 0;
+  std::uint64_t rate_window_start_ms_ = 0;
+  std::optional<std::uint64_t> had_subscribers_at_ms_;  // when this node last had subscribers
+  bool is_awaiting_resume_ = false;                     // try_resume_all_peers() has returned false
 };
 
 // =================================================================================================
@@ -269,34 +273,35 @@ class Publishing {
 
 inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::string_view text,
                                 GroupId shard) {
-  const MessageId id{self_, last_sent_.id.number + 1};
+  const MessageId id{self_, last_sent_message_.id.number + 1};
   if (shard == GroupId{}) shard = group_of_last_script_;
   const MessageId after = id_if_recent(last_script_messages_[shard]);
-  last_sent_ = {id, clock_.now_ms()};
+  last_sent_message_ = {id, clock_.now_ms()};
   for (const auto& [node, addr] : host_.other_nodes()) {
-    if (paused_by_.contains(node)) continue;
+    if (uninterested_peers_.contains(node)) continue;
     const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
     host_.send_published(node, {kind, id.number, channel.size(), std::string(channel).append(text),
                                 Index{after.number}, shard});
   }
-  if (has_subscribers()) return order_.admit(id, after, is_sharded, channel, text);
-  order_.mark_handled(id);
+  if (has_subscribers()) return message_order_.admit(id, after, is_sharded, channel, text);
+  message_order_.mark_handled(id);
   return true;
 }
 
 // ---- Requests ----------------------------------------------------------------------------------
 
-inline void Publishing::ask(const std::string& request, std::function<void(const Answers&)> done) {
+inline void Publishing::query_peers(const std::string& request,
+                                    std::function<void(const Answers&)> done) {
   const std::uint64_t number = ++last_request_number_;
   Request& pending = requests_[number];
   pending.deadline_ms = clock_.now_ms() + kAnswerTimeoutMs;
   pending.done = std::move(done);
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
-    pending.awaited.insert(node);
+    pending.awaited_peers.insert(node);
     host_.send_published(node, {PublishedKind::kCountRequest, number, 0, request});
   }
-  end_requests(number);
+  complete_requests(number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
@@ -304,14 +309,15 @@ inline void Publishing::ask(const std::string& request, std::function<void(const
 inline void Publishing::handle_message(NodeId from, Published& message) {
   switch (message.kind) {
     case PublishedKind::kPause:
-      paused_by_.insert(from);
+      uninterested_peers_.insert(from);
       return;
     case PublishedKind::kResume:
-      paused_by_.erase(from);
+      uninterested_peers_.erase(from);
       return host_.send_published(from, {PublishedKind::kResumed, message.number});
     case PublishedKind::kResumed: {
-      const auto paused = paused_.find(from);
-      if (paused != paused_.end() && paused->second.number == message.number) paused_.erase(paused);
+      const auto paused = paused_peers_.find(from);
+      if (paused != paused_peers_.end() && paused->second.number == message.number)
+        paused_peers_.erase(paused);
       return;
     }
     case PublishedKind::kCountRequest:
@@ -326,25 +332,25 @@ inline void Publishing::handle_message(NodeId from, Published& message) {
   }
   if (message.channel_size_bytes > message.body.size()) return;
   if (!has_subscribers()) {
-    order_.mark_handled({from, message.number});
+    message_order_.mark_handled({from, message.number});
     return ask_to_pause(from);
   }
   const bool is_sharded = message.kind == PublishedKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
   const std::string_view text = std::string_view(message.body).substr(channel.size());
   const MessageId after{log_source_id(message.after_group), message.after_entry.value};
-  if (order_.admit({from, message.number}, after, is_sharded, channel, text))
+  if (message_order_.admit({from, message.number}, after, is_sharded, channel, text))
     subscribers_->deliver(is_sharded, channel, text);
 }
 
 // ---- Who wants messages -------------------------------------------------------------------------
 
 inline bool Publishing::try_resume_all_peers() {
-  had_subscribers_ms_ = clock_.now_ms();
+  had_subscribers_at_ms_ = clock_.now_ms();
   bool is_waiting = false;
-  for (auto& [node, paused] : paused_) {
+  for (auto& [node, paused] : paused_peers_) {
     if (paused.number == 0) ask_to_resume(node, paused);
-    is_waiting = is_waiting || is_awaited(node, paused);
+    is_waiting = is_waiting || is_resume_pending(node, paused);
   }
   is_awaiting_resume_ = is_awaiting_resume_ || is_waiting;
   return !is_waiting;
@@ -353,23 +359,23 @@ inline bool Publishing::try_resume_all_peers() {
 // Handles timeouts, and repeats unanswered resume requests, because messages may be lost.
 inline void Publishing::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  end_requests();
-  order_.release();
-  if (has_subscribers()) had_subscribers_ms_ = now_ms;
-  for (auto& [node, paused] : paused_) {
-    const bool is_due = paused.number != 0 && now_ms >= paused.last_request_ms + kRepeatMs;
+  complete_requests();
+  message_order_.release();
+  if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
+  for (auto& [node, paused] : paused_peers_) {
+    const bool is_due = paused.number != 0 && now_ms >= paused.last_request_ms + kResendIntervalMs;
     if (is_due && host_.is_connected(node)) ask_to_resume(node, paused);
   }
 }
 
-// Resets the state for a disconnected peer. The peer stays in `paused_`, because it may not have
+// Resets the state for a disconnected peer. The peer stays in `paused_peers_`, because it may not have
 // noticed the disconnection and may still withhold its messages.
 inline void Publishing::peer_down(NodeId peer) {
   deliver();  // handle the messages of the ended stream before resetting the peer's state
-  order_.forget(peer);
-  paused_by_.erase(peer);
-  for (auto& [number, request] : requests_) request.awaited.erase(peer);
-  end_requests();
+  message_order_.forget(peer);
+  uninterested_peers_.erase(peer);
+  for (auto& [number, request] : requests_) request.awaited_peers.erase(peer);
+  complete_requests();
 }
 
 }  // namespace seshat

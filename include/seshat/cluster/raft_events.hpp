@@ -44,7 +44,7 @@ struct RaftEvent {
 };
 
 // Identifies the trace of a client request. Converts to false if the request is not traced.
-struct Traced {
+struct TraceHandle {
   std::uint64_t id = 0;      // 0: this request is not traced
   std::uint32_t min_us = 1;  // keep the trace only if the request takes at least this long
   bool is_requested_by_client = false;  // the client asked for the trace
@@ -68,7 +68,7 @@ struct RequestEvent {
     kAnswered,   // the leader has answered, perhaps with its own trace steps
   };
   Kind kind = Kind::kReply;
-  std::uint64_t request = 0;  // the request's Traced::id; 0: the request is not traced
+  std::uint64_t request = 0;  // the request's TraceHandle::id; 0: the request is not traced
   GroupId group = {};
   std::uint64_t round = 0;  // the heartbeat round, if `kind` is kConfirmed
   // The trace steps in the leader's reply, or null. The pointer is valid only during on_request().
@@ -91,9 +91,9 @@ class RaftListener {
   virtual void on_sending(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
   // trace only if the request takes at least `min_us`. A call of end_forwarded() must follow.
-  [[nodiscard]] virtual Traced begin_forwarded(std::uint32_t /*min_us*/) { return {}; }
+  [[nodiscard]] virtual TraceHandle begin_forwarded(std::uint32_t /*min_us*/) { return {}; }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
-  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded(const Traced& /*request*/,
+  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded(const TraceHandle& /*request*/,
                                                              GroupId /*group*/, Index /*index*/) {
     return {};
   }

@@ -69,7 +69,7 @@ class Replica {
   // the caller's last write, which the read must see. The clock is read after the request has
   // arrived, so a pause of the process can't make an expired lease look valid.
   [[nodiscard]] bool readable(Index after) {
-    if (abandoned_) return false;
+    if (has_disk_failed_) return false;
     const auto index = raft_.lease_read(environment_.clock.now_ms());
     return index && raft_.last_applied() >= std::max(*index, clamp_to_log(after));
   }
@@ -100,7 +100,7 @@ class Replica {
   // Starts a graceful leadership transfer to `to`, which clients should not notice. If a
   // TransferPlanner is set, the request goes to the planner.
   void request_transfer(NodeId to) {
-    if (planner_.request) return planner_.request(to);
+    if (transfer_planner_.request) return transfer_planner_.request(to);
     raft_.transfer_leadership(environment_.clock.now_ms(), to, true);
   }
   // Hooks for an owner that must prepare for a leadership transfer. request_transfer() calls
@@ -111,13 +111,13 @@ class Replica {
     std::function<bool()> is_requested;
     std::function<bool(NodeId)> can_take_over;
   };
-  void plan_transfers(TransferPlanner planner) { planner_ = std::move(planner); }
-  [[nodiscard]] bool plans_transfers() const { return planner_.request != nullptr; }
+  void set_transfer_planner(TransferPlanner planner) { transfer_planner_ = std::move(planner); }
+  [[nodiscard]] bool has_transfer_planner() const { return transfer_planner_.request != nullptr; }
   [[nodiscard]] bool can_take_over(NodeId node) const {
-    return !plans_transfers() || planner_.can_take_over(node);
+    return !has_transfer_planner() || transfer_planner_.can_take_over(node);
   }
   [[nodiscard]] bool is_transferring() const {
-    return raft_.transferring() || (plans_transfers() && planner_.is_requested());
+    return raft_.transferring() || (has_transfer_planner() && transfer_planner_.is_requested());
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
@@ -138,7 +138,7 @@ class Replica {
   // ---- members
   // Proposes a change of the group's members; see raft::Raft::change_members.
   raft::ProposeStatus change_members(std::vector<NodeId> voters, std::vector<NodeId> learners) {
-    if (abandoned_) return raft::ProposeStatus::kNotLeader;
+    if (has_disk_failed_) return raft::ProposeStatus::kNotLeader;
     return raft_.change_members(environment_.clock.now_ms(), std::move(voters), std::move(learners))
         .status;
   }
@@ -164,7 +164,7 @@ class Replica {
   [[nodiscard]] bool begin_install(const raft::Snapshot& snapshot);
   // Begins to delete this replica after its removal from the group; see raft::Raft::begin_drop.
   [[nodiscard]] std::optional<raft::Snapshot> begin_drop() {
-    return abandoned_ ? std::nullopt : raft_.begin_drop(environment_.clock.now_ms());
+    return has_disk_failed_ ? std::nullopt : raft_.begin_drop(environment_.clock.now_ms());
   }
   // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
   void refuse_waiting() { fail_all_waiting(Refusal::kNotLeader); }
@@ -179,7 +179,7 @@ class Replica {
   // Refuses all waiting and future requests. Call it when the disk has failed. pump() must not be
   // called afterwards.
   void abandon() {
-    abandoned_ = true;
+    has_disk_failed_ = true;
     fail_all_waiting();
   }
 
@@ -202,7 +202,7 @@ class Replica {
   [[nodiscard]] Leadership leadership() const {
     return {raft_.leader(), raft_.current_term(), lacks_quorum()};
   }
-  [[nodiscard]] std::size_t waiting() const { return proposals_.size() + reads_.size(); }
+  [[nodiscard]] std::size_t pending_requests() const { return proposals_.size() + reads_.size(); }
   [[nodiscard]] std::size_t pending_proposals() const { return proposals_.size(); }
   // Returns how many proposals were refused or ended with an unknown outcome since the start.
   [[nodiscard]] std::uint64_t failed_proposals() const { return failed_proposals_; }
@@ -239,7 +239,7 @@ class Replica {
   void report(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
     environment_.listener->on_request({kind, read.traced().id, group_, round});
   }
-  void report_results(raft::Ready& ready) const {
+  void report_ready(raft::Ready& ready) const {
     for (raft::Message& message : ready.messages)
       environment_.listener->on_sending(group_, message);
     if (ready.write && !ready.write->entries.empty()) {
@@ -255,7 +255,7 @@ class Replica {
     if (has_listener()) environment_.listener->on_step(group_, raft_);
   }
   [[nodiscard]] Refusal refusal() const {
-    if (abandoned_) return Refusal::kStorage;
+    if (has_disk_failed_) return Refusal::kStorage;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   // Clamps `after` to the end of the log. Another leader may have truncated a write that timed out,
@@ -268,13 +268,13 @@ class Replica {
     confirmed_reads_.emplace(index, read_id);
   }
   void apply(std::vector<raft::Entry> entries) {
-    AwaitedEntries awaited = awaited_among(entries);
+    AwaitedEntries awaited = awaited_entries_in(entries);
     if (const auto outcomes = environment_.applier.apply_now(group_, entries, awaited)) {
       return on_applied(entries.back().index, *outcomes);
     }
     environment_.applier.apply(group_, std::move(entries), std::move(awaited));
   }
-  [[nodiscard]] AwaitedEntries awaited_among(const std::vector<raft::Entry>& entries) const {
+  [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited;
     awaited.from = proposals_.empty() ? entries.back().index + 1 : proposals_.front().index;
     for (const Proposal& proposal : proposals_) {
@@ -316,7 +316,7 @@ class Replica {
   // have replaced that proposal.
   [[nodiscard]] bool lost_leadership() const {
     const bool leading = raft_.is_leader();
-    if (was_leader_ && (!leading || raft_.current_term() != seen_term_)) return true;
+    if (was_leader_ && (!leading || raft_.current_term() != term_at_last_pump_)) return true;
     if (proposals_.empty()) return false;
     return !leading || proposals_.front().term != raft_.current_term();
   }
@@ -325,20 +325,20 @@ class Replica {
   std::uint64_t request_timeout_ms_;
   Environment environment_;
   raft::Raft raft_;
-  TransferPlanner planner_;
+  TransferPlanner transfer_planner_;
 
   std::deque<Proposal> proposals_;       // proposals not yet applied, in index order
   std::map<std::uint64_t, Read> reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>>
       confirmed_reads_;  // (index that must be applied, read id) of each confirmed read
   std::uint64_t next_read_id_ = 1;
-  bool abandoned_ = false;
+  bool has_disk_failed_ = false;
   std::uint64_t failed_proposals_ = 0;
   std::uint64_t leader_changes_ = 0;
 
   // The leadership state at the end of the last pump()
-  Term seen_term_;
-  NodeId seen_leader_;
+  Term term_at_last_pump_;
+  NodeId leader_at_last_pump_;
   NodeId last_leader_;
   bool was_leader_ = false;
 };
@@ -353,10 +353,10 @@ inline Replica::Replica(GroupId group, raft::Config config, raft::Restored resto
       request_timeout_ms_(request_timeout_ms),
       environment_(environment),
       raft_(std::move(config), std::move(restored), environment_.clock.now_ms()),
-      seen_term_(raft_.current_term()) {}
+      term_at_last_pump_(raft_.current_term()) {}
 
 inline Index Replica::propose(std::string data, Waiter& waiter) {
-  if (abandoned_) {
+  if (has_disk_failed_) {
     fail(waiter, Refusal::kStorage);
     return {};
   }
@@ -378,7 +378,7 @@ inline Index Replica::propose(std::string data, Waiter& waiter) {
 inline void Replica::read(Index after, Waiter& waiter) {
   const std::uint64_t now_ms = environment_.clock.now_ms();
   const std::uint64_t id = next_read_id_++;
-  if (abandoned_ || !raft_.read(now_ms, id)) return waiter.failed(refusal());
+  if (has_disk_failed_ || !raft_.read(now_ms, id)) return waiter.failed(refusal());
   if (has_listener()) {
     using Kind = RequestEvent::Kind;
     report(raft_.has_lease(now_ms) ? Kind::kCatchUp : Kind::kAskMajority, waiter);
@@ -387,7 +387,7 @@ inline void Replica::read(Index after, Waiter& waiter) {
 }
 
 inline void Replica::read_at(Index index, Waiter& waiter) {
-  if (abandoned_) return waiter.failed(refusal());
+  if (has_disk_failed_) return waiter.failed(refusal());
   if (raft_.last_applied() >= index) return waiter.readable();
   if (has_listener()) report(RequestEvent::Kind::kCatchUp, waiter);
   const std::uint64_t id = next_read_id_++;
@@ -399,7 +399,7 @@ inline void Replica::read_at(Index index, Waiter& waiter) {
 // Begins to install `snapshot`. Calls pump() first, so that earlier writes reach the disk before
 // the snapshot replaces the log.
 inline bool Replica::begin_install(const raft::Snapshot& snapshot) {
-  if (abandoned_) return false;
+  if (has_disk_failed_) return false;
   pump();
   const bool begins = raft_.begin_install(environment_.clock.now_ms(), snapshot);
   report_step();
@@ -428,7 +428,7 @@ inline void Replica::pump(bool hold_proposals) {
   while (raft_.has_ready()) {
     raft::Ready ready = raft_.take_ready(environment_.clock.now_ms());
     report_step();
-    if (has_listener()) report_results(ready);
+    if (has_listener()) report_ready(ready);
     for (raft::Message& message : ready.messages) {
       environment_.transport.send(group_, std::move(message));
     }
@@ -482,15 +482,15 @@ inline void Replica::expire_requests() {
 inline void Replica::check_leadership_change() {
   const bool lost = lost_leadership();
   const bool leading = raft_.is_leader();
-  const bool changed = leading != was_leader_ || raft_.leader() != seen_leader_ ||
-                       raft_.current_term() != seen_term_;
+  const bool changed = leading != was_leader_ || raft_.leader() != leader_at_last_pump_ ||
+                       raft_.current_term() != term_at_last_pump_;
   was_leader_ = leading;
   if (raft_.leader() != NodeId{} && raft_.leader() != last_leader_) {
     last_leader_ = raft_.leader();
     ++leader_changes_;
   }
-  seen_leader_ = raft_.leader();
-  seen_term_ = raft_.current_term();
+  leader_at_last_pump_ = raft_.leader();
+  term_at_last_pump_ = raft_.current_term();
   if (lost) fail_all_waiting();
   if (changed && has_listener()) report(RaftEvent::Kind::kLeaderChanged, {}, {});
   if (changed) environment_.observer.leadership_changed(group_);

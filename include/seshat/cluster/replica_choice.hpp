@@ -34,12 +34,13 @@ using ReplicaHosts = std::map<NodeId, ReplicaHost>;
 
 namespace choice_detail {
 
-inline bool has(const GroupInfo& shard, NodeId node) {
+inline bool has_replica_on(const GroupInfo& shard, NodeId node) {
   return std::ranges::count(shard.replicas, node) != 0;
 }
 
-inline std::ptrdiff_t replicas_on(const ShardMap& map, NodeId node) {
-  return std::ranges::count_if(map.shards, [&](const auto& shard) { return has(shard, node); });
+inline std::ptrdiff_t replica_count_on(const ShardMap& map, NodeId node) {
+  return std::ranges::count_if(map.shards,
+                               [&](const auto& shard) { return has_replica_on(shard, node); });
 }
 
 // Counts the shard's replicas in the zone of `node`, ignoring the replica on `except`.
@@ -51,7 +52,7 @@ inline std::ptrdiff_t replicas_in_zone_of(const GroupInfo& shard, NodeId node, N
   });
 }
 
-inline void add(GroupInfo& shard, NodeId node) {
+inline void add_replica(GroupInfo& shard, NodeId node) {
   shard.replicas.insert(std::ranges::upper_bound(shard.replicas, node), node);
 }
 
@@ -66,13 +67,13 @@ inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
   const std::size_t wanted = std::min<std::size_t>(map.replication_factor, hosts.size());
   for (GroupInfo& shard : map.shards) {
     const auto cost = [&](const auto& host) {
-      return std::tuple(choice_detail::has(shard, host.first), !host.second.is_reachable,
+      return std::tuple(choice_detail::has_replica_on(shard, host.first), !host.second.is_reachable,
                         !host.second.has_room,
                         choice_detail::replicas_in_zone_of(shard, host.first, {}, hosts),
-                        choice_detail::replicas_on(map, host.first));
+                        choice_detail::replica_count_on(map, host.first));
     };
     while (shard.replicas.size() < wanted) {
-      choice_detail::add(shard, std::ranges::min_element(hosts, {}, cost)->first);
+      choice_detail::add_replica(shard, std::ranges::min_element(hosts, {}, cost)->first);
     }
   }
 }
@@ -81,14 +82,14 @@ inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
 // would improve either. Call it after complete_replicas().
 inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
   std::map<NodeId, std::ptrdiff_t> counts;
-  for (const auto& [node, host] : hosts) counts[node] = choice_detail::replicas_on(map, node);
+  for (const auto& [node, host] : hosts) counts[node] = choice_detail::replica_count_on(map, node);
   // Rank moves by zone diversity, then by balance, then by whether the preferred leader stays.
   std::tuple<std::ptrdiff_t, std::ptrdiff_t, bool> best_gain = {0, 1, true};
   std::tuple<GroupInfo*, NodeId, NodeId> best = {};
   for (GroupInfo& shard : map.shards) {
     for (const NodeId from : shard.replicas) {
       for (const auto& [to, count] : counts) {
-        if (choice_detail::has(shard, to) || !hosts.at(to).has_room) continue;
+        if (choice_detail::has_replica_on(shard, to) || !hosts.at(to).has_room) continue;
         const std::tuple gain(choice_detail::replicas_in_zone_of(shard, from, from, hosts) -
                                   choice_detail::replicas_in_zone_of(shard, to, from, hosts),
                               counts[from] - count, from != shard.preferred_leader);
@@ -101,7 +102,7 @@ inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
   const auto [shard, from, to] = best;
   if (shard == nullptr) return false;
   std::erase(shard->replicas, from);
-  choice_detail::add(*shard, to);
+  choice_detail::add_replica(*shard, to);
   return true;
 }
 

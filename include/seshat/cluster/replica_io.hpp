@@ -68,7 +68,7 @@ struct Outcome {
     kKeyTooLarge = 3,
     kValueTooLarge = 4,
     kChannelTooLarge = 5,
-    kPatternTooSlow = 6,
+    kPatternTooSlowError = 6,
     kReplyTooLarge = 7,
   };
 
@@ -79,13 +79,14 @@ struct Outcome {
   };
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
-  enum class AbortedUntil : std::uint64_t {};
+  enum class AbortedUntilStamp : std::uint64_t {};
   // The state of the data that a shard stores but does not own at the end of a key move: deleted,
   // being deleted, or kept. The outcome's `kind` is kReply.
-  enum class OldRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
+  enum class UnownedRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. The Index alternative is the entry's own log index. It is
   // set if the operation must be retried, or if a script has published a Pub/Sub message.
-  using Detail = std::variant<std::monostate, Index, Limit, Importing, AbortedUntil, OldRows>;
+  using Detail =
+      std::variant<std::monostate, Index, Limit, Importing, AbortedUntilStamp, UnownedRows>;
 
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // the result if `kind` is kInteger
@@ -110,8 +111,8 @@ struct Outcome {
   if (std::holds_alternative<Outcome::Importing>(outcome.detail)) return 1;
   return outcome.integer + outcome.get<Outcome::Limit>() +
          static_cast<std::int64_t>(outcome.get<Index>().value) +
-         static_cast<std::int64_t>(outcome.get<Outcome::AbortedUntil>()) +
-         static_cast<std::int64_t>(outcome.get<Outcome::OldRows>());
+         static_cast<std::int64_t>(outcome.get<Outcome::AbortedUntilStamp>()) +
+         static_cast<std::int64_t>(outcome.get<Outcome::UnownedRows>());
 }
 
 // Decodes a result of wire_number_of() into `outcome`, whose `kind` and `reply` must already be
@@ -125,9 +126,9 @@ inline void set_wire_number(Outcome& outcome, std::int64_t number, OperationType
   } else if (outcome.kind == Kind::kNone) {
     outcome.detail = Outcome::Importing{};
   } else if (type == OperationType::kMoveStep) {
-    outcome.detail = static_cast<Outcome::OldRows>(number);
+    outcome.detail = static_cast<Outcome::UnownedRows>(number);
   } else if (outcome.kind == Kind::kRetry && outcome.reply.empty()) {
-    outcome.detail = static_cast<Outcome::AbortedUntil>(number);
+    outcome.detail = static_cast<Outcome::AbortedUntilStamp>(number);
   } else {
     outcome.detail = Index{static_cast<std::uint64_t>(number)};
   }
@@ -198,7 +199,7 @@ class Waiter {
   // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool is_forwarded() const { return false; }
   // Returns the trace of the request. Called only while a RaftListener is listening.
-  [[nodiscard]] virtual Traced traced() const { return {}; }
+  [[nodiscard]] virtual TraceHandle traced() const { return {}; }
 
  protected:
   ~Waiter() = default;

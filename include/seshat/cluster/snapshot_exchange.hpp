@@ -18,7 +18,7 @@
 //             received rows stay, and the next offer of the same snapshot continues after them. A
 //             snapshot is removed after its last transfer, or if it was not used for a minute. A
 //             snapshot that an administrator requested stays until there is a newer one, the disk
-//             is nearly low, release_unused() is called, or the node stops.
+//             is nearly low, release_unused_snapshots() is called, or the node stops.
 // Limits:     a follower needs a second snapshot if the log grows by more than the size of the
 //             first one during its transfer.
 // Threads:    the loop. Answers of the store and the peers come back through `post`.
@@ -74,7 +74,7 @@ class SnapshotExchange final : public SnapshotSender {
   SnapshotExchange(Options options, Environment environment, const Logger& logger)
       : options_(options),
         environment_(std::move(environment)),
-        logger_(logger.of(LogPart::kCluster)) {}
+        logger_(logger.of(LogComponent::kCluster)) {}
 
   // Sets the transport. A node calls it if it opens its peer port after creating this object.
   void connect(SnapshotTransport& peers) { environment_.peers = &peers; }
@@ -84,19 +84,19 @@ class SnapshotExchange final : public SnapshotSender {
   // Compacts logs, retries failed transfers and removes unused snapshots. Call it every tick.
   void tick();
   // Returns whether some log is due for compaction, so that tick() should be called soon.
-  [[nodiscard]] bool has_long_log() const;
+  [[nodiscard]] bool is_log_compaction_due() const;
   // Builds a snapshot of every group that has applied an entry, and pins these snapshots so that
   // they are not removed when unused. `done` receives their total size, or the first error.
   void snapshot_all_groups(const std::function<void(CallReply)>& done);
   // Removes all snapshots that no member needs, to free the disk space of deleted data.
-  void release_unused() {
+  void release_unused_snapshots() {
     pinned_snapshots_.clear();
-    for (const auto& [group, replica] : replicas_) remove_if_unused(group);
+    for (const auto& [group, replica] : replicas_) remove_snapshot_if_unused(group);
   }
 
   // ---- the leader
   void send_snapshot(GroupId group, NodeId peer) override;
-  void handle_log_cut(GroupId group, Index first_index) {
+  void handle_log_compacted(GroupId group, Index first_index) {
     Replica* replica = find(group);
     if (replica != nullptr) replica->on_compacted(first_index);
     logger_.debug("compacted the log", {{"group", group}, {"first_index", first_index}});
@@ -112,28 +112,29 @@ class SnapshotExchange final : public SnapshotSender {
                           const std::string& reason);
   void on_receive_failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                          const std::string& reason);
-  void installed(GroupId group);
+  void on_snapshot_installed(GroupId group);
   // Deletes the local keys and log of a shard from which this node was removed, by installing an
   // empty snapshot. Call it every tick, because the deletion may be delayed or fail.
   void drop_replica(GroupId group);
   // Returns whether this node is receiving or installing a snapshot of the group.
-  [[nodiscard]] bool is_restoring(GroupId group) const { return incoming_.contains(group); }
+  [[nodiscard]] bool is_restoring(GroupId group) const {
+    return incoming_transfers_.contains(group);
+  }
 
  private:
   // How many times snapshot_interval_entries may be ready for log compaction before the applied
   // changes are flushed to disk to allow it. Flushing late is cheaper, because newer changes
   // overwrite older ones in memory.
   static constexpr std::uint64_t kMaxUnflushedIntervals = 8;
-  static constexpr std::uint64_t kRetryMs = 1'000;
-  static constexpr std::uint64_t kQuickRetries = 30;
-  static constexpr std::uint64_t kDropPauseMs = 250;
-  static constexpr std::uint64_t kIdleSnapshotTimeoutMs =
-      60'000;
+  static constexpr std::uint64_t kRetryDelayMs = 1'000;
+  static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
+  static constexpr std::uint64_t kPauseBetweenDropsMs = 250;
+  static constexpr std::uint64_t kIdleSnapshotTimeoutMs = 60'000;
 
-  using Route = std::pair<GroupId, NodeId>;
-  struct Outgoing {
+  using GroupAndPeer = std::pair<GroupId, NodeId>;
+  struct OutgoingTransfer {
     std::uint64_t attempt = 0;  // id of this attempt to send; callbacks of others are ignored
-    Index index;  // last log index that the snapshot includes
+    Index index;                // last log index that the snapshot includes
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
@@ -141,9 +142,9 @@ class SnapshotExchange final : public SnapshotSender {
   // the entries that follow the snapshot.
   struct LogHold {
     std::uint64_t size_bytes = 0;  // size of the snapshot
-    std::uint64_t reachable_at_ms = 0;
+    std::uint64_t last_reachable_at_ms = 0;
   };
-  struct Incoming {
+  struct IncomingTransfer {
     SnapshotMetadata metadata;
     std::shared_ptr<SnapshotWriter> writer;
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
@@ -159,7 +160,7 @@ class SnapshotExchange final : public SnapshotSender {
     const auto found = replicas_.find(group);
     return found == replicas_.end() ? nullptr : found->second;
   }
-  [[nodiscard]] std::optional<raft::PeerStatus> status_of(Route route) const {
+  [[nodiscard]] std::optional<raft::PeerStatus> status_of(GroupAndPeer route) const {
     for (const raft::PeerStatus& peer : find(route.first)->raft().peers()) {
       if (peer.id == route.second) return peer;
     }
@@ -167,22 +168,22 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void retry_due_transfers() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
-    for (const auto& [route, sending] : std::map(outgoing_)) {
+    for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
-      outgoing_.erase(route);
+      outgoing_transfers_.erase(route);
       find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a snapshot again
     }
   }
-  void drop_abandoned_incoming() {
+  void drop_abandoned_snapshots() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
     std::vector<GroupId> abandoned;
-    for (const auto& [group, incoming] : incoming_) {
+    for (const auto& [group, incoming] : incoming_transfers_) {
       if (!incoming.is_idle()) continue;
       const bool needed = find(group)->raft().needs(incoming.metadata.snapshot);
       if (!needed || now_ms > incoming.idle_since_ms + kIdleSnapshotTimeoutMs)
         abandoned.push_back(group);
     }
-    for (const GroupId group : abandoned) drop_incoming(group);
+    for (const GroupId group : abandoned) drop_incoming_snapshot(group);
   }
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
@@ -190,10 +191,11 @@ class SnapshotExchange final : public SnapshotSender {
   // Returns whether large entries fill the log quickly: within a second of the last compaction,
   // more than early_compaction_bytes() can be removed again. Compacting such a log at once lets
   // RocksDB drop the entries from memory instead of writing them to disk again.
-  [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log, Index compactable) const {
-    const auto cut_at_ms = cut_at_ms_.find(group);
-    return cut_at_ms != cut_at_ms_.end() &&
-           environment_.clock.now_ms() < cut_at_ms->second + 1000 &&
+  [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log,
+                                            Index compactable) const {
+    const auto compacted_at = last_compaction_at_ms_.find(group);
+    return compacted_at != last_compaction_at_ms_.end() &&
+           environment_.clock.now_ms() < compacted_at->second + 1000 &&
            log.last_index < log.first_index + options_.snapshot_interval_entries &&
            environment_.store.log_size_until(group, compactable) > early_compaction_bytes();
   }
@@ -202,7 +204,7 @@ class SnapshotExchange final : public SnapshotSender {
   }
   // Returns the size above which a group's log is compacted. While all logs together exceed the
   // limit, the limit is divided equally among the data groups.
-  [[nodiscard]] std::uint64_t log_share_bytes() const {
+  [[nodiscard]] std::uint64_t compaction_threshold_bytes() const {
     const SnapshotStore& store = environment_.store;
     const std::uint64_t limit_bytes =
         std::min(options_.snapshot_interval_bytes, options_.max_log_size_bytes) /
@@ -227,14 +229,14 @@ class SnapshotExchange final : public SnapshotSender {
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
   // sent a snapshot. The hold lasts until the peer's last entry would survive a compaction to
   // max_log_size_bytes, because AppendEntries needs the term of that entry.
-  [[nodiscard]] bool renew_hold(Route route, LogHold& hold) const {
+  [[nodiscard]] bool renew_hold(GroupAndPeer route, LogHold& hold) const {
     const raft::Raft& raft = find(route.first)->raft();
     const auto peer = status_of(route);
     if (!raft.is_leader() || !peer) return false;
     const std::uint64_t now_ms = environment_.clock.now_ms();
-    if (peer->reachable) hold.reachable_at_ms = now_ms;
-    if (now_ms - hold.reachable_at_ms > raft.config().keep_log_for_ms) return false;
-    if (peer->needs_snapshot || outgoing_.contains(route)) return true;
+    if (peer->reachable) hold.last_reachable_at_ms = now_ms;
+    if (now_ms - hold.last_reachable_at_ms > raft.config().keep_log_for_ms) return false;
+    if (peer->needs_snapshot || outgoing_transfers_.contains(route)) return true;
     const SnapshotStore& store = environment_.store;
     return peer->match_index <= store.cut_point(route.first, options_.max_log_size_bytes) ||
            peer->match_index < store.log_stats(route.first).first_index;
@@ -242,48 +244,49 @@ class SnapshotExchange final : public SnapshotSender {
   // Stops transfers if this node no longer leads the group, or if the receiver is no longer a
   // member.
   void stop_unneeded_transfers() {
-    for (const auto& [route, sending] : std::map(outgoing_)) {
+    for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
       const raft::Raft& raft = find(route.first)->raft();
       if (raft.is_leader() && raft.configuration().has(route.second)) continue;
       if (sending.transfer) sending.transfer->cancel();
-      outgoing_.erase(route);
-      remove_if_unused(route.first);
+      outgoing_transfers_.erase(route);
+      remove_snapshot_if_unused(route.first);
     }
   }
 
   using BuildCallback = std::function<void(const Result<SnapshotMetadata>&)>;
   // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is
   // sent to the members that wait for it.
-  void build(GroupId group, const BuildCallback& on_result) {
-    building_.insert(group);
+  void start_build(GroupId group, const BuildCallback& on_result) {
+    building_groups_.insert(group);
     const ClusterMembership membership =
         environment_.membership.record().value_or(ClusterMembership{});
     environment_.store.build_snapshot(
         group, membership, [this, group, on_result](Result<SnapshotMetadata> snapshot) {
           environment_.post([this, group, on_result, snapshot = std::move(snapshot)] {
             if (on_result) on_result(snapshot);
-            on_built(group, snapshot);
+            on_snapshot_built(group, snapshot);
           });
         });
   }
-  void on_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
+  void on_snapshot_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
   void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& snapshot);
-  void on_opened(Route route, std::uint64_t attempt, const SnapshotMetadata& snapshot,
-                 Result<std::shared_ptr<SnapshotReader>> reader);
-  void on_transfer_ended(Route route, std::uint64_t attempt, const Result<Index>& outcome);
-  void send_again_later(Route route, const std::string& why) {
+  void on_snapshot_opened(GroupAndPeer route, std::uint64_t attempt,
+                          const SnapshotMetadata& snapshot,
+                          Result<std::shared_ptr<SnapshotReader>> reader);
+  void on_transfer_ended(GroupAndPeer route, std::uint64_t attempt, const Result<Index>& outcome);
+  void warn_and_retry_later(GroupAndPeer route, const std::string& why) {
     logger_.warn("could not send a snapshot, trying again",
                  {{"group", route.first}, {"peer", route.second}, {"reason", why}});
-    wait_to_retry(route);
+    schedule_retry(route);
   }
-  void wait_to_retry(Route route) {
-    Outgoing& sending = outgoing_[route];
+  void schedule_retry(GroupAndPeer route) {
+    OutgoingTransfer& sending = outgoing_transfers_[route];
     sending.transfer = nullptr;
-    sending.attempt = next_attempt_++;
-    sending.retry_at_ms = environment_.clock.now_ms() + kRetryMs;
+    sending.attempt = next_attempt_id_++;
+    sending.retry_at_ms = environment_.clock.now_ms() + kRetryDelayMs;
   }
   // Removes a snapshot that can't be read. A new one can be built from the database.
-  void remove_damaged(GroupId group, Index index) {
+  void remove_damaged_snapshot(GroupId group, Index index) {
     logger_.warn("removed a snapshot that can't be read", {{"group", group}, {"index", index}});
     if (is_pinned(group, index)) pinned_snapshots_.erase(group);
     environment_.store.remove_snapshot(group, index);
@@ -294,46 +297,46 @@ class SnapshotExchange final : public SnapshotSender {
   }
   // Removes the group's snapshot unless one is being sent or built. A snapshot keeps old database
   // files alive, so it takes more disk space the longer it exists.
-  void remove_if_unused(GroupId group) {
-    const bool used = std::any_of(outgoing_.begin(), outgoing_.end(), [&](const auto& sending) {
-      return sending.first.first == group;
-    });
-    if (!used && !building_.contains(group)) remove_newest(group);
+  void remove_snapshot_if_unused(GroupId group) {
+    const bool used =
+        std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
+                    [&](const auto& sending) { return sending.first.first == group; });
+    if (!used && !building_groups_.contains(group)) remove_newest_snapshot(group);
   }
-  void remove_newest(GroupId group) {
+  void remove_newest_snapshot(GroupId group) {
     const auto newest = environment_.store.newest_snapshot(group);
     if (!newest || is_pinned(group, newest->snapshot.last_included_index)) return;
     environment_.store.remove_snapshot(group, newest->snapshot.last_included_index);
   }
-  void remove_unused();
+  void remove_idle_snapshots();
 
   // Returns the lowest log index that a snapshot for this peer must include. If the shard has
   // replicas on only some members, the snapshot must include the last membership change (see "Empty
   // replicas" in raft.hpp). Returns nullopt if the peer must wait until that change is applied.
-  [[nodiscard]] std::optional<Index> min_snapshot_index_for(Route route) const {
+  [[nodiscard]] std::optional<Index> min_snapshot_index_for(GroupAndPeer route) const {
     const raft::Raft& raft = find(route.first)->raft();
     if (!find(route.first)->is_placed()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
   }
-  void install_empty(GroupId group, const raft::Snapshot& position);
+  void install_empty_snapshot(GroupId group, const raft::Snapshot& position);
 
   [[nodiscard]] std::optional<std::string> why_refused(const SnapshotOffer& offer) const;
   void receive(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
   // Discards the group's incoming snapshot. The store destroys its writer on another thread,
   // because deleting the files may take time.
-  void drop_incoming(GroupId group) {
-    const auto incoming = incoming_.find(group);
-    if (incoming == incoming_.end()) return;
+  void drop_incoming_snapshot(GroupId group) {
+    const auto incoming = incoming_transfers_.find(group);
+    if (incoming == incoming_transfers_.end()) return;
     std::shared_ptr<SnapshotWriter> writer = std::move(incoming->second.writer);
-    incoming_.erase(incoming);
+    incoming_transfers_.erase(incoming);
     if (!writer) return;
     environment_.store.discard_snapshot(std::move(writer));
   }
   [[nodiscard]] static SnapshotReply refusal(std::string reason) {
     return {SnapshotReply::Status::kRefused, std::move(reason)};
   }
-  [[nodiscard]] static SnapshotReply already_applied(const raft::Raft& raft) {
+  [[nodiscard]] static SnapshotReply installed_reply(const raft::Raft& raft) {
     return {.status = SnapshotReply::Status::kInstalled, .index = raft.commit_index()};
   }
 
@@ -341,25 +344,25 @@ class SnapshotExchange final : public SnapshotSender {
   Environment environment_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> requested_cut_index_;  // last index requested for compaction
-  std::map<GroupId, std::uint64_t> cut_at_ms_;
+  std::map<GroupId, Index> compaction_targets_;  // last index requested for compaction
+  std::map<GroupId, std::uint64_t> last_compaction_at_ms_;
 
-  std::uint64_t next_attempt_ = 1;
-  std::map<Route, Outgoing> outgoing_;
-  std::map<Route, LogHold> log_holds_;
-  std::map<Route, std::uint64_t> failures_;            // failed transfers since the last success
+  std::uint64_t next_attempt_id_ = 1;
+  std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
+  std::map<GroupAndPeer, LogHold> log_holds_;
+  std::map<GroupAndPeer, std::uint64_t> failure_counts_;  // failed transfers since the last success
   std::map<GroupId, std::set<NodeId>> waiting_peers_;  // peers that wait for a snapshot to be built
-  std::multiset<GroupId> building_;
-  std::map<GroupId, Index> pinned_snapshots_;    // snapshots that an administrator requested
-  std::map<GroupId, std::uint64_t> used_at_ms_;  // when the newest snapshot was last used
+  std::multiset<GroupId> building_groups_;
+  std::map<GroupId, Index> pinned_snapshots_;  // snapshots that an administrator requested
+  std::map<GroupId, std::uint64_t> snapshot_used_at_ms_;  // when the newest snapshot was last used
 
-  std::map<GroupId, Incoming> incoming_;
-  struct Dropping {
+  std::map<GroupId, IncomingTransfer> incoming_transfers_;
+  struct ReplicaDrop {
     raft::Snapshot position;
     std::optional<std::uint64_t> retry_at_ms = {};  // when to retry a failed deletion
   };
-  std::map<GroupId, Dropping> dropping_;
-  std::uint64_t next_drop_ms_ = 0;
+  std::map<GroupId, ReplicaDrop> replica_drops_;
+  std::uint64_t next_drop_allowed_at_ms_ = 0;
 };
 
 // =================================================================================================
@@ -368,20 +371,20 @@ class SnapshotExchange final : public SnapshotSender {
 
 inline void SnapshotExchange::tick() {
   release_log_holds();
-  const std::uint64_t share_bytes = log_share_bytes();
+  const std::uint64_t share_bytes = compaction_threshold_bytes();
   for (const auto& [group, replica] : replicas_) compact_log_if_due(group, *replica, share_bytes);
   stop_unneeded_transfers();
   retry_due_transfers();
-  for (auto& [group, dropping] : dropping_) {
+  for (auto& [group, dropping] : replica_drops_) {
     if (!dropping.retry_at_ms || *dropping.retry_at_ms > environment_.clock.now_ms()) continue;
     dropping.retry_at_ms.reset();
-    install_empty(group, dropping.position);
+    install_empty_snapshot(group, dropping.position);
   }
-  remove_unused();
-  drop_abandoned_incoming();
+  remove_idle_snapshots();
+  drop_abandoned_snapshots();
 }
 
-inline bool SnapshotExchange::has_long_log() const {
+inline bool SnapshotExchange::is_log_compaction_due() const {
   return std::any_of(replicas_.begin(), replicas_.end(), [this](const auto& entry) {
     const raft::Raft& raft = entry.second->raft();
     return !raft.is_installing() &&
@@ -395,18 +398,19 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
                                                  std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = environment_.store.log_stats(group);
-  const Index cut = std::max(requested_cut_index_[group], log.first_index - 1);
+  const Index cut = std::max(compaction_targets_[group], log.first_index - 1);
   Index to = replica.raft().compactable_index();
-  if (fills_quickly(group, log, to)) share_bytes = std::min(share_bytes, early_compaction_bytes());
+  if (is_log_filling_quickly(group, log, to))
+    share_bytes = std::min(share_bytes, early_compaction_bytes());
   const std::uint64_t max_bytes = max_log_size_bytes(group);
   const bool too_long = log.size_bytes > max_bytes;
   if (too_long) to = std::max(to, environment_.store.cut_point(group, max_bytes));
   const bool has_many_entries =
       to > cut && to - cut > kMaxUnflushedIntervals * options_.snapshot_interval_entries;
-  if (to > log.applied_durable && (has_many_entries || log.size_bytes > share_bytes)) {
+  if (to > log.durable_applied_index && (has_many_entries || log.size_bytes > share_bytes)) {
     environment_.store.write_soon(group);
   }
-  to = std::min(to, log.applied_durable);
+  to = std::min(to, log.durable_applied_index);
   if (to <= cut) return;
   // Compact only if that removes snapshot_interval_entries, or if the log exceeds `share_bytes` and
   // at least a tenth of that size is freed.
@@ -416,8 +420,8 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
     if (store.log_size_until(group, to) - store.log_size_until(group, cut) < share_bytes / 10)
       return;
   }
-  requested_cut_index_[group] = to;
-  cut_at_ms_[group] = environment_.clock.now_ms();
+  compaction_targets_[group] = to;
+  last_compaction_at_ms_[group] = environment_.clock.now_ms();
   environment_.store.cut_log(group, to);
 }
 
@@ -428,33 +432,33 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 // member, because it would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (environment_.peers == nullptr) return;
-  const Route route{group, peer};
-  if (const auto sending = outgoing_.find(route); sending != outgoing_.end()) {
+  const GroupAndPeer route{group, peer};
+  if (const auto sending = outgoing_transfers_.find(route); sending != outgoing_transfers_.end()) {
     if (!sending->second.retry_at_ms) {
       // Remind Raft of the running transfer, which Raft may have forgotten.
-      find(group)->on_sending_snapshot(peer,
-                                       sending->second.index);
+      find(group)->on_sending_snapshot(peer, sending->second.index);
     }
     return;
   }
   const auto status = status_of(route);
-  if (!status || !status->reachable) return wait_to_retry(route);
+  if (!status || !status->reachable) return schedule_retry(route);
   const auto newest = environment_.store.newest_snapshot(group);
   const Index first = environment_.store.log_stats(group).first_index;
   const Index min_index =
-      std::max({first, requested_cut_index_[group], min_snapshot_index_for(route).value_or(first)});
+      std::max({first, compaction_targets_[group], min_snapshot_index_for(route).value_or(first)});
   if (newest && newest->snapshot.last_included_index >= min_index) {
     return begin_transfer(group, peer, *newest);
   }
   waiting_peers_[group].insert(peer);
-  if (!building_.contains(group)) build(group, nullptr);
+  if (!building_groups_.contains(group)) start_build(group, nullptr);
 }
 
-inline void SnapshotExchange::on_built(GroupId group, const Result<SnapshotMetadata>& snapshot) {
-  building_.erase(building_.find(group));
+inline void SnapshotExchange::on_snapshot_built(GroupId group,
+                                                const Result<SnapshotMetadata>& snapshot) {
+  building_groups_.erase(building_groups_.find(group));
   const std::set<NodeId> peers = std::exchange(waiting_peers_[group], {});
   if (snapshot) {
-    used_at_ms_[group] = environment_.clock.now_ms();
+    snapshot_used_at_ms_[group] = environment_.clock.now_ms();
     logger_.info("took a snapshot", {{"group", group},
                                      {"index", snapshot->snapshot.last_included_index},
                                      {"rows", snapshot->row_count},
@@ -464,19 +468,20 @@ inline void SnapshotExchange::on_built(GroupId group, const Result<SnapshotMetad
     if (snapshot) {
       begin_transfer(group, peer, *snapshot);
     } else {
-      send_again_later({group, peer}, snapshot.error().text);
+      warn_and_retry_later({group, peer}, snapshot.error().text);
     }
   }
 }
 
 inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
                                              const SnapshotMetadata& snapshot) {
-  const Route route{group, peer};
+  const GroupAndPeer route{group, peer};
   const std::optional<Index> min_index = min_snapshot_index_for(route);
-  if (!min_index || snapshot.snapshot.last_included_index < *min_index) return wait_to_retry(route);
-  Outgoing& sending = outgoing_[route];
+  if (!min_index || snapshot.snapshot.last_included_index < *min_index)
+    return schedule_retry(route);
+  OutgoingTransfer& sending = outgoing_transfers_[route];
   sending = {};
-  sending.attempt = next_attempt_++;
+  sending.attempt = next_attempt_id_++;
   sending.index = snapshot.snapshot.last_included_index;
   log_holds_[route] = {snapshot.size_bytes, environment_.clock.now_ms()};
   find(group)->on_sending_snapshot(peer, sending.index);
@@ -485,27 +490,27 @@ inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
       [this, route, attempt = sending.attempt,
        snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
         environment_.post([this, route, attempt, snapshot, reader = std::move(reader)] {
-          on_opened(route, attempt, snapshot, reader);
+          on_snapshot_opened(route, attempt, snapshot, reader);
         });
       });
 }
 
-inline void SnapshotExchange::on_opened(Route route, std::uint64_t attempt,
-                                        const SnapshotMetadata& snapshot,
-                                        Result<std::shared_ptr<SnapshotReader>> reader) {
-  const auto found = outgoing_.find(route);
-  if (found == outgoing_.end() || found->second.attempt != attempt) return;
+inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64_t attempt,
+                                                 const SnapshotMetadata& snapshot,
+                                                 Result<std::shared_ptr<SnapshotReader>> reader) {
+  const auto found = outgoing_transfers_.find(route);
+  if (found == outgoing_transfers_.end() || found->second.attempt != attempt) return;
   const auto [group, peer] = route;
   // Give up if this node has lost leadership, because the offer would carry another leader's term.
   // Forget the transfer now, so that a new one can start if this node leads again before the next
   // tick.
-  if (!find(group)->raft().is_leader()) return (void)outgoing_.erase(found);
+  if (!find(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
-    remove_damaged(group, found->second.index);
-    return send_again_later(route, reader.error().text);
+    remove_damaged_snapshot(group, found->second.index);
+    return warn_and_retry_later(route, reader.error().text);
   }
   const std::string addr = environment_.dial_addr(peer);
-  if (addr.empty()) return send_again_later(route, "it has no address");
+  if (addr.empty()) return warn_and_retry_later(route, "it has no address");
   const raft::Raft& raft = find(group)->raft();
   SnapshotOffer offer;
   offer.message = {group, raft::Message{raft.id(), peer, raft.current_term(),
@@ -525,47 +530,47 @@ inline void SnapshotExchange::on_opened(Route route, std::uint64_t attempt,
                                         });
 }
 
-inline void SnapshotExchange::on_transfer_ended(Route route, std::uint64_t attempt,
+inline void SnapshotExchange::on_transfer_ended(GroupAndPeer route, std::uint64_t attempt,
                                                 const Result<Index>& outcome) {
-  const auto found = outgoing_.find(route);
-  if (found == outgoing_.end() || found->second.attempt != attempt) return;
+  const auto found = outgoing_transfers_.find(route);
+  if (found == outgoing_transfers_.end() || found->second.attempt != attempt) return;
   const auto [group, peer] = route;
   const SnapshotProgress progress =
       found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
   if (!outcome) {
-    if (progress.unreadable) remove_damaged(group, found->second.index);
-    send_again_later(route, outcome.error().text);
+    if (progress.unreadable) remove_damaged_snapshot(group, found->second.index);
+    warn_and_retry_later(route, outcome.error().text);
     // Repeated failures suggest a lasting cause, such as a full disk. So wait longer before the
     // next attempt, and remove the snapshot to free its disk space.
-    if (++failures_[route] % kQuickRetries != 0) return;
+    if (++failure_counts_[route] % kRetriesBeforeBackoff != 0) return;
     found->second.retry_at_ms = environment_.clock.now_ms() + kIdleSnapshotTimeoutMs;
-    return remove_newest(group);
+    return remove_newest_snapshot(group);
   }
-  failures_.erase(route);
+  failure_counts_.erase(route);
   logger_.info(
       "a peer has installed a snapshot",
       {{"group", group}, {"peer", peer}, {"index", *outcome}, {"sent_bytes", progress.sent_bytes}});
-  outgoing_.erase(found);
+  outgoing_transfers_.erase(found);
   find(group)->on_snapshot_ended(peer, *outcome);
-  remove_if_unused(group);
+  remove_snapshot_if_unused(group);
 }
 
 // Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a
 // restart.
-inline void SnapshotExchange::remove_unused() {
-  if (environment_.store.disk_nearly_low()) release_unused();
+inline void SnapshotExchange::remove_idle_snapshots() {
+  if (environment_.store.disk_nearly_low()) release_unused_snapshots();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
-    const bool used =
-        building_.contains(group) ||
-        std::any_of(outgoing_.begin(), outgoing_.end(), [id = group](const auto& sending) {
-          return sending.first.first == id && !sending.second.retry_at_ms;
-        });
-    const std::uint64_t used_at_ms = used_at_ms_.try_emplace(group, now_ms).first->second;
-    if (used) used_at_ms_[group] = now_ms;
+    const bool used = building_groups_.contains(group) ||
+                      std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
+                                  [id = group](const auto& sending) {
+                                    return sending.first.first == id && !sending.second.retry_at_ms;
+                                  });
+    const std::uint64_t used_at_ms = snapshot_used_at_ms_.try_emplace(group, now_ms).first->second;
+    if (used) snapshot_used_at_ms_[group] = now_ms;
     if (used || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
-    used_at_ms_[group] = now_ms;
-    remove_newest(group);
+    snapshot_used_at_ms_[group] = now_ms;
+    remove_newest_snapshot(group);
   }
 }
 
@@ -574,7 +579,7 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
     std::size_t groups_left;
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
-    std::string problem = {};
+    std::string first_error = {};
   };
   std::map<GroupId, Replica*> nonempty_replicas = replicas_;
   std::erase_if(nonempty_replicas, [](const auto& group) {
@@ -585,16 +590,17 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
     return done({CallStatus::kRefused, "this node has not applied any entry yet"});
   const auto totals = std::make_shared<Totals>(Totals{nonempty_replicas.size()});
   for (const auto& [group, replica] : nonempty_replicas) {
-    build(group, [this, totals, done, group = group](const Result<SnapshotMetadata>& snapshot) {
+    start_build(group, [this, totals, done,
+                        group = group](const Result<SnapshotMetadata>& snapshot) {
       if (snapshot) {
         pinned_snapshots_[group] = snapshot->snapshot.last_included_index;
         totals->rows += snapshot->row_count;
         totals->size_bytes += snapshot->size_bytes;
-      } else if (totals->problem.empty()) {
-        totals->problem = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
+      } else if (totals->first_error.empty()) {
+        totals->first_error = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
       }
       if (--totals->groups_left > 0) return;
-      if (!totals->problem.empty()) return done({CallStatus::kRefused, totals->problem});
+      if (!totals->first_error.empty()) return done({CallStatus::kRefused, totals->first_error});
       done({CallStatus::kAccepted,
             "a snapshot of every group was built: " + std::to_string(totals->rows) + " rows, " +
                 std::to_string(totals->size_bytes) + " bytes"});
@@ -633,9 +639,9 @@ inline void SnapshotExchange::offered(const SnapshotOffer& offer,
   replica.receive(offer.message.message);
   if (replica.raft().is_leader()) return answer({refusal("this node is the leader"), {}});
   if (!replica.raft().needs(offer.metadata.snapshot))
-    return answer({already_applied(replica.raft()), {}});
-  const auto known = incoming_.find(group);
-  if (known == incoming_.end() || known->second.metadata != offer.metadata) {
+    return answer({installed_reply(replica.raft()), {}});
+  const auto known = incoming_transfers_.find(group);
+  if (known == incoming_transfers_.end() || known->second.metadata != offer.metadata) {
     return receive(offer, std::move(answer));
   }
   if (!known->second.writer) return answer({refusal("the transfer has already begun"), {}});
@@ -646,19 +652,20 @@ inline void SnapshotExchange::offered(const SnapshotOffer& offer,
 inline void SnapshotExchange::receive(const SnapshotOffer& offer,
                                       std::function<void(SnapshotAnswer)> answer) {
   const GroupId group = offer.message.group;
-  drop_incoming(group);
-  incoming_[group].metadata = offer.metadata;
+  drop_incoming_snapshot(group);
+  incoming_transfers_[group].metadata = offer.metadata;
   logger_.info("receiving a snapshot", {{"group", group},
                                         {"from", offer.message.message.from},
                                         {"index", offer.metadata.snapshot.last_included_index},
                                         {"bytes", offer.metadata.size_bytes}});
   const auto ready = [this, group, metadata = offer.metadata, answer = std::move(answer)](
                          const Result<std::shared_ptr<SnapshotWriter>>& writer) {
-    const auto incoming = incoming_.find(group);
-    const bool wanted = incoming != incoming_.end() && incoming->second.metadata == metadata;
+    const auto incoming = incoming_transfers_.find(group);
+    const bool wanted =
+        incoming != incoming_transfers_.end() && incoming->second.metadata == metadata;
     if (!wanted) return answer({refusal("it was replaced by another snapshot"), {}});
     if (!writer) {
-      incoming_.erase(incoming);
+      incoming_transfers_.erase(incoming);
       return answer({refusal(writer.error().text), {}});
     }
     incoming->second.writer = *writer;
@@ -672,40 +679,40 @@ inline void SnapshotExchange::receive(const SnapshotOffer& offer,
 
 inline void SnapshotExchange::received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                                        std::function<void(SnapshotReply)> done) {
-  const auto incoming = incoming_.find(group);
-  if (incoming == incoming_.end() || incoming->second.writer != writer) {
+  const auto incoming = incoming_transfers_.find(group);
+  if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) {
     return done(refusal("it was replaced by another snapshot"));
   }
   Replica& replica = *find(group);
   if (!replica.begin_install(incoming->second.metadata.snapshot)) {
-    done(already_applied(replica.raft()));
-    return drop_incoming(group);
+    done(installed_reply(replica.raft()));
+    return drop_incoming_snapshot(group);
   }
   incoming->second.done = std::move(done);
   environment_.store.install_snapshot(group, writer);
 }
 
-inline void SnapshotExchange::installed(GroupId group) {
+inline void SnapshotExchange::on_snapshot_installed(GroupId group) {
   Replica& replica = *find(group);
   replica.on_installed();
-  requested_cut_index_.erase(group);
-  if (dropping_.erase(group) != 0) {
+  compaction_targets_.erase(group);
+  if (replica_drops_.erase(group) != 0) {
     logger_.info("deleted its replica, which other nodes have now", {{"group", group}});
   }
-  const auto incoming = incoming_.find(group);
-  if (incoming == incoming_.end()) return;
+  const auto incoming = incoming_transfers_.find(group);
+  if (incoming == incoming_transfers_.end()) return;
   logger_.info(
       "installed a snapshot",
       {{"group", group}, {"index", incoming->second.metadata.snapshot.last_included_index}});
-  if (incoming->second.done) incoming->second.done(already_applied(replica.raft()));
-  drop_incoming(group);
+  if (incoming->second.done) incoming->second.done(installed_reply(replica.raft()));
+  drop_incoming_snapshot(group);
 }
 
 inline void SnapshotExchange::on_connection_lost(GroupId group,
                                                  const std::shared_ptr<SnapshotWriter>& writer,
                                                  const std::string& reason) {
-  const auto incoming = incoming_.find(group);
-  if (incoming == incoming_.end() || incoming->second.writer != writer) return;
+  const auto incoming = incoming_transfers_.find(group);
+  if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) return;
   logger_.info("the connection for a snapshot broke", {{"group", group}, {"reason", reason}});
   incoming->second.idle_since_ms = environment_.clock.now_ms();
 }
@@ -713,10 +720,10 @@ inline void SnapshotExchange::on_connection_lost(GroupId group,
 inline void SnapshotExchange::on_receive_failed(GroupId group,
                                                 const std::shared_ptr<SnapshotWriter>& writer,
                                                 const std::string& reason) {
-  const auto incoming = incoming_.find(group);
-  if (incoming == incoming_.end() || incoming->second.writer != writer) return;
+  const auto incoming = incoming_transfers_.find(group);
+  if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) return;
   logger_.warn("a snapshot could not be received", {{"group", group}, {"reason", reason}});
-  drop_incoming(group);
+  drop_incoming_snapshot(group);
 }
 
 // ---- Dropping a replica -------------------------------------------------------------------------
@@ -724,25 +731,27 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
 inline void SnapshotExchange::drop_replica(GroupId group) {
   // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. An
   // empty replica keeps the received rows, because it may be rejoining the shard.
-  const auto incoming = incoming_.find(group);
-  if (incoming != incoming_.end() && incoming->second.is_idle() &&
+  const auto incoming = incoming_transfers_.find(group);
+  if (incoming != incoming_transfers_.end() && incoming->second.is_idle() &&
       !find(group)->raft().is_empty()) {
-    drop_incoming(group);
+    drop_incoming_snapshot(group);
   }
-  if (incoming_.contains(group) || building_.contains(group)) return;
+  if (incoming_transfers_.contains(group) || building_groups_.contains(group)) return;
   // Pause between deletions of replicas. Each deletion briefly stops the writes of all groups, so
   // many in a row would look like a stalled disk.
-  if (!dropping_.empty()) next_drop_ms_ = environment_.clock.now_ms() + kDropPauseMs;
-  if (environment_.clock.now_ms() < next_drop_ms_) return;
+  if (!replica_drops_.empty())
+    next_drop_allowed_at_ms_ = environment_.clock.now_ms() + kPauseBetweenDropsMs;
+  if (environment_.clock.now_ms() < next_drop_allowed_at_ms_) return;
   const std::optional<raft::Snapshot> position = find(group)->begin_drop();
   if (!position) return;
   pinned_snapshots_.erase(group);
-  remove_newest(group);
-  dropping_[group] = {*position};
-  install_empty(group, *position);
+  remove_newest_snapshot(group);
+  replica_drops_[group] = {*position};
+  install_empty_snapshot(group, *position);
 }
 
-inline void SnapshotExchange::install_empty(GroupId group, const raft::Snapshot& position) {
+inline void SnapshotExchange::install_empty_snapshot(GroupId group,
+                                                     const raft::Snapshot& position) {
   const MachineState state{.applied_index = position.last_included_index,
                            .applied_term = position.last_included_term,
                            .configuration_index = position.configuration_index,
@@ -754,10 +763,10 @@ inline void SnapshotExchange::install_empty(GroupId group, const raft::Snapshot&
     if (writer) return environment_.store.install_snapshot(group, *writer);
     logger_.warn("could not delete a replica, trying again",
                  {{"group", group}, {"reason", writer.error().text}});
-    dropping_.at(group).retry_at_ms = environment_.clock.now_ms() + kRetryMs;
+    replica_drops_.at(group).retry_at_ms = environment_.clock.now_ms() + kRetryDelayMs;
   };
   environment_.store.receive_snapshot(
-      {group, position, {}, 0, row.size(), 1, fnv1a(row, kFnv1aStart)},
+      {group, position, {}, 0, row.size(), 1, fnv1a(row, kFnv1aOffsetBasis)},
       [this, row, install](Result<std::shared_ptr<SnapshotWriter>> writer) {
         Result<void> written = writer ? (*writer)->write(row) : writer.error();
         if (written) written = (*writer)->finish();

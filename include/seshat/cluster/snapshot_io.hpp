@@ -26,7 +26,7 @@ namespace seshat {
 struct LogStats {
   Index first_index{1};
   Index last_index;
-  Index applied_durable;         // last entry whose applied changes are on disk
+  Index durable_applied_index;   // last entry whose applied changes are on disk
   std::uint64_t size_bytes = 0;  // approximate size of the log's entries
 };
 
@@ -52,15 +52,15 @@ class SnapshotStore {
   // Returns whether disk space is so short that compactions need the space held by snapshots.
   [[nodiscard]] virtual bool disk_nearly_low() const { return disk_low(); }
 
-  using Built = std::function<void(Result<SnapshotMetadata>)>;
-  using Opened = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
+  using BuildCallback = std::function<void(Result<SnapshotMetadata>)>;
+  using OpenCallback = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
   using ReceiveCallback = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
   // Builds a snapshot of the group, and stores `membership` in it. The new snapshot replaces the
   // previous one, unless the previous one is equally recent.
-  virtual void build_snapshot(GroupId group, ClusterMembership membership, Built done) = 0;
+  virtual void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) = 0;
   // Returns the group's newest snapshot, which may date from before a restart.
   [[nodiscard]] virtual std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const = 0;
-  virtual void open_snapshot(GroupId group, Index index, Opened done) = 0;
+  virtual void open_snapshot(GroupId group, Index index, OpenCallback done) = 0;
   // Removes a snapshot. newest_snapshot() no longer returns it, and its files are deleted after its
   // last reader is destroyed.
   virtual void remove_snapshot(GroupId group, Index index) = 0;

@@ -38,7 +38,7 @@ struct Survivor {
   NodeIdentity identity;
   std::map<GroupId, Group> groups;  // all groups on the node's disk
   // The metadata of this node's PostgreSQL files (an encoded sql::Copy); empty if it has no files.
-  std::string sql_copy = {};
+  std::string sql_metadata = {};
 };
 
 // The data that is lost when a cluster is rebuilt from one surviving node, in addition to the most
@@ -55,18 +55,18 @@ struct RecoveryLosses {
     std::vector<GroupId> lost_shards;  // shards whose changes by the command are lost
   };
 
-  KeySet keys;                          // slots and databases that no shard has completely
+  KeySet keys;  // slots and databases that no shard has completely
   // The shards that own lost keys and have no replica on this node.
   std::vector<GroupId> missing_shards;
   // Keys that moved to another shard, and of which this node has only the copy from before the
   // move.
-  KeySet outdated;
+  KeySet outdated_keys;
   std::vector<TornCommand> torn;
   Sql sql = Sql::kNothing;
 
   // Returns whether old data may be lost too, and not only the last writes.
-  [[nodiscard]] bool include_old_data() const {
-    return !keys.empty() || !outdated.empty() || sql != Sql::kNothing;
+  [[nodiscard]] bool includes_old_data() const {
+    return !keys.empty() || !outdated_keys.empty() || sql != Sql::kNothing;
   }
 };
 
@@ -81,15 +81,15 @@ struct RecoveryPlan {
   std::map<GroupId, Restart> restarts;
   // For each group that is not in `restarts`, a log entry to append. This entry commits all earlier
   // entries of the group.
-  std::map<GroupId, raft::Entry> last_entries;
+  std::map<GroupId, raft::Entry> entries_to_append;
   // The new metadata of the PostgreSQL files (an encoded sql::Copy); empty if it does not change.
-  std::string sql_copy;
+  std::string sql_metadata;
   RecoveryLosses losses;
   std::vector<GroupId> lagging_shards;  // shards that missed the end of a key move between shards
 };
 
 // Returns the newest shard map in the rows or in the log of the system group.
-[[nodiscard]] inline Result<ShardMap> newest_map(const Survivor& survivor) {
+[[nodiscard]] inline Result<ShardMap> newest_shard_map(const Survivor& survivor) {
   const Survivor::Group& system = survivor.groups.at(kSystemGroup);
   Result<std::optional<ShardMap>> map = read_shard_map(*system.rows);
   if (!map) return map.error();

@@ -46,7 +46,7 @@ struct ClusterShard {
   bool is_led = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
   GroupId id = kFirstDataGroup;
-  NodeId preferred_leader = {};              // 0: no node is preferred
+  NodeId preferred_leader = {};  // 0: no node is preferred
   // The nodes that should have a replica. They differ from `replicas` while a replica is moved.
   std::vector<NodeId> wanted_replicas = {};
   bool is_placed = false;  // whether only chosen members have a replica, instead of all
@@ -67,7 +67,7 @@ struct MoveStatus {
 
 struct Topology {
   NodeId self;
-  Term epoch;  // Redis' config epoch: the sum of the Raft terms of all shards
+  Term epoch;       // Redis' config epoch: the sum of the Raft terms of all shards
   bool ok = false;  // whether at least one shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
@@ -77,7 +77,7 @@ struct Topology {
   MoveStatus moves = {};
 
   // Returns the first shard that `node` leads, or null if there is none.
-  [[nodiscard]] const ClusterShard* led_by(NodeId node) const {
+  [[nodiscard]] const ClusterShard* first_shard_led_by(NodeId node) const {
     const auto found = std::ranges::find_if(
         shards, [&](const ClusterShard& shard) { return shard.is_led && shard.leader == node; });
     return found == shards.end() ? nullptr : &*found;
@@ -167,48 +167,49 @@ class PeerStatuses {
   // Sets the peers to dial and their addresses, and keeps what is known about peers that remain.
   // Returns whether anything changed.
   bool set(std::map<NodeId, std::string> dialed) {
-    if (dialed == dialed_) return false;
-    dialed_ = std::move(dialed);
-    std::erase_if(states_, [&](const auto& state) { return !dialed_.contains(state.first); });
-    for (const auto& [node, addr] : dialed_) states_.try_emplace(node);
+    if (dialed == dialed_addrs_) return false;
+    dialed_addrs_ = std::move(dialed);
+    std::erase_if(peer_states_,
+                  [&](const auto& state) { return !dialed_addrs_.contains(state.first); });
+    for (const auto& [node, addr] : dialed_addrs_) peer_states_.try_emplace(node);
     return true;
   }
-  [[nodiscard]] const std::map<NodeId, std::string>& dialed() const { return dialed_; }
+  [[nodiscard]] const std::map<NodeId, std::string>& dialed() const { return dialed_addrs_; }
 
   // Stores a status report from `node`. Reports from nodes that are not dialed are ignored.
   void heard(NodeId node, NodeStatus status, std::uint64_t now_ms) {
-    const auto found = states_.find(node);
-    if (found != states_.end()) found->second.report = StatusReport{std::move(status), now_ms};
+    const auto found = peer_states_.find(node);
+    if (found != peer_states_.end()) found->second.report = StatusReport{std::move(status), now_ms};
   }
   // Records that a connection between this node and `node` was refused. Returns true if the reason
   // is new and should be logged. A refused node retries every second, so logging every refusal
   // would flood the log.
   bool record_refusal(NodeId node, const std::string& reason) {
-    const auto found = states_.find(node);
+    const auto found = peer_states_.find(node);
     constexpr std::size_t kMaxNonMembers = 16;
-    if (found == states_.end() && non_members_refused_.size() >= kMaxNonMembers) {
-      non_members_refused_.clear();
+    if (found == peer_states_.end() && non_member_refusals_.size() >= kMaxNonMembers) {
+      non_member_refusals_.clear();
     }
     std::string& logged_reason =
-        found == states_.end() ? non_members_refused_[node] : found->second.logged_refusal;
+        found == peer_states_.end() ? non_member_refusals_[node] : found->second.logged_refusal;
     return std::exchange(logged_reason, reason) != reason;
   }
   // Records a successful handshake with `node`, so that the next refused connection is logged
   // again.
   void accepted(NodeId node) {
-    const auto found = states_.find(node);
-    if (found != states_.end()) found->second.logged_refusal.clear();
+    const auto found = peer_states_.find(node);
+    if (found != peer_states_.end()) found->second.logged_refusal.clear();
   }
 
   // Returns the last status report of `node`, or null if there is none.
   [[nodiscard]] const StatusReport* last_status_report(NodeId node) const {
-    const State* state = find(node);
+    const PeerState* state = find(node);
     return state != nullptr && state->report ? &*state->report : nullptr;
   }
   // Returns the last status of `node`, or nullopt if there is none or it is older than
   // kMaxStatusAgeMs.
   [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node, std::uint64_t now_ms) const {
-    const State* state = find(node);
+    const PeerState* state = find(node);
     if (state == nullptr || !state->report) return std::nullopt;
     if (now_ms - state->report->at_ms > kMaxStatusAgeMs) return std::nullopt;
     return state->report->status;
@@ -218,20 +219,20 @@ class PeerStatuses {
   // How long a status stays valid. Peers report every second, so a few reports may be late.
   static constexpr std::uint64_t kMaxStatusAgeMs = 5'000;
 
-  struct State {
+  struct PeerState {
     std::optional<StatusReport> report;
     std::string logged_refusal;  // last logged reason why a connection was refused
   };
 
-  [[nodiscard]] const State* find(NodeId node) const {
-    const auto found = states_.find(node);
-    return found == states_.end() ? nullptr : &found->second;
+  [[nodiscard]] const PeerState* find(NodeId node) const {
+    const auto found = peer_states_.find(node);
+    return found == peer_states_.end() ? nullptr : &found->second;
   }
 
-  std::map<NodeId, std::string> dialed_;
-  std::map<NodeId, State> states_;                     // has an entry for each dialed peer
+  std::map<NodeId, std::string> dialed_addrs_;
+  std::map<NodeId, PeerState> peer_states_;  // has an entry for each dialed peer
   // For each node that is not a member, the last logged reason why its connection was refused.
-  std::map<NodeId, std::string> non_members_refused_;
+  std::map<NodeId, std::string> non_member_refusals_;
 };
 
 }  // namespace seshat

@@ -116,7 +116,7 @@ class Collection {
   [[nodiscard]] bool failed() const { return problem() != Lookup::kFound; }
   [[nodiscard]] Lookup problem() const {
     if (is_over_budget_) return Lookup::kNotInMemory;
-    return damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
+    return is_damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
   }
 
   // Charges `bytes` of work to the request's budget. If the budget is exceeded, marks the
@@ -129,7 +129,9 @@ class Collection {
   [[nodiscard]] std::uint64_t written_bytes() const { return rows_ ? rows_->written_bytes() : 0; }
 
   [[nodiscard]] bool is_packed() const { return !tree_; }
-  [[nodiscard]] std::uint64_t size() const { return tree_ ? tree_->size() : page_.entries.size(); }
+  [[nodiscard]] std::uint64_t size() const {
+    return tree_ ? tree_->size() : packed_page_.entries.size();
+  }
   [[nodiscard]] bool empty() const { return size() == 0; }
   // Returns the encoded collection, to be stored as the value of its Redis key. Callers do not
   // store an empty collection, unless it is a stream.
@@ -144,7 +146,7 @@ class Collection {
   [[nodiscard]] Tree::Position find(std::string_view key);
   // Returns the value of the element that find() has found. The next operation on this collection
   // invalidates the returned view.
-  [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : value_; }
+  [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : found_value_; }
   // Calls visit(element) for `count` elements from rank `first` on, until it returns false. An
   // element is valid only during its callback. Returns false if a row can't be read.
   template <class Visit>
@@ -170,8 +172,8 @@ class Collection {
   void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // lists only
 
   // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
-  [[nodiscard]] Tree* members() { return members_ ? &*members_ : nullptr; }
-  [[nodiscard]] static std::string hashed(std::string_view field) {
+  [[nodiscard]] Tree* members() { return member_tree_ ? &*member_tree_ : nullptr; }
+  [[nodiscard]] static std::string hash_prefixed_key(std::string_view field) {
     std::string key;
     key.reserve(kHashBytes + field.size());
     append_big_endian(key, element_hash(field), kHashBytes);
@@ -186,8 +188,8 @@ class Collection {
   void pack_if_small();
   [[nodiscard]] std::string_view tree_key(std::string_view key) {
     if (order_ != Order::kHash) return key;
-    key_ = hashed(key);
-    return key_;
+    key_buffer_ = hash_prefixed_key(key);
+    return key_buffer_;
   }
   [[nodiscard]] std::string_view store_copy(std::string_view bytes) {
     return owned_bytes_.emplace_front(bytes);
@@ -198,24 +200,24 @@ class Collection {
   const Order order_;
   const NewId new_id_;
   std::string data_;
-  bool damaged_ = false;
+  bool is_damaged_ = false;
   bool is_over_budget_ = false;  // whether the request has exceeded its work budget
-  bool has_shrunk_ = false;
+  bool may_have_shrunk_ = false;
   // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
   bool has_made_tree_ = false;
   // The next four fields are used while the collection is packed into one row.
-  Page page_;
-  std::size_t page_bytes_ = 0;
+  Page packed_page_;
+  std::size_t packed_bytes_ = 0;
   std::forward_list<std::string>
-      owned_bytes_;  // owns the keys and values that were added to `page_`
-  std::string_view value_;
+      owned_bytes_;  // owns the keys and values that were added to `packed_page_`
+  std::string_view found_value_;
   // The remaining fields are used while the collection is a tree of pages. header_.head is also
   // used while the collection is packed.
   Header header_;
   std::optional<PageRows> rows_;
   std::optional<Tree> tree_;
-  std::optional<Tree> members_;
-  std::string key_;
+  std::optional<Tree> member_tree_;
+  std::string key_buffer_;
 };
 
 // =================================================================================================
@@ -255,7 +257,7 @@ inline std::optional<Header> read_header(std::string_view data) {
   header.id.number = in.number();
   header.numbers.next = in.number();
   const std::uint64_t free = in.number();
-  if (free > PageNumbers::kMaxFree) return std::nullopt;
+  if (free > PageNumbers::kMaxFreePages) return std::nullopt;
   header.numbers.free.reserve(free);
   for (std::uint64_t i = 0; i < free; ++i) header.numbers.free.push_back(in.number());
   header.root = {in.number(), in.number()};
@@ -300,10 +302,10 @@ inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_v
   } else {
     std::string_view elements = data_;
     header_.head = collection_detail::take_head(elements);
-    damaged_ = !decode(elements, page_) || !page_.is_leaf();
-    if (damaged_) page_ = {};
-    page_bytes_ = elements.size();
-    count_work(page_.entries.size() * kDecodeCostBytes);
+    is_damaged_ = !decode(elements, packed_page_) || !packed_page_.is_leaf();
+    if (is_damaged_) packed_page_ = {};
+    packed_bytes_ = elements.size();
+    count_work(packed_page_.entries.size() * kDecodeCostBytes);
   }
 }
 
@@ -314,15 +316,15 @@ inline void Collection::open_trees() {
     rows_.emplace(map_, header_.id);
   }
   tree_.emplace(*rows_, header_.root);
-  if (order_ == Order::kScore) members_.emplace(*rows_, header_.members);
+  if (order_ == Order::kScore) member_tree_.emplace(*rows_, header_.members);
 }
 
 inline std::string Collection::encoded() {
-  if (tree_ && has_shrunk_) pack_if_small();
+  if (tree_ && may_have_shrunk_) pack_if_small();
   if (tree_) return write_header(header_, order_);
   std::string elements;
-  count_work(page_.entries.size() * kDecodeCostBytes);
-  encode(page_, elements);
+  count_work(packed_page_.entries.size() * kDecodeCostBytes);
+  encode(packed_page_, elements);
   if (header_.head.empty()) return elements;
   std::string data;
   collection_detail::append_head(data, header_.head);
@@ -332,22 +334,23 @@ inline std::string Collection::encoded() {
 // ---- From one form to the other
 
 inline void Collection::unpack_if_large() {
-  if (page_bytes_ <= kMaxPackedBytes || damaged_) return;
+  if (packed_bytes_ <= kMaxPackedBytes || is_damaged_) return;
   header_.id = new_id_();
   has_made_tree_ = true;
   header_.numbers = {};
   header_.root = header_.members = {};
   open_trees();
-  for (const Entry& entry : page_.entries) {
+  for (const Entry& entry : packed_page_.entries) {
     if (order_ == Order::kHash) {
       tree_->put(tree_key(entry.key), entry.value);
     } else {
       tree_->insert_at(tree_->size(), entry.key, entry.value);
     }
     if (order_ != Order::kScore) continue;
-    members_->put(hashed(entry.key.substr(kScoreBytes)), entry.key.substr(0, kScoreBytes));
+    member_tree_->put(hash_prefixed_key(entry.key.substr(kScoreBytes)),
+                      entry.key.substr(0, kScoreBytes));
   }
-  page_ = {};
+  packed_page_ = {};
   owned_bytes_.clear();
 }
 
@@ -369,10 +372,10 @@ inline void Collection::pack_if_small() {
   });
   if (failed() || bytes >= kMinTreeBytes) return;
   if (has_made_tree_) rows_->drop_all();
-  page_ = std::move(page);
+  packed_page_ = std::move(page);
   owned_bytes_ = std::move(kept);
-  page_bytes_ = bytes;
-  members_.reset();
+  packed_bytes_ = bytes;
+  member_tree_.reset();
   tree_.reset();
   rows_.reset();
 }
@@ -381,8 +384,8 @@ inline void Collection::pack_if_small() {
 
 inline Tree::Position Collection::find(std::string_view key) {
   if (tree_) return tree_->find(tree_key(key));
-  const auto begin = page_.entries.begin();
-  const auto end = page_.entries.end();
+  const auto begin = packed_page_.entries.begin();
+  const auto end = packed_page_.entries.end();
   auto at = end;
   if (order_ == Order::kHash) {
     at = std::find_if(begin, end, [&](const Entry& entry) { return entry.key == key; });
@@ -390,7 +393,7 @@ inline Tree::Position Collection::find(std::string_view key) {
     at = std::partition_point(begin, end, [&](const Entry& entry) { return entry.key < key; });
   }
   const bool found = at != end && at->key == key;
-  value_ = found ? at->value : std::string_view();
+  found_value_ = found ? at->value : std::string_view();
   const auto rank = static_cast<std::uint64_t>(at - begin);
   count_work(kSearchCostBytes + (order_ == Order::kHash ? 4 * rank : 0));
   return {rank, found};
@@ -410,7 +413,7 @@ bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direc
   if (!count_work(count * kVisitCostBytes)) return false;
   for (std::uint64_t i = 0; i < count; ++i) {
     const std::uint64_t at = direction == Direction::kForward ? first + i : first + count - 1 - i;
-    const Entry& entry = page_.entries[static_cast<std::size_t>(at)];
+    const Entry& entry = packed_page_.entries[static_cast<std::size_t>(at)];
     if (!visit(Element{entry.key, entry.value})) break;
   }
   return !failed();
@@ -427,7 +430,7 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
     });
     return 0;
   }
-  Tree& tree = members_ ? *members_ : *tree_;
+  Tree& tree = member_tree_ ? *member_tree_ : *tree_;
   if (cursor >> (8 * kHashBytes) != 0) return 0;
   constexpr std::uint64_t kMaxScanBytes = 1 << 20;
   std::uint64_t seen_bytes = 0;
@@ -466,7 +469,7 @@ inline bool Collection::put(std::string_view key, std::string_view value) {
 }
 
 inline bool Collection::erase(std::string_view key) {
-  has_shrunk_ = true;
+  may_have_shrunk_ = true;
   if (tree_) return tree_->erase(tree_key(key));
   const Tree::Position place = find(key);
   if (place.found) erase_range(place.rank, 1);
@@ -477,29 +480,30 @@ inline void Collection::insert_at(std::uint64_t rank, std::string_view key,
                                   std::string_view value) {
   if (tree_) return tree_->insert_at(rank, key, value);
   const Entry entry = small_element(store_copy(key), store_copy(value));
-  page_.entries.insert(page_.entries.begin() + static_cast<std::ptrdiff_t>(rank), entry);
-  page_bytes_ += size_bytes(entry, true);
+  packed_page_.entries.insert(packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(rank),
+                              entry);
+  packed_bytes_ += size_bytes(entry, true);
   unpack_if_large();
 }
 
 inline void Collection::replace_at(std::uint64_t rank, std::string_view value) {
-  has_shrunk_ = true;
+  may_have_shrunk_ = true;
   if (tree_) return tree_->replace_at(rank, value);
-  Entry& entry = page_.entries.at(static_cast<std::size_t>(rank));
-  page_bytes_ -= size_bytes(entry, true);
+  Entry& entry = packed_page_.entries.at(static_cast<std::size_t>(rank));
+  packed_bytes_ -= size_bytes(entry, true);
   entry = small_element(entry.key, store_copy(value));
-  page_bytes_ += size_bytes(entry, true);
+  packed_bytes_ += size_bytes(entry, true);
   unpack_if_large();
 }
 
 inline void Collection::erase_range(std::uint64_t first, std::uint64_t count) {
-  has_shrunk_ = true;
+  may_have_shrunk_ = true;
   if (tree_) return tree_->erase_range(first, count);
   if (first >= size()) return;
-  const auto from = page_.entries.begin() + static_cast<std::ptrdiff_t>(first);
+  const auto from = packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(first);
   const auto to = from + static_cast<std::ptrdiff_t>(std::min(count, size() - first));
-  for (auto entry = from; entry != to; ++entry) page_bytes_ -= size_bytes(*entry, true);
-  page_.entries.erase(from, to);
+  for (auto entry = from; entry != to; ++entry) packed_bytes_ -= size_bytes(*entry, true);
+  packed_page_.entries.erase(from, to);
 }
 
 inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
@@ -515,7 +519,7 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
   std::vector<Element> sorted;
   sorted.reserve(elements.size());
   for (const auto& [key, value] : elements) {
-    sorted.push_back({keys.emplace_back(hashed(key)), value});
+    sorted.push_back({keys.emplace_back(hash_prefixed_key(key)), value});
   }
   std::ranges::stable_sort(sorted, {}, &Element::key);
   // Remove duplicate keys, keeping the last of each.
@@ -527,7 +531,7 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
 }
 
 inline std::uint64_t Collection::erase_all(std::span<const std::string_view> keys) {
-  has_shrunk_ = true;
+  may_have_shrunk_ = true;
   std::uint64_t erased = 0;
   if (!tree_) {
     for (const std::string_view key : keys) erased += erase(key) ? 1 : 0;
@@ -537,7 +541,7 @@ inline std::uint64_t Collection::erase_all(std::span<const std::string_view> key
   if (!count_work(keys.size() * kSortCostBytes)) return erased;
   std::vector<std::string> sorted;
   sorted.reserve(keys.size());
-  for (const std::string_view key : keys) sorted.push_back(hashed(key));
+  for (const std::string_view key : keys) sorted.push_back(hash_prefixed_key(key));
   std::ranges::sort(sorted);
   return tree_->erase_all(std::vector<std::string_view>(sorted.begin(), sorted.end()));
 }

@@ -39,8 +39,8 @@
 namespace seshat::collections {
 
 struct Consumer {
-  std::uint32_t number = 0;  // id of the consumer, unique within its stream
-  std::uint64_t seen_ms = 0;  // when the consumer was last seen, as in XINFO CONSUMERS
+  std::uint32_t number = 0;     // id of the consumer, unique within its stream
+  std::uint64_t seen_ms = 0;    // when the consumer was last seen, as in XINFO CONSUMERS
   std::uint64_t active_ms = 0;  // when the consumer last received an entry; 0: never
 
   [[nodiscard]] static Consumer read(std::string_view value) {
@@ -76,10 +76,10 @@ class ConsumerGroup {
   // Looks up a group by name. The stream must outlive this object.
   ConsumerGroup(Stream& stream, std::string_view name);
 
-  [[nodiscard]] bool exists() const { return number_ != 0; }
+  [[nodiscard]] bool exists() const { return group_number_ != 0; }
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the group's number, which is part of the keys of its consumers and pending entries.
-  [[nodiscard]] std::uint32_t number() const { return number_; }
+  [[nodiscard]] std::uint32_t number() const { return group_number_; }
   [[nodiscard]] static std::uint32_t group_number_in(std::string_view key) {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
     return static_cast<std::uint32_t>(read_big_endian(number));
@@ -103,9 +103,11 @@ class ConsumerGroup {
                              std::uint64_t active_ms = 0);
   // Erases a consumer and its pending entries. Returns the number of these entries.
   std::uint64_t erase_consumer(std::string_view name);
-  [[nodiscard]] std::uint64_t consumer_count() { return stream_.with_prefix(key(kConsumer)).count; }
+  [[nodiscard]] std::uint64_t consumer_count() {
+    return stream_.range_with_prefix(key(kConsumer)).count;
+  }
   [[nodiscard]] std::string name_of(std::uint32_t consumer) {
-    if (!elements_.find(key_prefix(kName, consumer)).found) return {};
+    if (!elements_.find(key_prefix(kConsumerName, consumer)).found) return {};
     return std::string(elements_.value());
   }
   // Calls visit(name, consumer) for each consumer, until it returns false.
@@ -151,21 +153,26 @@ class ConsumerGroup {
   static void decode_element(const Element& element, OnConsumer on_consumer, OnPending on_pending);
 
  private:
-  enum Part : char { kConsumer = '\x01', kName = '\x02', kPending = '\x03', kByConsumer = '\x04' };
+  enum RecordKind : char {
+    kConsumer = '\x01',
+    kConsumerName = '\x02',
+    kPending = '\x03',
+    kPendingByConsumer = '\x04'
+  };
 
-  [[nodiscard]] std::string key(Part part) const { return key_prefix(part, {}); }
-  [[nodiscard]] std::string key(Part part, std::string_view rest) const {
-    return key_prefix(part, {}).append(rest);
+  [[nodiscard]] std::string key(RecordKind kind) const { return key_prefix(kind, {}); }
+  [[nodiscard]] std::string key(RecordKind kind, std::string_view rest) const {
+    return key_prefix(kind, {}).append(rest);
   }
   [[nodiscard]] std::string key(const StreamId& id, ConsumerFilter consumer = {}) const {
-    std::string key = key_prefix(consumer ? kByConsumer : kPending, consumer);
+    std::string key = key_prefix(consumer ? kPendingByConsumer : kPending, consumer);
     Stream::append_id(key, id);
     return key;
   }
-  [[nodiscard]] std::string key_prefix(Part part, ConsumerFilter consumer) const {
-    std::string key(1, Stream::kGroupElementKey);
-    append_big_endian(key, number_, 4);
-    key += static_cast<char>(part);
+  [[nodiscard]] std::string key_prefix(RecordKind kind, ConsumerFilter consumer) const {
+    std::string key(1, Stream::kGroupElementKeyPrefix);
+    append_big_endian(key, group_number_, 4);
+    key += static_cast<char>(kind);
     if (consumer) append_big_endian(key, *consumer, 4);
     return key;
   }
@@ -175,7 +182,7 @@ class ConsumerGroup {
   Stream& stream_;
   Collection& elements_;
   std::string name_;
-  std::uint32_t number_ = 0;
+  std::uint32_t group_number_ = 0;
   StreamId last_id_;
   EntriesRead entries_read_;
 };
@@ -183,12 +190,12 @@ class ConsumerGroup {
 // Calls visit(name) for each consumer group of a stream, sorted by name, until it returns false.
 template <class Visit>
 void visit_groups(Stream& stream, Visit visit) {
-  const Stream::Range groups = stream.with_prefix({Stream::kGroupKey});
+  const Stream::Range groups = stream.range_with_prefix({Stream::kGroupKeyPrefix});
   stream.collection().visit(groups.first, groups.count, Direction::kForward,
                             [&](const Element& element) { return visit(element.key.substr(1)); });
 }
 [[nodiscard]] inline std::uint64_t group_count(Stream& stream) {
-  return stream.with_prefix({Stream::kGroupKey}).count;
+  return stream.range_with_prefix({Stream::kGroupKeyPrefix}).count;
 }
 
 // =================================================================================================
@@ -197,9 +204,9 @@ void visit_groups(Stream& stream, Visit visit) {
 
 inline ConsumerGroup::ConsumerGroup(Stream& stream, std::string_view name)
     : stream_(stream), elements_(stream.collection()), name_(name) {
-  if (!elements_.find(Stream::kGroupKey + name_).found) return;
+  if (!elements_.find(Stream::kGroupKeyPrefix + name_).found) return;
   ByteReader in(elements_.value());
-  number_ = in.number32();
+  group_number_ = in.number32();
   last_id_ = {in.number(), in.number()};
   const std::uint64_t entries_read = in.number();
   if (entries_read != 0) entries_read_ = entries_read - 1;
@@ -208,23 +215,23 @@ inline ConsumerGroup::ConsumerGroup(Stream& stream, std::string_view name)
 inline void ConsumerGroup::set(const StreamId& last_id, const EntriesRead& entries_read) {
   last_id_ = last_id;
   entries_read_ = entries_read;
-  if (!exists()) number_ = stream_.head().next_number++;
+  if (!exists()) group_number_ = stream_.head().next_number++;
   std::string value;
-  append_varint(value, number_);
+  append_varint(value, group_number_);
   append_varint(value, last_id_.time_ms);
   append_varint(value, last_id_.sequence);
   append_varint(value, entries_read_ ? *entries_read_ + 1 : 0);
-  elements_.put(Stream::kGroupKey + name_, value);
+  elements_.put(Stream::kGroupKeyPrefix + name_, value);
 }
 
 inline void ConsumerGroup::erase() {
   std::string group_prefix = key(kConsumer);
   group_prefix.pop_back();
-  const Stream::Range range = stream_.with_prefix(std::move(group_prefix));
+  const Stream::Range range = stream_.range_with_prefix(std::move(group_prefix));
   elements_.erase_range(range.first, range.count);
-  elements_.erase(Stream::kGroupKey + name_);
+  elements_.erase(Stream::kGroupKeyPrefix + name_);
   stream_.set_dirty();  // wakes clients that are blocked in XREADGROUP on this group
-  number_ = 0;
+  group_number_ = 0;
 }
 
 // ---- Consumers ----------------------------------------------------------------------------------
@@ -240,14 +247,15 @@ inline std::uint32_t ConsumerGroup::add_consumer(std::string_view name, std::uin
   append_varint(value, now_ms);
   append_varint(value, active_ms);
   elements_.put(key(kConsumer, name), value);
-  if (!known) elements_.put(key_prefix(kName, number), name);
+  if (!known) elements_.put(key_prefix(kConsumerName, number), name);
   return number;
 }
 
 inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
   const std::optional<Consumer> known = consumer(name);
   if (!known) return 0;
-  const Stream::Range consumer_range = stream_.with_prefix(key_prefix(kByConsumer, known->number));
+  const Stream::Range consumer_range =
+      stream_.range_with_prefix(key_prefix(kPendingByConsumer, known->number));
   std::vector<std::string> pending;
   elements_.visit(consumer_range.first, consumer_range.count, Direction::kForward,
                   [&](const Element& element) {
@@ -258,7 +266,7 @@ inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
                   });
   elements_.erase_range(consumer_range.first, consumer_range.count);
   elements_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
-  elements_.erase(key_prefix(kName, known->number));
+  elements_.erase(key_prefix(kConsumerName, known->number));
   elements_.erase(key(kConsumer, name));
   return consumer_range.count;
 }
@@ -266,7 +274,7 @@ inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
 template <class Visit>
 void ConsumerGroup::visit_consumers(Visit visit) {
   const std::string prefix = key(kConsumer);
-  const Stream::Range range = stream_.with_prefix(prefix);
+  const Stream::Range range = stream_.range_with_prefix(prefix);
   elements_.visit(range.first, range.count, Direction::kForward, [&](const Element& element) {
     return visit(element.key.substr(prefix.size()), Consumer::read(element.value));
   });
@@ -277,18 +285,19 @@ void ConsumerGroup::visit_consumers(Visit visit) {
 template <class OnConsumer, class OnPending>
 void ConsumerGroup::decode_element(const Element& element, OnConsumer on_consumer,
                                    OnPending on_pending) {
-  constexpr std::size_t kPartOffset = 5;
-  if (element.key.size() <= kPartOffset) return;
-  const std::string_view rest = element.key.substr(kPartOffset + 1);
-  if (element.key[kPartOffset] == kConsumer) on_consumer(rest, Consumer::read(element.value));
-  if (element.key[kPartOffset] != kPending) return;
+  constexpr std::size_t kKindOffset = 5;
+  if (element.key.size() <= kKindOffset) return;
+  const std::string_view rest = element.key.substr(kKindOffset + 1);
+  if (element.key[kKindOffset] == kConsumer) on_consumer(rest, Consumer::read(element.value));
+  if (element.key[kKindOffset] != kPending) return;
   on_pending(Stream::read_id(rest), PendingEntry::read(element.value));
 }
 
 // ---- Pending entries ----------------------------------------------------------------------------
 
 inline std::uint64_t ConsumerGroup::pending_count(ConsumerFilter consumer) {
-  return stream_.with_prefix(key_prefix(consumer ? kByConsumer : kPending, consumer)).count;
+  return stream_.range_with_prefix(key_prefix(consumer ? kPendingByConsumer : kPending, consumer))
+      .count;
 }
 
 template <class Visit>

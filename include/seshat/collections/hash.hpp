@@ -6,7 +6,7 @@
 // The expiry times are a sorted set of fields, which is stored as the head of the collection
 // (Collection::head()). A hash in which no field expires has no head.
 //
-//   head   first-ms  last-ms  the sorted set        varints; see FieldTimes
+//   head   first-ms  last-ms  the sorted set        varints; see FieldExpiryTimes
 //
 // A field that has expired is absent, although it is stored until remove_expired() is called.
 //
@@ -33,25 +33,26 @@ namespace seshat::collections {
 // The latest expiry time that a field can have, as in Redis. A double represents it exactly.
 inline constexpr std::uint64_t kMaxFieldTimeMs = (1ULL << 46) - 1;
 
-struct FieldTimes {
-  std::uint64_t first_ms = 0;  // when the first field expires
-  std::uint64_t last_ms = 0;   // when the last field expires; 0: some field never expires
-  std::string_view sorted_set = {};  // encoded sorted set of the fields, scored by expiry time
+struct FieldExpiryTimes {
+  std::uint64_t first_expiry_ms = 0;  // when the first field expires
+  std::uint64_t last_expiry_ms = 0;   // when the last field expires; 0: some field never expires
+  std::string_view sorted_set = {};   // encoded sorted set of the fields, scored by expiry time
 
   // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
-  [[nodiscard]] static std::optional<FieldTimes> of(std::string_view data) {
+  [[nodiscard]] static std::optional<FieldExpiryTimes> of(std::string_view data) {
     const std::string_view head = collection_detail::take_head(data);
     if (head.empty()) return std::nullopt;
     ByteReader in(head);
-    FieldTimes times{in.number(), in.number()};
+    FieldExpiryTimes times{in.number(), in.number()};
     if (!in.failed())
-      times.sorted_set = head.substr(varint_bytes(times.first_ms) + varint_bytes(times.last_ms));
+      times.sorted_set =
+          head.substr(varint_bytes(times.first_expiry_ms) + varint_bytes(times.last_expiry_ms));
     return times;
   }
   [[nodiscard]] std::string head() const {
     std::string head;
-    append_varint(head, first_ms);
-    append_varint(head, last_ms);
+    append_varint(head, first_expiry_ms);
+    append_varint(head, last_expiry_ms);
     return head.append(sorted_set);
   }
 };
@@ -63,43 +64,48 @@ class Hash {
   // Opens a hash for reading. Fields that expire at `now_ms` or earlier are treated as absent.
   Hash(const OrderedMap& map, std::string_view data, std::uint64_t now_ms)
       : fields_(map, data, Order::kHash), now_ms_(now_ms) {
-    const auto stored = FieldTimes::of(data);
+    const auto stored = FieldExpiryTimes::of(data);
     if (!stored) return;
-    times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
-    if (stored->first_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
+    expiry_times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
+    if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
   Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::NewId new_id)
       : fields_(batch, data, Order::kHash, new_id),
         now_ms_(now_ms),
         batch_(&batch),
         new_id_(std::move(new_id)) {
-    const auto stored = FieldTimes::of(data);
+    const auto stored = FieldExpiryTimes::of(data);
     if (!stored) return;
-    times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, new_id_);
-    if (stored->first_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
+    expiry_times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, new_id_);
+    if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
 
   // Allows visit() to search for the unexpired fields if nearly all fields have expired, instead of
   // skipping the expired ones one by one. The hash must not change afterwards.
-  void allow_live_field_search() { may_search_ = true; }
+  void allow_live_field_search() { may_search_live_fields_ = true; }
 
   // Returns the stored fields, including expired ones.
   [[nodiscard]] Collection& collection() { return fields_; }
   // Returns the sorted set of expiry times, or null if no field expires.
-  [[nodiscard]] Collection* times() { return times_ ? &times_->collection() : nullptr; }
-  [[nodiscard]] bool failed() const { return fields_.failed() || (times_ && times_->failed()); }
+  [[nodiscard]] Collection* times() {
+    return expiry_times_ ? &expiry_times_->collection() : nullptr;
+  }
+  [[nodiscard]] bool failed() const {
+    return fields_.failed() || (expiry_times_ && expiry_times_->failed());
+  }
   [[nodiscard]] std::uint64_t size() const {
     return fields_.size() - std::min(expired_count_, fields_.size());
   }
   [[nodiscard]] bool empty() const { return size() == 0; }
   [[nodiscard]] std::string encoded() {
-    if (!times_) return fields_.encoded();
-    const std::string set = times_->collection().encoded();
-    const std::uint64_t count = times_->size();
+    if (!expiry_times_) return fields_.encoded();
+    const std::string set = expiry_times_->collection().encoded();
+    const std::uint64_t count = expiry_times_->size();
     fields_.set_head(
-        count == 0
-            ? ""
-            : FieldTimes{time_at(0), count == fields_.size() ? time_at(count - 1) : 0, set}.head());
+        count == 0 ? ""
+                   : FieldExpiryTimes{expiry_at_rank(0),
+                                      count == fields_.size() ? expiry_at_rank(count - 1) : 0, set}
+                         .head());
     return fields_.encoded();
   }
 
@@ -112,7 +118,7 @@ class Hash {
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
-    if (!live_ranks_.empty() || find_few_live_ranks()) {
+    if (!live_ranks_.empty() || try_collect_live_ranks()) {
       bool wants_more = true;
       const auto visit_one = [&](const Element& field) { return wants_more = visit(field); };
       for (std::uint64_t i = 0; i < count && wants_more && !failed(); ++i) {
@@ -142,7 +148,7 @@ class Hash {
   // Sets many fields and clears their expiry times. Returns how many fields are new.
   std::uint64_t put_all(std::span<const Element> fields) {
     const std::uint64_t before = size();
-    for (std::size_t i = 0; times_ && i < fields.size(); ++i)
+    for (std::size_t i = 0; expiry_times_ && i < fields.size(); ++i)
       set_expiry(fields[i].key, std::nullopt);
     fields_.put_all(fields);
     return size() - before;
@@ -150,17 +156,17 @@ class Hash {
   // Erases fields and returns how many were erased. Expired fields are not erased: they would not
   // be counted, and callers store the changed hash only if the count is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
-    if (!times_) return fields_.erase_all(fields);
+    if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
     std::erase_if(live_fields, [this](std::string_view field) { return is_expired(field); });
-    for (const std::string_view field : live_fields) times_->erase(field);
+    for (const std::string_view field : live_fields) expiry_times_->erase(field);
     return fields_.erase_all(live_fields);
   }
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
 
   [[nodiscard]] std::optional<std::uint64_t> expiry(std::string_view field) {
-    const std::optional<double> score = times_ ? times_->score(field) : std::nullopt;
+    const std::optional<double> score = expiry_times_ ? expiry_times_->score(field) : std::nullopt;
     return score ? std::optional(static_cast<std::uint64_t>(*score)) : std::nullopt;
   }
   // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
@@ -168,21 +174,21 @@ class Hash {
   void set_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
     if (is_expired(field)) --expired_count_;
     if (!at_ms) {
-      if (times_) times_->erase(field);
+      if (expiry_times_) expiry_times_->erase(field);
       return;
     }
-    if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
-    times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldTimeMs)),
-                times_->score(field));
+    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
+    expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldTimeMs)),
+                       expiry_times_->score(field));
   }
   // Sets the expiry times of distinct fields that have none yet, much faster than set_expiry().
-  void add_expiries(std::span<const SortedSet::Scored> times) {
-    if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
-    times_->add_all(times);
+  void add_expiries(std::span<const SortedSet::ScoredMember> times) {
+    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
+    expiry_times_->add_all(times);
   }
   // Returns whether a field that has not expired yet will have expired by the time `ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
-    return times_ && count_expired_by(ms) > expired_count_;
+    return expiry_times_ && count_expired_by(ms) > expired_count_;
   }
   // Removes some of the expired fields, the oldest first.
   void remove_expired() {
@@ -191,25 +197,26 @@ class Hash {
     if (expired_count_ == 0) return;
     std::vector<std::string> names;
     std::size_t size_bytes = 0;
-    times_->visit(0, std::min(expired_count_, kMaxFieldsPerCall), Direction::kForward,
-                  [&](std::string_view field, double) {
-                    return (size_bytes += names.emplace_back(field).size()) < kMaxBytesPerCall;
-                  });
-    times_->erase_range(0, names.size());
+    expiry_times_->visit(0, std::min(expired_count_, kMaxFieldsPerCall), Direction::kForward,
+                         [&](std::string_view field, double) {
+                           return (size_bytes += names.emplace_back(field).size()) <
+                                  kMaxBytesPerCall;
+                         });
+    expiry_times_->erase_range(0, names.size());
     fields_.erase_all(std::vector<std::string_view>(names.begin(), names.end()));
     expired_count_ -= names.size();
   }
 
  private:
   [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t ms) {
-    return times_->count_up_to(static_cast<double>(ms));
+    return expiry_times_->count_up_to(static_cast<double>(ms));
   }
   [[nodiscard]] bool is_expired(std::string_view field) {
     return expired_count_ != 0 && expiry(field).value_or(now_ms_ + 1) <= now_ms_;
   }
-  [[nodiscard]] std::uint64_t time_at(std::uint64_t rank) {
+  [[nodiscard]] std::uint64_t expiry_at_rank(std::uint64_t rank) {
     double found = 0;
-    times_->visit(rank, 1, Direction::kForward, [&](std::string_view, double score) {
+    expiry_times_->visit(rank, 1, Direction::kForward, [&](std::string_view, double score) {
       found = score;
       return false;
     });
@@ -218,74 +225,79 @@ class Hash {
   // Converts a rank among the unexpired fields to a rank among all stored fields. The hash must not
   // change between calls, because the ranks of the expired fields are cached.
   [[nodiscard]] std::uint64_t stored_rank(std::uint64_t rank) {
-    if (expired_count_ != 0 && gaps_.empty()) {
-      times_->visit(0, expired_count_, Direction::kForward, [&](std::string_view field, double) {
-        gaps_.push_back(fields_.find(field).rank);
-        return !failed();
-      });
-      std::ranges::sort(gaps_);
-      for (std::size_t i = 0; i < gaps_.size(); ++i) gaps_[i] -= i;
+    if (expired_count_ != 0 && live_counts_before_expired_.empty()) {
+      expiry_times_->visit(0, expired_count_, Direction::kForward,
+                           [&](std::string_view field, double) {
+                             live_counts_before_expired_.push_back(fields_.find(field).rank);
+                             return !failed();
+                           });
+      std::ranges::sort(live_counts_before_expired_);
+      for (std::size_t i = 0; i < live_counts_before_expired_.size(); ++i)
+        live_counts_before_expired_[i] -= i;
     }
-    return rank + static_cast<std::uint64_t>(std::ranges::upper_bound(gaps_, rank) - gaps_.begin());
+    return rank +
+           static_cast<std::uint64_t>(std::ranges::upper_bound(live_counts_before_expired_, rank) -
+                                      live_counts_before_expired_.begin());
   }
 
   // Collects the ranks of all unexpired fields in live_ranks_, and returns true. Returns false
   // instead if the search is not allowed, or if skipping the expired fields is cheaper.
-  bool find_few_live_ranks() {
+  bool try_collect_live_ranks() {
     constexpr std::uint64_t kFieldsPerSearch = 32;
-    if (!may_search_ || expired_count_ <= kFieldsPerSearch * size() || fields_.is_packed() ||
-        times()->is_packed())
+    if (!may_search_live_fields_ || expired_count_ <= kFieldsPerSearch * size() ||
+        fields_.is_packed() || times()->is_packed())
       return false;
-    times_->visit(expired_count_, times_->size() - expired_count_, Direction::kForward,
-                  [&](std::string_view field, double) {
-                    live_ranks_.push_back(fields_.find(field).rank);
-                    return !failed();
-                  });
-    find_persistent(0, fields_.size(), 0, times_->size());
+    expiry_times_->visit(expired_count_, expiry_times_->size() - expired_count_,
+                         Direction::kForward, [&](std::string_view field, double) {
+                           live_ranks_.push_back(fields_.find(field).rank);
+                           return !failed();
+                         });
+    collect_persistent_ranks(0, fields_.size(), 0, expiry_times_->size());
     std::ranges::sort(live_ranks_);
     return true;
   }
   // Adds the ranks of the fields that never expire to live_ranks_, by bisection. fields_ and the
-  // member tree of times_ are in the same order. So the range [from, to) contains a field without
+  // member tree of expiry_times_ are in the same order. So the range [from, to) contains a field without
   // an expiry time if it is longer than the matching range [members_from, members_to).
-  void find_persistent(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
-                       std::uint64_t members_to) {
+  void collect_persistent_ranks(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
+                                std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
     if (to - from == 1) return live_ranks_.push_back(from);
     const std::uint64_t middle = from + (to - from) / 2;
     std::uint64_t members_middle = 0;
     fields_.visit(middle, 1, Direction::kForward, [&](const Element& field) {
-      members_middle = times()->members()->find(Collection::hashed(field.key)).rank;
+      members_middle = times()->members()->find(Collection::hash_prefixed_key(field.key)).rank;
       return false;
     });
-    find_persistent(from, middle, members_from, members_middle);
-    find_persistent(middle, to, members_middle, members_to);
+    collect_persistent_ranks(from, middle, members_from, members_middle);
+    collect_persistent_ranks(middle, to, members_middle, members_to);
   }
 
   Collection fields_;
   const std::uint64_t now_ms_;
   Batch* const batch_ = nullptr;
   const Collection::NewId new_id_;
-  std::unique_ptr<SortedSet> times_;
+  std::unique_ptr<SortedSet> expiry_times_;
   std::uint64_t expired_count_ = 0;  // number of fields that have expired but are still stored
   // For each expired field, the number of unexpired fields before it in fields_.
-  std::vector<std::uint64_t> gaps_;
-  bool may_search_ = false;
-  // The ranks in fields_ of the unexpired fields; empty until find_few_live_ranks() fills it.
+  std::vector<std::uint64_t> live_counts_before_expired_;
+  bool may_search_live_fields_ = false;
+  // The ranks in fields_ of the unexpired fields; empty until try_collect_live_ranks() fills it.
   std::vector<std::uint64_t> live_ranks_;
 };
 
 // Copies the pages that hold the expiry times of a hash's fields, and makes the stored hash,
 // `data`, refer to the new pages. Returns kFound, or why a page could not be read.
-[[nodiscard]] inline Lookup copy_time_pages(Batch& batch, std::string& data,
-                                            const Collection::NewId& new_id) {
-  const auto times = FieldTimes::of(data);
+[[nodiscard]] inline Lookup copy_expiry_pages(Batch& batch, std::string& data,
+                                              const Collection::NewId& new_id) {
+  const auto times = FieldExpiryTimes::of(data);
   auto header = times ? read_header(times->sorted_set) : std::nullopt;
   if (!header) return Lookup::kFound;
   const Lookup lookup = copy_pages(batch, *header, new_id());
   Collection fields(batch, data, Order::kHash);
-  fields.set_head(
-      FieldTimes{times->first_ms, times->last_ms, write_header(*header, Order::kScore)}.head());
+  fields.set_head(FieldExpiryTimes{times->first_expiry_ms, times->last_expiry_ms,
+                                   write_header(*header, Order::kScore)}
+                      .head());
   data = fields.encoded();
   return lookup;
 }

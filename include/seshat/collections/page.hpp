@@ -31,7 +31,7 @@ namespace seshat::collections {
 
 // Size thresholds of the page layout. They decide which rows are written, so they must be the same
 // on all replicas. Changing one requires a new version of the record format.
-inline constexpr std::size_t kSplitBytes = 2048;      // a larger page is split in two
+inline constexpr std::size_t kSplitAboveBytes = 2048;  // a larger page is split in two
 inline constexpr std::size_t kMergeBelowBytes = 512;  // a smaller page may be merged with a sibling
 inline constexpr std::size_t kMaxMergedBytes = 1536;  // the largest page that a merge may produce
 inline constexpr std::size_t kMaxInlineBytes = 512;   // a larger element has a row of its own
@@ -72,7 +72,7 @@ void encode(const Page& page, std::string& out);
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
 // Overwrites the element count of `child` in `bytes`, the encoded page from which `child` was
 // decoded. Returns false and changes nothing if the new count needs a varint of a different length.
-[[nodiscard]] bool set_count(const Entry& child, std::uint64_t count, std::string& bytes);
+[[nodiscard]] bool patch_child_count(const Entry& child, std::uint64_t count, std::string& bytes);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
@@ -97,14 +97,15 @@ inline void append_varint(std::string& out, std::uint64_t number) {
 class ByteReader {
  public:
   explicit ByteReader(std::string_view bytes)
-      : at_(bytes.data()), end_(bytes.data() + bytes.size()) {}
+      : position_(bytes.data()), end_(bytes.data() + bytes.size()) {}
   [[nodiscard]] bool failed() const { return failed_; }
-  [[nodiscard]] bool at_end() const { return at_ == end_; }
-  [[nodiscard]] const char* position() const { return at_; }
+  [[nodiscard]] bool at_end() const { return position_ == end_; }
+  [[nodiscard]] const char* position() const { return position_; }
 
   [[nodiscard]] std::uint64_t number() {
-    if (at_ == end_ || static_cast<unsigned char>(*at_) >= 0x80) return long_number();
-    return static_cast<unsigned char>(*at_++);
+    if (position_ == end_ || static_cast<unsigned char>(*position_) >= 0x80)
+      return multibyte_number();
+    return static_cast<unsigned char>(*position_++);
   }
   [[nodiscard]] std::uint32_t number32() {
     const std::uint64_t number = this->number();
@@ -112,17 +113,17 @@ class ByteReader {
                                                                                           : fail());
   }
   [[nodiscard]] std::string_view bytes(std::uint64_t size) {
-    if (size > static_cast<std::uint64_t>(end_ - at_)) size = fail();
-    const std::string_view taken(at_, static_cast<std::size_t>(size));
-    at_ += size;
+    if (size > static_cast<std::uint64_t>(end_ - position_)) size = fail();
+    const std::string_view taken(position_, static_cast<std::size_t>(size));
+    position_ += size;
     return taken;
   }
 
  private:
-  [[nodiscard]] std::uint64_t long_number() {
+  [[nodiscard]] std::uint64_t multibyte_number() {
     std::uint64_t number = 0;
-    for (int shift = 0; shift < 64 && at_ != end_; shift += 7) {
-      const auto byte = static_cast<unsigned char>(*at_++);
+    for (int shift = 0; shift < 64 && position_ != end_; shift += 7) {
+      const auto byte = static_cast<unsigned char>(*position_++);
       number |= static_cast<std::uint64_t>(byte & 0x7F) << shift;
       if (byte < 0x80) return number;
     }
@@ -130,11 +131,11 @@ class ByteReader {
   }
   std::uint64_t fail() {
     failed_ = true;
-    at_ = end_;
+    position_ = end_;
     return 0;
   }
 
-  const char* at_;
+  const char* position_;
   const char* end_;
   bool failed_ = false;
 };
@@ -255,7 +256,7 @@ inline void encode(const Page& page, std::string& out) {
   return !in.failed();
 }
 
-inline bool set_count(const Entry& child, std::uint64_t count, std::string& bytes) {
+inline bool patch_child_count(const Entry& child, std::uint64_t count, std::string& bytes) {
   if (varint_bytes(child.count) != varint_bytes(count)) return false;
   char* const separator = bytes.data() + (child.key.data() - bytes.data());
   (void)write_varint(separator - varint_bytes(child.key.size()) - varint_bytes(count), count);

@@ -42,11 +42,11 @@ inline constexpr std::size_t kCollectionKeyBytes = 15;
 // Returns the key prefix that all rows of a collection share. `prefix` selects the rows: pages
 // (kPagePrefix) or garbage markers (kGarbagePrefix).
 [[nodiscard]] std::string collection_key(char prefix, const CollectionId& id);
-void append_page(std::string& key, std::uint64_t page);
+void append_page_number(std::string& key, std::uint64_t page);
 // Returns the row key of a page (with kPagePrefix) or of its garbage marker (with kGarbagePrefix).
 [[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
   std::string key = collection_key(prefix, id);
-  append_page(key, page);
+  append_page_number(key, page);
   return key;
 }
 // Marks all pages of a collection as garbage, for sweep() to remove.
@@ -61,7 +61,7 @@ inline void drop_all_pages(Batch& batch, const CollectionId& id) {
 struct PageNumbers {
   // The maximum length of the free list. A short list is enough for a queue of constant length,
   // which frees one page for each page that it allocates.
-  static constexpr std::size_t kMaxFree = 8;
+  static constexpr std::size_t kMaxFreePages = 8;
   std::uint64_t next = 1;
   std::vector<std::uint64_t> free = {};
 
@@ -77,18 +77,18 @@ inline constexpr std::uint64_t kSortCostBytes = 600;   // cost of hashing and so
 class PageRows {
  public:
   PageRows(const OrderedMap& map, const CollectionId& id)
-      : map_(map), key_(collection_key(kPagePrefix, id)), id_(id) {}
+      : map_(map), key_buffer_(collection_key(kPagePrefix, id)), id_(id) {}
   PageRows(Batch& batch, const CollectionId& id, PageNumbers& numbers) : PageRows(batch, id) {
     batch_ = &batch;
-    numbers_ = &numbers;
+    page_numbers_ = &numbers;
   }
 
-  [[nodiscard]] bool failed() const { return problem_ != Lookup::kFound; }
+  [[nodiscard]] bool failed() const { return read_status_ != Lookup::kFound; }
   // Returns why a row could not be read, or kFound if all reads have succeeded.
-  [[nodiscard]] Lookup problem() const { return problem_; }
+  [[nodiscard]] Lookup problem() const { return read_status_; }
   // Records the first failure. Always returns false, so that callers can write `return fail()`.
   bool fail(Lookup why = Lookup::kFailed) {
-    if (!failed()) problem_ = why;
+    if (!failed()) read_status_ = why;
     return false;
   }
 
@@ -99,7 +99,7 @@ class PageRows {
   // Reads a page into `bytes`. Returns false if its row can't be read.
   [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
   // Charges the request's budget for searches in pages that were already read.
-  bool count_searches(std::uint64_t elements = 1) {
+  bool charge_for_searches(std::uint64_t elements = 1) {
     return count_work(elements * kLookupCostBytes);
   }
   bool count_work(std::uint64_t bytes) {
@@ -112,7 +112,8 @@ class PageRows {
   // Erases a page, and keeps its number for reuse if the free list has room.
   void erase(std::uint64_t page) {
     batch_->erase(row_key(page));
-    if (numbers_->free.size() < PageNumbers::kMaxFree) numbers_->free.push_back(page);
+    if (page_numbers_->free.size() < PageNumbers::kMaxFreePages)
+      page_numbers_->free.push_back(page);
   }
   [[nodiscard]] std::uint64_t allocate();
   // Marks a page and its subtree as garbage, for sweep() to remove.
@@ -125,17 +126,17 @@ class PageRows {
 
  private:
   [[nodiscard]] const std::string& row_key(std::uint64_t page) {
-    key_.resize(kCollectionKeyBytes);
-    append_page(key_, page);
-    return key_;
+    key_buffer_.resize(kCollectionKeyBytes);
+    append_page_number(key_buffer_, page);
+    return key_buffer_;
   }
 
   const OrderedMap& map_;
   Batch* batch_ = nullptr;  // null if the collection is open only for reading
-  PageNumbers* numbers_ = nullptr;
-  std::string key_;  // buffer for row_key()
+  PageNumbers* page_numbers_ = nullptr;
+  std::string key_buffer_;  // buffer for row_key()
   CollectionId id_;
-  Lookup problem_ = Lookup::kFound;
+  Lookup read_status_ = Lookup::kFound;
   std::uint64_t read_bytes_ = 0;
   std::uint64_t written_bytes_ = 0;
 };
@@ -149,7 +150,7 @@ class PageRows {
 // then removes the pages by itself, outside the log, once the row is in RocksDB. Nothing reads
 // these pages any more, so replicas may differ in them for a while.
 
-struct Sweep {
+struct SweepResult {
   std::vector<std::string> rows;  // keys of the rows to remove
   // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call sweep()
   // again.
@@ -161,7 +162,8 @@ struct Sweep {
 // interrupted sweep can resume. `swept_until` is the last row that the previous call found for the
 // same marker.
 [[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row,
-                           std::size_t max_rows, Sweep& found, std::string_view swept_until = {});
+                           std::size_t max_rows, SweepResult& found,
+                           std::string_view swept_until = {});
 
 // =================================================================================================
 // Bodies
@@ -175,7 +177,9 @@ inline std::string collection_key(char prefix, const CollectionId& id) {
   return key;
 }
 
-inline void append_page(std::string& key, std::uint64_t page) { append_big_endian(key, page, 8); }
+inline void append_page_number(std::string& key, std::uint64_t page) {
+  append_big_endian(key, page, 8);
+}
 
 inline bool PageRows::read(std::uint64_t page, std::string& bytes) {
   if (failed()) return false;
@@ -188,12 +192,12 @@ inline bool PageRows::read(std::uint64_t page, std::string& bytes) {
 }
 
 inline std::uint64_t PageRows::allocate() {
-  if (!numbers_->free.empty()) {
-    const std::uint64_t page = numbers_->free.back();
-    numbers_->free.pop_back();
+  if (!page_numbers_->free.empty()) {
+    const std::uint64_t page = page_numbers_->free.back();
+    page_numbers_->free.pop_back();
     return page;
   }
-  return numbers_->next++;
+  return page_numbers_->next++;
 }
 
 // ---- Garbage
@@ -202,14 +206,14 @@ namespace garbage_detail {
 
 inline std::string page_row(std::string_view collection, std::uint64_t page) {
   std::string row(collection);
-  append_page(row, page);
+  append_page_number(row, page);
   return row;
 }
 
 // Adds the rows of a subtree to `found`, children first. Skips missing pages, which an earlier
 // sweep has removed.
 inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std::uint64_t number,
-                         std::size_t max_rows, Sweep& found) {
+                         std::size_t max_rows, SweepResult& found) {
   const std::string row = page_row(collection, number);
   std::string bytes;
   const Lookup lookup = map.get(row, bytes);
@@ -232,7 +236,7 @@ inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std
 }  // namespace garbage_detail
 
 inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t max_rows,
-                    Sweep& found, std::string_view swept_until) {
+                    SweepResult& found, std::string_view swept_until) {
   found = {};
   std::string collection(garbage_row.substr(0, kCollectionKeyBytes));
   if (collection.size() < kCollectionKeyBytes) return Lookup::kFailed;

@@ -64,12 +64,12 @@ class SortedSet {
   [[nodiscard]] bool empty() const { return elements_.empty(); }
 
   [[nodiscard]] std::optional<double> score(std::string_view member);
-  struct Ranked {
+  struct RankAndScore {
     std::uint64_t rank;
     double score;
   };
   // Returns a member's rank and score. In a large set, it costs one more search than score().
-  [[nodiscard]] std::optional<Ranked> rank(std::string_view member);
+  [[nodiscard]] std::optional<RankAndScore> rank(std::string_view member);
   // Returns how many members come before this score, or before this score and member.
   [[nodiscard]] std::uint64_t count_below(double score, std::string_view member = {}) {
     return elements_.find(score_key(score, member)).rank;
@@ -90,7 +90,7 @@ class SortedSet {
   // Calls visit(member, score) for all members, until it returns false. A large set is visited in
   // hash order, which makes it fast to look up the members in other large sets.
   template <class Visit>
-  bool visit_by_name(Visit visit);
+  bool visit_unordered(Visit visit);
   // Calls visit(member, score) for about `count` members from `cursor` on, as ZSCAN does. Returns
   // the next cursor, or 0 at the end.
   template <class Visit>
@@ -98,17 +98,17 @@ class SortedSet {
 
   // Adds a member or changes its score. `before` must be the current result of score(member).
   void put(std::string_view member, double score, const std::optional<double>& before);
-  struct Scored {
+  struct ScoredMember {
     std::string_view member;
     double score;
   };
   // Adds many members, much faster than put(). They must be distinct and not in the set yet.
-  void add_all(std::span<const Scored> members);
+  void add_all(std::span<const ScoredMember> members);
   bool erase(std::string_view member) {
     const auto before = score(member);
     if (!before) return false;
     elements_.erase(score_key(*before, member));
-    if (Tree* members = elements_.members()) members->erase(Collection::hashed(member));
+    if (Tree* members = elements_.members()) members->erase(Collection::hash_prefixed_key(member));
     return true;
   }
   // Erases `count` members from rank `first` on. It costs O(log n) for each erased member, or for
@@ -116,7 +116,7 @@ class SortedSet {
   void erase_range(std::uint64_t first, std::uint64_t count);
   // Limits erase_range() to about 16 MB of members in memory at a time. The limit affects which
   // pages are written, so either all replicas must call this function, or none.
-  void limit_memory() { max_batch_bytes_ = 16 << 20; }
+  void limit_erase_memory() { max_batch_bytes_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
@@ -144,7 +144,7 @@ class SortedSet {
 
 inline std::optional<double> SortedSet::score(std::string_view member) {
   if (Tree* members = elements_.members()) {
-    if (!members->find(Collection::hashed(member)).found) return std::nullopt;
+    if (!members->find(Collection::hash_prefixed_key(member)).found) return std::nullopt;
     const std::string_view value = members->value();
     if (value.size() < kScoreBytes) return std::nullopt;  // a row could not be read
     return collections::score_of(value);
@@ -153,16 +153,16 @@ inline std::optional<double> SortedSet::score(std::string_view member) {
   return ranked ? std::optional(ranked->score) : std::nullopt;
 }
 
-inline std::optional<SortedSet::Ranked> SortedSet::rank(std::string_view member) {
+inline std::optional<SortedSet::RankAndScore> SortedSet::rank(std::string_view member) {
   if (elements_.members() != nullptr) {
     const auto score = this->score(member);
     if (!score) return std::nullopt;
-    return Ranked{count_below(*score, member), *score};
+    return RankAndScore{count_below(*score, member), *score};
   }
-  std::optional<Ranked> found;
+  std::optional<RankAndScore> found;
   std::uint64_t rank = 0;
   (void)visit(0, size(), Direction::kForward, [&](std::string_view other, double score) {
-    if (other == member) found = Ranked{rank, score};
+    if (other == member) found = RankAndScore{rank, score};
     ++rank;
     return !found;
   });
@@ -170,7 +170,7 @@ inline std::optional<SortedSet::Ranked> SortedSet::rank(std::string_view member)
 }
 
 template <class Visit>
-bool SortedSet::visit_by_name(Visit visit) {
+bool SortedSet::visit_unordered(Visit visit) {
   Tree* members = elements_.members();
   if (members == nullptr) return this->visit(0, size(), Direction::kForward, visit);
   return members->visit(0, members->size(), Direction::kForward, [&](const Element& element) {
@@ -197,10 +197,10 @@ inline void SortedSet::put(std::string_view member, double score,
   // A packed set has no member tree. If put() has just converted the set to trees, the new member
   // tree already contains the member.
   if (!has_member_tree) return;
-  elements_.members()->put(Collection::hashed(member), score_key(score, {}));
+  elements_.members()->put(Collection::hash_prefixed_key(member), score_key(score, {}));
 }
 
-inline void SortedSet::add_all(std::span<const Scored> members) {
+inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   for (; elements_.is_packed() && !members.empty(); members = members.subspan(1)) {
     put(members.front().member, members.front().score, std::nullopt);
   }
@@ -211,7 +211,7 @@ inline void SortedSet::add_all(std::span<const Scored> members) {
   by_name.reserve(members.size());
   for (const auto& [member, score] : members) {
     keys.push_back(score_key(score, member));
-    by_name.emplace_back(Collection::hashed(member), score_key(score, {}));
+    by_name.emplace_back(Collection::hash_prefixed_key(member), score_key(score, {}));
   }
   std::ranges::sort(keys);
   std::vector<Element> elements;
@@ -226,7 +226,7 @@ inline std::uint64_t SortedSet::unindex_members(std::uint64_t first, std::uint64
   std::uint64_t size_bytes = 0;
   std::vector<std::string> erased_keys;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double) {
-    erased_keys.push_back(Collection::hashed(member));
+    erased_keys.push_back(Collection::hash_prefixed_key(member));
     return (size_bytes += member.size()) < max_batch_bytes_;
   });
   std::ranges::sort(erased_keys);
@@ -240,7 +240,7 @@ inline std::uint64_t SortedSet::index_members(std::uint64_t first, std::uint64_t
   std::uint64_t size_bytes = 0;
   std::vector<std::pair<std::string, std::string>> by_name;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
-    by_name.emplace_back(Collection::hashed(member), score_key(score, {}));
+    by_name.emplace_back(Collection::hash_prefixed_key(member), score_key(score, {}));
     return (size_bytes += member.size()) < max_batch_bytes_;
   });
   if (size_bytes >= max_batch_bytes_) count = by_name.size();

@@ -67,14 +67,14 @@ inline constexpr StreamId kLastStreamId{std::numeric_limits<std::uint64_t>::max(
 class Fields {
  public:
   explicit Fields(std::string_view value)
-      : in_(value), count_(std::min<std::uint64_t>(in_.number(), value.size())) {}
+      : reader_(value), count_(std::min<std::uint64_t>(reader_.number(), value.size())) {}
   [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(count_); }
   // Returns the next field or value as a view into the encoded entry, or an empty view at the end.
-  [[nodiscard]] std::string_view next() { return in_.bytes(in_.number()); }
+  [[nodiscard]] std::string_view next() { return reader_.bytes(reader_.number()); }
   [[nodiscard]] static std::string write(std::span<const std::string_view> fields);
 
  private:
-  ByteReader in_;
+  ByteReader reader_;
   std::uint64_t count_;
 };
 
@@ -151,7 +151,7 @@ class Stream {
   bool visit(const Range& range, Direction direction, Visit visit) {
     return elements_.visit(group_element_count() + range.first, range.count, direction,
                            [&](const Element& element) {
-                             if (!element.key.starts_with(kEntryKey)) return false;
+                             if (!element.key.starts_with(kEntryKeyPrefix)) return false;
                              return visit(read_id(element.key.substr(1)), element.value);
                            });
   }
@@ -185,7 +185,7 @@ class Stream {
            first_id() <= head_.deleted_id;
   }
   // Returns how many entries were ever added with this id or a lower one, or nullopt if unknown.
-  [[nodiscard]] std::optional<std::uint64_t> added_up_to(const StreamId& id);
+  [[nodiscard]] std::optional<std::uint64_t> entries_added_up_to(const StreamId& id);
 
   // Calls visit(element) for the stored records of all consumer groups (groups, consumers, pending
   // entries), from position `first` on, until visit() returns false.
@@ -197,16 +197,16 @@ class Stream {
 
   // ---- For ConsumerGroup
   // Returns the range of all elements whose keys begin with `prefix`.
-  [[nodiscard]] Range with_prefix(std::string prefix) {
+  [[nodiscard]] Range range_with_prefix(std::string prefix) {
     const std::uint64_t first = elements_.find(prefix).rank;
     while (prefix.back() == '\xff') prefix.pop_back();
     ++prefix.back();  // `prefix` is now greater than every matching key
     const std::uint64_t end = elements_.find(prefix).rank;
     return {first, end - std::min(first, end)};
   }
-  static constexpr char kGroupKey = '\x01';
-  static constexpr char kGroupElementKey = '\x02';
-  static constexpr char kEntryKey = '\x03';
+  static constexpr char kGroupKeyPrefix = '\x01';
+  static constexpr char kGroupElementKeyPrefix = '\x02';
+  static constexpr char kEntryKeyPrefix = '\x03';
   static constexpr std::size_t kIdBytes = 16;
   static void append_id(std::string& key, const StreamId& id) {
     append_big_endian(key, id.time_ms, 8);
@@ -226,15 +226,15 @@ class Stream {
     return elements_.size() - std::min(elements_.size(), head_.length);
   }
   [[nodiscard]] std::string_view key_of(const StreamId& id) {
-    key_.assign(1, kEntryKey);
-    append_id(key_, id);
-    return key_;
+    key_buffer_.assign(1, kEntryKeyPrefix);
+    append_id(key_buffer_, id);
+    return key_buffer_;
   }
 
   Collection elements_;
   Head head_;
   bool is_dirty_ = false;
-  std::string key_;  // buffer for key_of()
+  std::string key_buffer_;  // buffer for key_of()
 };
 
 // =================================================================================================
@@ -292,7 +292,7 @@ inline StreamId Stream::id_at(std::uint64_t position) {
 
 // Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
 // match those of Redis, although Redis stores the first id and first_id() looks it up.
-inline std::optional<std::uint64_t> Stream::added_up_to(const StreamId& id) {
+inline std::optional<std::uint64_t> Stream::entries_added_up_to(const StreamId& id) {
   if (head_.added == 0) return 0;
   if (head_.length == 0 && id <= head_.last_id) return head_.added;
   if (id >= head_.last_id) return id == head_.last_id ? std::optional(head_.added) : std::nullopt;

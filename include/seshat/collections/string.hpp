@@ -41,10 +41,10 @@ class String {
          Collection::NewId new_id = {});
 
   // Returns why a page could not be read, or kFound if all reads have succeeded.
-  [[nodiscard]] Lookup problem() const { return problem_; }
+  [[nodiscard]] Lookup problem() const { return read_status_; }
   [[nodiscard]] bool is_paged() const { return header_.has_value(); }
   [[nodiscard]] std::uint64_t size() const {
-    return header_ ? header_->root.count : unpaged().size();
+    return header_ ? header_->root.count : unpaged_value().size();
   }
   // Returns the size of the pages that were read.
   [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
@@ -53,9 +53,9 @@ class String {
   // The next read or change of this string invalidates the returned view.
   [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t count);
   // Returns the first `count` bytes of a paged string, or the whole string if it is shorter.
-  [[nodiscard]] std::string read_first(std::uint64_t count) {
+  [[nodiscard]] std::string read_prefix(std::uint64_t count) {
     (void)read(0, count);
-    return std::move(result_);
+    return std::move(read_buffer_);
   }
 
   // Appends zeros until the string has at least this size.
@@ -64,7 +64,9 @@ class String {
   }
   // Overwrites the string with `bytes` from `offset` on, and extends the string if needed.
   void write(std::uint64_t offset, std::string_view bytes);
-  [[nodiscard]] bool is_changed() const { return header_ ? is_changed_ : unpaged() != stored_; }
+  [[nodiscard]] bool is_changed() const {
+    return header_ ? is_changed_ : unpaged_value() != stored_value_;
+  }
   // Writes the changed pages, and returns the value to store under the string's Redis key. Call it
   // once, after the last change.
   [[nodiscard]] std::string save(Batch& batch);
@@ -77,11 +79,13 @@ class String {
     bool is_changed = false;
   };
 
-  [[nodiscard]] std::string_view unpaged() const { return changed_ ? *changed_ : stored_; }
+  [[nodiscard]] std::string_view unpaged_value() const {
+    return changed_value_ ? *changed_value_ : stored_value_;
+  }
   void read_page(std::uint64_t page, std::string& bytes);
   // Returns a page, and caches it because one BITFIELD command may use it thousands of times.
   LoadedPage& load(std::uint64_t page) {
-    const auto [at, is_new] = pages_.try_emplace(page);
+    const auto [at, is_new] = cached_pages_.try_emplace(page);
     if (is_new) read_page(page, at->second.bytes);
     return at->second;
   }
@@ -91,17 +95,17 @@ class String {
 
   const OrderedMap& map_;
   const Collection::NewId new_id_;
-  Lookup problem_ = Lookup::kFound;
+  Lookup read_status_ = Lookup::kFound;
   // The next two fields are used while the string is stored in a single row.
-  std::string_view stored_;
-  std::optional<std::string> changed_;
+  std::string_view stored_value_;
+  std::optional<std::string> changed_value_;
   // The remaining fields are used while the string is split into pages.
   std::optional<Header> header_;
   std::uint64_t stored_size_bytes_ = 0;  // size before any change; pages beyond it have no rows yet
-  std::map<std::uint64_t, LoadedPage> pages_;
+  std::map<std::uint64_t, LoadedPage> cached_pages_;
   bool is_changed_ = false;
   std::uint64_t read_bytes_ = 0;
-  std::string result_;
+  std::string read_buffer_;
 };
 
 // =================================================================================================
@@ -110,10 +114,10 @@ class String {
 
 inline String::String(const OrderedMap& map, std::string_view data, bool is_paged,
                       Collection::NewId new_id)
-    : map_(map), new_id_(std::move(new_id)), stored_(is_paged ? std::string_view() : data) {
+    : map_(map), new_id_(std::move(new_id)), stored_value_(is_paged ? std::string_view() : data) {
   if (!is_paged) return;
   header_ = read_header(data);
-  if (!header_) problem_ = Lookup::kFailed;
+  if (!header_) read_status_ = Lookup::kFailed;
   stored_size_bytes_ = size();
 }
 
@@ -121,7 +125,7 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
 // are not stored still count against the request's work budget, because a small request can ask for
 // megabytes of zeros.
 inline void String::read_page(std::uint64_t page, std::string& bytes) {
-  Lookup lookup = problem_;
+  Lookup lookup = read_status_;
   if (lookup == Lookup::kFound) {
     lookup = page * kPageBytes < stored_size_bytes_
                  ? map_.get(page_key(kPagePrefix, header_->id, page), bytes)
@@ -129,38 +133,38 @@ inline void String::read_page(std::uint64_t page, std::string& bytes) {
   }
   if (lookup == Lookup::kFound && bytes.size() > kPageBytes) lookup = Lookup::kFailed;
   if (lookup != Lookup::kFound) bytes.clear();
-  if (lookup != Lookup::kAbsent) problem_ = lookup;
+  if (lookup != Lookup::kAbsent) read_status_ = lookup;
   read_bytes_ += kPageBytes;
-  if (!map_.count_work(kPageBytes - bytes.size())) problem_ = Lookup::kNotInMemory;
+  if (!map_.count_work(kPageBytes - bytes.size())) read_status_ = Lookup::kNotInMemory;
 }
 
 inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) {
   offset = std::min(offset, size());
   count = std::min(count, size() - offset);
-  if (!header_) return unpaged().substr(offset, count);
-  result_.clear();
-  result_.reserve(count);
+  if (!header_) return unpaged_value().substr(offset, count);
+  read_buffer_.clear();
+  read_buffer_.reserve(count);
   std::string uncached;
-  while (result_.size() < count && problem_ == Lookup::kFound) {
-    const std::uint64_t page = (offset + result_.size()) / kPageBytes;
-    const std::uint64_t first = (offset + result_.size()) % kPageBytes;
-    const bool uses_cache = count <= kPageBytes || pages_.contains(page);
+  while (read_buffer_.size() < count && read_status_ == Lookup::kFound) {
+    const std::uint64_t page = (offset + read_buffer_.size()) / kPageBytes;
+    const std::uint64_t first = (offset + read_buffer_.size()) % kPageBytes;
+    const bool uses_cache = count <= kPageBytes || cached_pages_.contains(page);
     if (!uses_cache) read_page(page, uncached);
     const std::string& bytes = uses_cache ? load(page).bytes : uncached;
-    const std::uint64_t end = std::min(count, result_.size() + kPageBytes - first);
-    if (first < bytes.size()) result_.append(bytes, first, end - result_.size());
-    result_.resize(end, '\0');
+    const std::uint64_t end = std::min(count, read_buffer_.size() + kPageBytes - first);
+    if (first < bytes.size()) read_buffer_.append(bytes, first, end - read_buffer_.size());
+    read_buffer_.resize(end, '\0');
   }
-  return result_;
+  return read_buffer_;
 }
 
 inline void String::prepare_change(std::uint64_t size_bytes) {
   is_changed_ = true;
   if (!header_ && new_id_ && size_bytes > kMaxUnpagedBytes) {
     for (std::uint64_t offset = 0; offset < size(); offset += kPageBytes) {
-      const std::string_view bytes = unpaged().substr(offset, kPageBytes);
+      const std::string_view bytes = unpaged_value().substr(offset, kPageBytes);
       if (bytes.find_first_not_of('\0') != bytes.npos)
-        pages_[offset / kPageBytes] = {std::string(bytes), true};
+        cached_pages_[offset / kPageBytes] = {std::string(bytes), true};
     }
     header_.emplace().id = new_id_();
   }
@@ -168,18 +172,18 @@ inline void String::prepare_change(std::uint64_t size_bytes) {
     header_->root.count = size_bytes;
     return;
   }
-  if (!changed_) changed_.emplace(stored_);
-  changed_->resize(size_bytes, '\0');
+  if (!changed_value_) changed_value_.emplace(stored_value_);
+  changed_value_->resize(size_bytes, '\0');
 }
 
 inline void String::write(std::uint64_t offset, std::string_view bytes) {
   prepare_change(std::max(size(), offset + bytes.size()));
-  if (!header_) return (void)changed_->replace(offset, bytes.size(), bytes);
-  while (!bytes.empty() && problem_ == Lookup::kFound) {
+  if (!header_) return (void)changed_value_->replace(offset, bytes.size(), bytes);
+  while (!bytes.empty() && read_status_ == Lookup::kFound) {
     const std::uint64_t first = offset % kPageBytes;
     const std::string_view part = bytes.substr(0, kPageBytes - first);
     LoadedPage& page =
-        part.size() == kPageBytes ? pages_[offset / kPageBytes] : load(offset / kPageBytes);
+        part.size() == kPageBytes ? cached_pages_[offset / kPageBytes] : load(offset / kPageBytes);
     if (page.bytes.size() < first) page.bytes.resize(first, '\0');
     page.bytes.replace(first, part.size(), part);
     page.is_changed = true;
@@ -190,8 +194,8 @@ inline void String::write(std::uint64_t offset, std::string_view bytes) {
 
 inline std::string String::save(Batch& batch) {
   prepare_change(size());
-  if (!header_) return *std::move(changed_);
-  for (const auto& [number, page] : pages_) {
+  if (!header_) return *std::move(changed_value_);
+  for (const auto& [number, page] : cached_pages_) {
     if (page.is_changed) batch.put(page_key(kPagePrefix, header_->id, number), page.bytes);
   }
   return write_header(*header_, Order::kPosition);
@@ -199,7 +203,8 @@ inline std::string String::save(Batch& batch) {
 
 inline std::string String::copy_to(Batch& batch, const CollectionId& id) {
   std::string bytes;
-  for (std::uint64_t page = 0; page * kPageBytes < size() && problem_ == Lookup::kFound; ++page) {
+  for (std::uint64_t page = 0; page * kPageBytes < size() && read_status_ == Lookup::kFound;
+       ++page) {
     read_page(page, bytes);
     if (!bytes.empty()) batch.put(page_key(kPagePrefix, id, page), bytes);
   }

@@ -88,7 +88,7 @@ class Tree {
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
-  static constexpr std::size_t kMinSplitSize = 4;  // a smaller inner page is not split
+  static constexpr std::size_t kMinEntriesToSplit = 4;  // a smaller inner page is not split
 
   // One page on the search path from the root to a leaf.
   struct Node {
@@ -121,7 +121,7 @@ class Tree {
   bool decode_page(Node& node);
   void write(Node& node);
   [[nodiscard]] int compare(const Entry& entry, std::string_view key);
-  // Finds `key` from the root, and sets path_, rank_ and found_. Returns false if a read fails.
+  // Finds `key` from the root, and sets path_, rank_ and is_found_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
@@ -131,11 +131,11 @@ class Tree {
   [[nodiscard]] Element load_element(const Entry& entry, std::string& storage);
 
   [[nodiscard]] Entry make_entry(std::string_view key, std::string_view value, std::uint64_t row);
-  void insert_here(std::string_view key, std::string_view value);
-  void replace_here(std::string_view value);
-  void erase_here();
+  void insert_at_path(std::string_view key, std::string_view value);
+  void replace_at_path(std::string_view value);
+  void erase_at_path();
   // Returns the key at which the next leaf begins, or nullopt if the path leads to the last leaf.
-  [[nodiscard]] std::optional<std::string_view> end_of_leaf() const;
+  [[nodiscard]] std::optional<std::string_view> next_leaf_key() const;
   // Returns whether the entry is known to have this value, without reading its overflow row.
   [[nodiscard]] static bool has_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
@@ -150,18 +150,18 @@ class Tree {
   // Writes the changed leaf at the end of path_, and updates its ancestors. Splits and merges pages
   // if needed. `added` is the change in the number of elements.
   void rebalance(std::int64_t added, bool check_all = false);
-  static void set_count_in(Node& parent, std::uint64_t count) {
+  static void set_child_count(Node& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.at];
-    parent.is_encoded = parent.is_encoded && set_count(child, count, parent.bytes);
+    parent.is_encoded = parent.is_encoded && patch_child_count(child, count, parent.bytes);
     child.count = count;
   }
-  void remove_empty(std::size_t level);
+  void remove_empty_page(std::size_t level);
   void split(std::size_t level, std::size_t changed);
   [[nodiscard]] std::size_t split_point(std::size_t level, std::size_t changed) const;
   [[nodiscard]] std::string_view separator(const Entry& left, const Entry& right);
   bool merge(std::size_t level);
   void collapse_root();
-  bool cut_range(std::uint64_t number, std::uint64_t first, std::uint64_t count);
+  bool erase_below(std::uint64_t number, std::uint64_t first, std::uint64_t count);
   void drop(std::uint8_t level, std::vector<Entry> children);
 
   template <class Visit>
@@ -174,14 +174,14 @@ class Tree {
   TreeRoot& root_;
   std::vector<Node> path_;  // root-to-leaf path; a reallocation would invalidate its views
   std::uint64_t rank_ = 0;
-  bool found_ = false;
+  bool is_found_ = false;
   bool is_after_find_ = false;                 // whether path_ is still that of the last find()
   std::forward_list<std::string> separators_;  // separator keys created by the current change
-  std::string encoded_;
-  std::string large_;     // holds an element that was read from its overflow row
-  std::string compared_;  // holds a large element while its key is compared
-  std::string replaced_;  // holds a large element while its value is replaced
-  std::string overflow_;  // holds an overflow row while it is written
+  std::string page_buffer_;
+  std::string element_buffer_;   // holds an element that was read from its overflow row
+  std::string compare_buffer_;   // holds a large element while its key is compared
+  std::string replace_buffer_;   // holds a large element while its value is replaced
+  std::string overflow_buffer_;  // holds an overflow row while it is written
 };
 
 // =================================================================================================
@@ -192,17 +192,17 @@ inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
   std::vector<Buffers>& spare = spare_buffers();
   if (spare.empty()) return;
   path_.swap(spare.back().path);
-  encoded_.swap(spare.back().encoded);
+  page_buffer_.swap(spare.back().encoded);
   spare.pop_back();
 }
 
 inline Tree::~Tree() {
-  constexpr std::size_t kMaxSpare = 2;                     // a sorted set has two trees
-  constexpr std::size_t kMaxKeptBytes = 16 * kSplitBytes;  // larger buffers are freed
-  std::size_t size_bytes = encoded_.capacity();
+  constexpr std::size_t kMaxSpares = 2;                         // a sorted set has two trees
+  constexpr std::size_t kMaxKeptBytes = 16 * kSplitAboveBytes;  // larger buffers are freed
+  std::size_t size_bytes = page_buffer_.capacity();
   for (const Node& node : path_) size_bytes += node.bytes.capacity();
-  if (rows_.failed() || size_bytes > kMaxKeptBytes || spare_buffers().size() == kMaxSpare) return;
-  spare_buffers().push_back({std::move(path_), std::move(encoded_)});
+  if (rows_.failed() || size_bytes > kMaxKeptBytes || spare_buffers().size() == kMaxSpares) return;
+  spare_buffers().push_back({std::move(path_), std::move(page_buffer_)});
 }
 
 // ---- Finding ------------------------------------------------------------------------------------
@@ -223,12 +223,12 @@ inline bool Tree::decode_page(Node& node) {
 // because every replica must charge the same reads to a log entry's work budget.
 inline bool Tree::load_level(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)rows_.fail();
-  if (!rows_.read(number, encoded_)) return false;
+  if (!rows_.read(number, page_buffer_)) return false;
   if (level == path_.size()) extend_path();
   Node& node = path_[level];
   node.number = number;
-  node.is_encoded = node.is_encoded && node.bytes == encoded_;
-  if (!node.is_encoded) node.bytes.swap(encoded_);
+  node.is_encoded = node.is_encoded && node.bytes == page_buffer_;
+  if (!node.is_encoded) node.bytes.swap(page_buffer_);
   node.is_encoded = decode_page(node);
   if (node.page.is_leaf()) path_.resize(level + 1);
   return node.is_encoded;
@@ -238,8 +238,8 @@ inline void Tree::write(Node& node) {
   (void)rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
   if (node.is_encoded) return rows_.write(node.number, node.bytes);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
-  encode(node.page, encoded_);
-  rows_.write(node.number, encoded_);
+  encode(node.page, page_buffer_);
+  rows_.write(node.number, page_buffer_);
 }
 
 inline Element Tree::load_element(const Entry& entry, std::string& storage) {
@@ -260,13 +260,13 @@ inline Element Tree::load_element(const Entry& entry, std::string& storage) {
 inline int Tree::compare(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_bytes) return entry.key.compare(key);
   const int by_part = entry.key.compare(key.substr(0, entry.key.size()));
-  return by_part != 0 ? by_part : load_element(entry, compared_).key.compare(key);
+  return by_part != 0 ? by_part : load_element(entry, compare_buffer_).key.compare(key);
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
   if (root_.page == 0) path_.clear();
   rank_ = 0;
-  found_ = is_after_find_ = false;
+  is_found_ = is_after_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
     if (!load_level(level, number)) return false;
     Node& node = path_[level];
@@ -284,7 +284,7 @@ inline bool Tree::descend_to_key(std::string_view key) {
   return path_.empty() || rows_.fail();
 }
 
-// Searches the current leaf for `key`, sets found_, and adds the position in the leaf to rank_.
+// Searches the current leaf for `key`, sets is_found_, and adds the position in the leaf to rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
   Node& leaf = path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
@@ -292,7 +292,7 @@ inline void Tree::find_in_leaf(std::string_view key) {
                                        [&](const Entry& entry) { return compare(entry, key) < 0; });
   leaf.at = static_cast<std::size_t>(at - entries.begin());
   rank_ += leaf.at;
-  found_ = at != entries.end() && compare(*at, key) == 0;
+  is_found_ = at != entries.end() && compare(*at, key) == 0;
 }
 
 // Searches for `key`, in the leaf of the preceding find() if possible. So searches in ascending
@@ -305,14 +305,14 @@ inline bool Tree::seek(std::string_view key) {
   }
   rank_ -= path_.back().at;
   find_in_leaf(key);
-  return rows_.count_searches();
+  return rows_.charge_for_searches();
 }
 
 // Points path_ at the element with this rank, or past the last element if `rank` is size().
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page == 0) path_.clear();
   rank_ = rank;
-  found_ = is_after_find_ = false;
+  is_found_ = is_after_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
     if (!load_level(level, number)) return false;
     Node& node = path_[level];
@@ -320,7 +320,7 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
     if (node.page.is_leaf()) {
       if (rank > entries.size()) return rows_.fail();
       node.at = static_cast<std::size_t>(rank);
-      found_ = node.at < entries.size();
+      is_found_ = node.at < entries.size();
       return true;
     }
     for (node.at = 0; node.at + 1 < entries.size() && rank >= entries[node.at].count; ++node.at) {
@@ -333,13 +333,13 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
 
 inline Tree::Position Tree::find(std::string_view key) {
   is_after_find_ = seek(key);
-  return is_after_find_ ? Position{rank_, found_} : Position{};
+  return is_after_find_ ? Position{rank_, is_found_} : Position{};
 }
 
 inline Element Tree::element() {
-  if (!found_ || rows_.failed()) return {};
+  if (!is_found_ || rows_.failed()) return {};
   const Node& leaf = path_.back();
-  return load_element(leaf.page.entries[leaf.at], large_);
+  return load_element(leaf.page.entries[leaf.at], element_buffer_);
 }
 
 template <class Visit>
@@ -396,34 +396,34 @@ inline Entry Tree::make_entry(std::string_view key, std::string_view value, std:
   }
   if (row == 0) row = rows_.allocate();
   const std::string_view part = key.substr(0, kKeyPrefixBytes);
-  overflow_.assign(key.substr(part.size()));
-  overflow_ += value;
-  rows_.write(row, overflow_);
+  overflow_buffer_.assign(key.substr(part.size()));
+  overflow_buffer_ += value;
+  rows_.write(row, overflow_buffer_);
   return {part, {}, row, 1, key.size(), value.size()};
 }
 
 inline bool Tree::put(std::string_view key, std::string_view value) {
   if (!seek(key)) return false;
-  const bool is_new = !found_;
-  is_new ? insert_here(key, value) : replace_here(value);
+  const bool is_new = !is_found_;
+  is_new ? insert_at_path(key, value) : replace_at_path(value);
   return is_new;
 }
 
 inline void Tree::insert_at(std::uint64_t rank, std::string_view key, std::string_view value) {
-  if (descend_to_rank(rank)) insert_here(key, value);
+  if (descend_to_rank(rank)) insert_at_path(key, value);
 }
 
 inline void Tree::replace_at(std::uint64_t rank, std::string_view value) {
-  if (descend_to_rank(rank) && found_) replace_here(value);
+  if (descend_to_rank(rank) && is_found_) replace_at_path(value);
 }
 
 inline bool Tree::erase(std::string_view key) {
-  if (!seek(key) || !found_) return false;
-  erase_here();
+  if (!seek(key) || !is_found_) return false;
+  erase_at_path();
   return true;
 }
 
-inline void Tree::insert_here(std::string_view key, std::string_view value) {
+inline void Tree::insert_at_path(std::string_view key, std::string_view value) {
   const Entry entry = make_entry(key, value, 0);
   if (path_.empty()) {
     Node& leaf = extend_path();
@@ -434,16 +434,16 @@ inline void Tree::insert_here(std::string_view key, std::string_view value) {
   rebalance(1);
 }
 
-inline void Tree::replace_here(std::string_view value) {
+inline void Tree::replace_at_path(std::string_view value) {
   Node& leaf = path_.back();
   Entry& entry = leaf.page.entries[leaf.at];
-  const std::string_view key = load_element(entry, replaced_).key;
+  const std::string_view key = load_element(entry, replace_buffer_).key;
   if (rows_.failed()) return;
   entry = make_entry(key, value, entry.row);
   rebalance(0);
 }
 
-inline void Tree::erase_here() {
+inline void Tree::erase_at_path() {
   Node& leaf = path_.back();
   const auto at = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.at);
   if (at->row != 0) rows_.erase(at->row);
@@ -453,7 +453,7 @@ inline void Tree::erase_here() {
 
 // ---- Changing many elements
 
-inline std::optional<std::string_view> Tree::end_of_leaf() const {
+inline std::optional<std::string_view> Tree::next_leaf_key() const {
   for (std::size_t level = path_.size() - 1; level-- > 0;) {
     const std::vector<Entry>& children = path_[level].page.entries;
     if (path_[level].at + 1 < children.size()) return children[path_[level].at + 1].key;
@@ -463,10 +463,10 @@ inline std::optional<std::string_view> Tree::end_of_leaf() const {
 
 inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
   const std::uint64_t before = root_.count;
-  (void)rows_.count_searches(elements.size());
+  (void)rows_.charge_for_searches(elements.size());
   while (!elements.empty() && descend_to_key(elements.front().key)) {
     if (path_.empty()) {
-      insert_here(elements.front().key, elements.front().value);
+      insert_at_path(elements.front().key, elements.front().value);
       elements = elements.subspan(1);
     } else {
       elements = elements.subspan(put_in_leaf(elements));
@@ -478,13 +478,13 @@ inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
   Node& leaf = path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> end = end_of_leaf();
+  const std::optional<std::string_view> end = next_leaf_key();
   std::size_t size = leaf.page.size_bytes();
   std::size_t done = 0;
   std::int64_t added = 0;
   bool is_changed = false;
   for (const auto& [key, value] : elements) {
-    if (done > 0 && (size > kSplitBytes || (end && key >= *end))) break;
+    if (done > 0 && (size > kSplitAboveBytes || (end && key >= *end))) break;
     while (leaf.at < entries.size() && compare(entries[leaf.at], key) < 0) ++leaf.at;
     if (leaf.at < entries.size() && compare(entries[leaf.at], key) == 0) {
       ++done;
@@ -506,11 +506,11 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
 }
 
 inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> elements) {
-  (void)rows_.count_searches(elements.size());
+  (void)rows_.charge_for_searches(elements.size());
   while (!elements.empty() && descend_to_rank(rank)) {
     std::size_t done = 1;
     if (path_.empty()) {
-      insert_here(elements.front().key, elements.front().value);
+      insert_at_path(elements.front().key, elements.front().value);
     } else {
       done = insert_in_leaf(elements);
     }
@@ -525,7 +525,7 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   std::size_t size = leaf.page.size_bytes();
   std::vector<Entry> added;
   for (const auto& [key, value] : elements) {
-    if (!added.empty() && size > kSplitBytes) break;
+    if (!added.empty() && size > kSplitAboveBytes) break;
     added.push_back(make_entry(key, value, 0));
     size += size_bytes(added.back(), true);
   }
@@ -539,7 +539,7 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
 
 inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
   std::uint64_t erased = 0;
-  (void)rows_.count_searches(keys.size());
+  (void)rows_.charge_for_searches(keys.size());
   while (!keys.empty() && descend_to_key(keys.front()) && !path_.empty()) {
     keys = keys.subspan(erase_in_leaf(keys, erased));
   }
@@ -550,7 +550,7 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
                                        std::uint64_t& erased) {
   Node& leaf = path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> end = end_of_leaf();
+  const std::optional<std::string_view> end = next_leaf_key();
   std::size_t done = 0;
   std::int64_t added = 0;
   for (const std::string_view key : keys) {
@@ -577,10 +577,10 @@ inline void Tree::rebalance(std::int64_t added, bool check_all) {
     Node& node = path_[level];
     if (check_all || node.page.is_leaf()) node.is_encoded = false;
     const std::size_t size = node.is_encoded ? node.bytes.size() : node.page.size_bytes();
-    const std::size_t min_count = node.page.is_leaf() ? 2 : kMinSplitSize;
+    const std::size_t min_count = node.page.is_leaf() ? 2 : kMinEntriesToSplit;
     if (node.page.entries.empty()) {
-      remove_empty(level);
-    } else if (size > kSplitBytes && node.page.entries.size() >= min_count) {
+      remove_empty_page(level);
+    } else if (size > kSplitAboveBytes && node.page.entries.size() >= min_count) {
       split(level, changed);
       if (level == 0) return;
       changed = path_[level - 1].at + 1;
@@ -589,7 +589,7 @@ inline void Tree::rebalance(std::int64_t added, bool check_all) {
     } else {
       write(node);
       if (level == 0) break;
-      set_count_in(path_[level - 1], node.page.count());
+      set_child_count(path_[level - 1], node.page.count());
       if (added == 0 && !check_all) return;
       changed = path_[level - 1].at;
       continue;
@@ -599,7 +599,7 @@ inline void Tree::rebalance(std::int64_t added, bool check_all) {
   collapse_root();
 }
 
-inline void Tree::remove_empty(std::size_t level) {
+inline void Tree::remove_empty_page(std::size_t level) {
   rows_.erase(path_[level].number);
   if (level == 0) {
     root_.page = 0;
@@ -664,8 +664,8 @@ inline void Tree::split(std::size_t level, std::size_t changed) {
 
 // Returns the shortest prefix of the right key that is greater than the left key.
 inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
-  const std::string_view low = load_element(left, compared_).key;
-  const std::string_view high = load_element(right, large_).key;
+  const std::string_view low = load_element(left, compare_buffer_).key;
+  const std::string_view high = load_element(right, element_buffer_).key;
   const auto differ = std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
   const auto common = static_cast<std::size_t>(differ - high.begin());
   return separators_.emplace_front(high.substr(0, common + 1));
@@ -720,7 +720,7 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
   is_after_find_ = false;
   count = std::min(count, root_.count - first);
   if (count == 1) {
-    if (descend_to_rank(first) && found_) erase_here();
+    if (descend_to_rank(first) && is_found_) erase_at_path();
     return;
   }
   if (count == root_.count) {
@@ -728,7 +728,7 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
     root_ = {};
     return;
   }
-  if (!cut_range(root_.page, first, count)) return;
+  if (!erase_below(root_.page, first, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
   if (first > 0 && descend_to_rank(first - 1)) rebalance(0, true);
@@ -736,7 +736,7 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
 }
 
 // Removes a range of elements from the subtree of page `number`, which must not become empty.
-inline bool Tree::cut_range(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
+inline bool Tree::erase_below(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
   Node node;
   if (!read(number, node)) return false;
   const std::uint64_t end = first + count;
@@ -747,7 +747,7 @@ inline bool Tree::cut_range(std::uint64_t number, std::uint64_t first, std::uint
     const std::uint64_t from = std::max(first, before);
     const std::uint64_t to = std::min(end, before + entry.count);
     const std::uint64_t removed = from < to ? to - from : 0;
-    if (removed > 0 && removed < entry.count && !cut_range(entry.row, from - before, removed)) {
+    if (removed > 0 && removed < entry.count && !erase_below(entry.row, from - before, removed)) {
       return false;
     }
     before += entry.count;

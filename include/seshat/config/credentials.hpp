@@ -35,15 +35,15 @@
 namespace seshat {
 
 struct Credentials {
-  std::shared_ptr<const tls::Context> clients;      // TLS context for Redis clients; null: no TLS
+  std::shared_ptr<const tls::Context> clients;  // TLS context for Redis clients; null: no TLS
   // The TLS context for SQL clients, which does not ask for client certificates; null: no TLS.
-  std::shared_ptr<const tls::Context> sql_clients;
+  std::shared_ptr<const tls::Context> sql_tls_context;
   // A hash of the TLS files and options for clients. A reload uses it to detect changes.
-  std::uint64_t clients_hash = 0;
+  std::uint64_t client_tls_hash = 0;
   HttpsFiles http;
   PeerSecurity peers;
   // The Unix time at which the certificate for TLS between nodes expires; 0: no certificate.
-  std::int64_t peers_expire_at_secs = 0;
+  std::int64_t peer_cert_expires_at_secs = 0;
 };
 
 // Everything that a node needs to start.
@@ -82,7 +82,7 @@ class Loader {
     const std::string& acl_file = config_.client.acl_file;
     if (acl_file.empty() || !check_acl_file) return;
     if (const Result<void> valid = check_acl_file(acl_file); !valid) {
-      refuse("client.acl_file", acl_file, valid.error().text);
+      add_error("client.acl_file", acl_file, valid.error().text);
     }
   }
 
@@ -115,7 +115,7 @@ class Loader {
     std::error_code error;
     static_cast<void>(std::filesystem::status(config_.node.data_dir + "/.", error));
     if (error != std::errc::not_a_directory) return;
-    refuse("node.data_dir", config_.node.data_dir, "is not a directory, or is inside a file");
+    add_error("node.data_dir", config_.node.data_dir, "is not a directory, or is inside a file");
   }
 
   void load_client_tls() {
@@ -133,7 +133,7 @@ class Loader {
     if (!load_context(*context, files, verify)) return;
     credentials_.clients = context;
     if (config_.has_sql_tls()) load_sql_tls(files);
-    std::uint64_t& hash = credentials_.clients_hash;
+    std::uint64_t& hash = credentials_.client_tls_hash;
     hash = fnv1a(std::to_string(static_cast<int>(verify)));
     for (const tls::File& file : {files.certificate, files.private_key, files.authority}) {
       if (!file.path.empty()) hash = fnv1a(read_contents(file.key, file.path), hash);
@@ -151,10 +151,10 @@ class Loader {
   void load_sql_tls(const tls::Files& files) {
     const auto context = std::make_shared<tls::Context>();
     if (const auto fault = context->load(files, tls::Role::kServer, tls::Verify::kNo)) {
-      return refuse(fault->key, fault->path, fault->what);
+      return add_error(fault->key, fault->path, fault->what);
     }
     context->require_protocol("postgresql");
-    credentials_.sql_clients = context;
+    credentials_.sql_tls_context = context;
   }
 
   // Loads the certificates for TLS between nodes. They are checked with OpenSSL first, because
@@ -169,12 +169,12 @@ class Loader {
                                 {"peer_tls.ca_file", tls.ca_file}};
       if (!load_context(checked, files, tls::Verify::kYes)) return;
       if (const auto why = checked.why_not_signed_by_authority()) {
-        return refuse("peer_tls.cert_file", tls.cert_file,
-                      "it was not signed by the authority in " + tls.ca_file + ": " + *why);
+        return add_error("peer_tls.cert_file", tls.cert_file,
+                         "it was not signed by the authority in " + tls.ca_file + ": " + *why);
       }
       expires_at_secs = checked.expires_at_secs();
     }
-    credentials_.peers_expire_at_secs = expires_at_secs;
+    credentials_.peer_cert_expires_at_secs = expires_at_secs;
     PeerSecurity& peers = credentials_.peers;
     peers.certificate = read_contents("peer_tls.cert_file", tls.cert_file);
     peers.private_key = read_contents("peer_tls.key_file", tls.key_file);
@@ -198,7 +198,7 @@ class Loader {
     for (int number = 1; std::getline(text, line); ++number) {
       line.resize(std::min(line.find('\r'), line.size()));
       const auto why = config::secret_error(line);
-      if (why && number == 1) return refuse(key, path, "its first line " + *why);
+      if (why && number == 1) return add_error(key, path, "its first line " + *why);
       if (!why) {
         secrets.push_back(line);
       } else if (!line.empty()) {
@@ -217,7 +217,7 @@ class Loader {
       return {"", 0, key, std::move(value), std::move(what)};
     return {location->second.source, location->second.line, key, std::move(value), std::move(what)};
   }
-  void refuse(const std::string& key, const std::string& path, std::string what) {
+  void add_error(const std::string& key, const std::string& path, std::string what) {
     command_line_.problems.push_back(problem(key, config::show(path), std::move(what)));
   }
 
@@ -225,7 +225,7 @@ class Loader {
   [[nodiscard]] bool load_context(tls::Context& context, const tls::Files& files,
                                   tls::Verify verify) {
     if (const auto fault = context.load(files, tls::Role::kServer, verify)) {
-      refuse(fault->key, fault->path, fault->what);
+      add_error(fault->key, fault->path, fault->what);
       return false;
     }
     if (const auto warning = context.expiry_warning()) {
@@ -253,8 +253,8 @@ class Loader {
     std::ostringstream text;
     if (stream) text << stream.rdbuf();
     if (!stream || text.str().empty()) {
-      refuse(key, path,
-             "can't be read: " + std::string(errno == 0 ? "it is empty" : std::strerror(errno)));
+      add_error(key, path,
+                "can't be read: " + std::string(errno == 0 ? "it is empty" : std::strerror(errno)));
     }
     return text.str();
   }

@@ -38,7 +38,9 @@ struct FileShares {
   std::size_t sql = 0;      // connections from SQL clients and to the PostgreSQL server
   std::size_t clients = 0;
 
-  [[nodiscard]] std::size_t without_clients() const { return store + peers + http + closing + sql; }
+  [[nodiscard]] std::size_t total_without_clients() const {
+    return store + peers + http + closing + sql;
+  }
 };
 
 namespace file_shares_detail {
@@ -74,7 +76,8 @@ inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256,
   shares.http = std::clamp(available / 16, kMinShare, kMaxShares.http);
   shares.closing = std::clamp(available / 16, kMinShare, kMaxShares.closing);
   shares.sql = std::min(file_shares_detail::sql_files(config), available / 4);
-  shares.clients = std::max(available - std::min(available, shares.without_clients()), kMinShare);
+  shares.clients =
+      std::max(available - std::min(available, shares.total_without_clients()), kMinShare);
   return shares;
 }
 
@@ -83,7 +86,7 @@ inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256,
 [[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
   raise_file_limit(file_shares_detail::program_files(config) +
                    file_shares_detail::sql_files(config) +
-                   file_shares_detail::kMaxShares.without_clients() + clients);
+                   file_shares_detail::kMaxShares.total_without_clients() + clients);
   return std::min(clients, file_shares(config).clients);
 }
 

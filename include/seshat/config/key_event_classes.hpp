@@ -39,7 +39,7 @@ enum KeyEventClass : KeyEventClasses {
 
 namespace key_event_detail {
 
-inline constexpr std::array<std::pair<char, KeyEventClass>, 14> kLetters = {{
+inline constexpr std::array<std::pair<char, KeyEventClass>, 14> kClassLetters = {{
     {'g', kGenericEvents},
     {'$', kStringEvents},
     {'l', kListEvents},
@@ -57,9 +57,9 @@ inline constexpr std::array<std::pair<char, KeyEventClass>, 14> kLetters = {{
 }};
 
 // The event classes that the letter A stands for.
-inline constexpr KeyEventClasses kAll = kGenericEvents | kStringEvents | kListEvents | kSetEvents |
-                                        kHashEvents | kSortedSetEvents | kExpiredEvents |
-                                        kEvictedEvents | kStreamEvents | kModuleEvents;
+inline constexpr KeyEventClasses kAllClasses =
+    kGenericEvents | kStringEvents | kListEvents | kSetEvents | kHashEvents | kSortedSetEvents |
+    kExpiredEvents | kEvictedEvents | kStreamEvents | kModuleEvents;
 
 }  // namespace key_event_detail
 
@@ -68,8 +68,8 @@ inline constexpr KeyEventClasses kAll = kGenericEvents | kStringEvents | kListEv
     std::string_view letters) {
   KeyEventClasses classes = 0;
   for (const char letter : letters) {
-    KeyEventClasses found = letter == 'A' ? key_event_detail::kAll : 0;
-    for (const auto& [known, value] : key_event_detail::kLetters) {
+    KeyEventClasses found = letter == 'A' ? key_event_detail::kAllClasses : 0;
+    for (const auto& [known, value] : key_event_detail::kClassLetters) {
       if (known == letter) found = value;
     }
     if (found == 0) return std::nullopt;
@@ -82,11 +82,11 @@ inline constexpr KeyEventClasses kAll = kGenericEvents | kStringEvents | kListEv
 // "n" if it shows "A".
 [[nodiscard]] inline std::string show_key_event_classes(KeyEventClasses classes) {
   std::string letters;
-  if ((classes & key_event_detail::kAll) == key_event_detail::kAll) {
+  if ((classes & key_event_detail::kAllClasses) == key_event_detail::kAllClasses) {
     letters = "A";
-    classes &= ~(key_event_detail::kAll | kNewKeyEvents);
+    classes &= ~(key_event_detail::kAllClasses | kNewKeyEvents);
   }
-  for (const auto& [letter, value] : key_event_detail::kLetters) {
+  for (const auto& [letter, value] : key_event_detail::kClassLetters) {
     if ((classes & value) != 0) letters += letter;
   }
   return letters;

@@ -54,7 +54,7 @@ struct Config {
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
   enum class Moved : std::uint8_t { kRedis, kLeaderId };  // format of MOVED replies
-  enum class Mode : std::uint8_t { kAuto, kCluster };  // kCluster: never report "standalone"
+  enum class Mode : std::uint8_t { kAuto, kCluster };     // kCluster: never report "standalone"
   enum class OnFollower : std::uint8_t {
     kRedirect,
     kForward,
@@ -253,7 +253,7 @@ struct Config {
 };
 
 // The prefix of the connection names that Seshat's own tools use.
-inline constexpr std::string_view kToolPrefix = "seshat-";
+inline constexpr std::string_view kToolClientNamePrefix = "seshat-";
 
 // Whether this build has the HTTP endpoint of admin.http_addr.
 #ifdef SESHAT_WITH_HTTP
@@ -267,11 +267,11 @@ namespace config {
 // ---- The key table ---------------------------------------------------------------------------
 
 using Members = std::vector<Config::Member>;
-using Dial = std::map<std::uint64_t, std::string>;
+using DialOverrides = std::map<std::uint64_t, std::string>;
 
 // The value of a setting. An enum value is stored as its name. Integers are signed, so that -1 is
 // reported as out of range.
-using Value = std::variant<std::int64_t, bool, std::string, Members, Dial>;
+using Value = std::variant<std::int64_t, bool, std::string, Members, DialOverrides>;
 
 enum class KeyType : std::uint8_t {
   kInteger,
@@ -298,7 +298,7 @@ struct Key {
   std::span<const std::string_view> choices;  // the valid values of an enum setting
   bool may_be_empty = false;                  // whether "" is valid and means "not set"
   bool is_secret = false;                     // whether output must hide the value
-  std::string_view comment;  // description for --help
+  std::string_view comment;                   // description for --help
   std::string_view flag;  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
   void (*set)(Config&, const Value&) = nullptr;
@@ -322,7 +322,7 @@ struct Key {
 [[nodiscard]] std::string environment_name(const Key& key);
 
 // Describes the valid values of a setting, for example "an integer from 1 to 600000 (ms)".
-[[nodiscard]] std::string expectation(const Key& key);
+[[nodiscard]] std::string valid_values_text(const Key& key);
 
 // Returns why `value` is invalid, as "must be ...", or nothing if it is valid. Ids and addresses in
 // lists are checked elsewhere.
@@ -370,7 +370,7 @@ constexpr KeyType type_of() {
   if constexpr (std::is_enum_v<Field>) return KeyType::kChoice;
   if constexpr (std::same_as<Field, bool>) return KeyType::kBoolean;
   if constexpr (std::same_as<Field, Members>) return KeyType::kMembers;
-  if constexpr (std::same_as<Field, Dial>) return KeyType::kDial;
+  if constexpr (std::same_as<Field, DialOverrides>) return KeyType::kDial;
   return std::integral<Field> ? KeyType::kInteger : KeyType::kText;
 }
 
@@ -438,7 +438,7 @@ constexpr Key secret(std::string_view path, std::string_view comment) {
 
 inline constexpr std::int64_t kMaxNodeId = std::numeric_limits<std::int64_t>::max();
 inline constexpr std::int64_t kMaxThreads = 64;
-inline constexpr std::int64_t kMaxMs = 600'000;
+inline constexpr std::int64_t kMaxTimeMs = 600'000;
 inline constexpr std::int64_t kMebi = 1'048'576;
 
 inline constexpr auto kKeys = std::to_array<Key>({
@@ -498,18 +498,18 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                     "the authority that signs the certificates of nodes (PEM)"),
     text<&Config::PeerTls::server_name>(
         "peer_tls.server_name", "the name in the certificates of all nodes, if not their host"),
-    integer<&Config::Raft::heartbeat_interval_ms>("raft.heartbeat_interval_ms", 1, kMaxMs, "ms",
+    integer<&Config::Raft::heartbeat_interval_ms>("raft.heartbeat_interval_ms", 1, kMaxTimeMs, "ms",
                                                   "how often the leader sends heartbeats"),
     integer<&Config::Raft::election_timeout_min_ms>(
-        "raft.election_timeout_min_ms", 1, kMaxMs, "ms",
+        "raft.election_timeout_min_ms", 1, kMaxTimeMs, "ms",
         "time without a leader before an election, minimum"),
     integer<&Config::Raft::election_timeout_max_ms>(
-        "raft.election_timeout_max_ms", 1, kMaxMs, "ms",
+        "raft.election_timeout_max_ms", 1, kMaxTimeMs, "ms",
         "time without a leader before an election, maximum"),
     integer<&Config::Raft::vote_withhold_ms>(
-        "raft.vote_withhold_ms", 1, kMaxMs, "ms",
+        "raft.vote_withhold_ms", 1, kMaxTimeMs, "ms",
         "how long after a leader's message to vote for no other node"),
-    integer<&Config::Raft::lease_ms>("raft.lease_ms", 1, kMaxMs, "ms",
+    integer<&Config::Raft::lease_ms>("raft.lease_ms", 1, kMaxTimeMs, "ms",
                                      "how long a leader may read alone after a heartbeat"),
     row<&Config::Raft::read_mode, kReadModes>("raft.read_mode",
                                               "how a leader makes reads linearizable"),
@@ -551,7 +551,7 @@ inline constexpr auto kKeys = std::to_array<Key>({
     integer<&Config::Client::slowlog_max_entries>("client.slowlog_max_entries", 0, kMebi, "entries",
                                                   "how many commands SLOWLOG keeps"),
     integer<&Config::Client::latency_monitor_threshold_ms>(
-        "client.latency_monitor_threshold_ms", 0, kMaxMs, "ms",
+        "client.latency_monitor_threshold_ms", 0, kMaxTimeMs, "ms",
         "LATENCY lists events that take this long; 0: none"),
     text<&Config::Client::notify_keyspace_events>("client.notify_keyspace_events",
                                                   "changes of keys to publish, as in Redis",
@@ -610,7 +610,7 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                                "the level for connections of nodes"),
     integer<&Config::Trace::one_in>("trace.one_in", 0, 1'000'000'000, "requests",
                                     "trace one of this many requests; 0: none"),
-    integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxMs, "ms",
+    integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxTimeMs, "ms",
                                             "trace requests that take this long; 0: none"),
     text<&Config::Trace::otlp_addr>("trace.otlp_addr",
                                     "a collector that gets the traces (OTLP over HTTP, JSON)",
@@ -679,8 +679,8 @@ inline std::string environment_name(const Key& key) {
   return name;
 }
 
-// Descriptions of valid values, by KeyType. expectation() generates those for integers and enums.
-inline constexpr std::array<std::string_view, 11> kExpectations = {
+// Descriptions of valid values, by KeyType. valid_values_text() generates those for integers and enums.
+inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
     "",
     "true or false",
     "a non-empty text",
@@ -703,10 +703,10 @@ inline constexpr std::array<std::string_view, 11> kExpectations = {
   return list;
 }
 
-inline std::string expectation(const Key& key) {
+inline std::string valid_values_text(const Key& key) {
   if (key.type == KeyType::kChoice) return list_of_choices(key);
   if (key.type != KeyType::kInteger) {
-    return std::string(kExpectations.at(static_cast<std::size_t>(key.type)));
+    return std::string(kValidValueTexts.at(static_cast<std::size_t>(key.type)));
   }
   const std::string range =
       "an integer from " + std::to_string(key.min) + " to " + std::to_string(key.max);
@@ -736,16 +736,16 @@ namespace detail {
   } else if (key.type == KeyType::kChoice) {
     is_valid = std::ranges::find(key.choices, text) != key.choices.end();
   }
-  return is_valid ? std::nullopt : std::optional("must be " + expectation(key));
+  return is_valid ? std::nullopt : std::optional("must be " + valid_values_text(key));
 }
 
 }  // namespace detail
 
 inline std::optional<std::string> why_invalid(const Key& key, const Value& value) {
   const Value default_value = key.get(Config{});
-  if (value.index() != default_value.index()) return "must be " + expectation(key);
+  if (value.index() != default_value.index()) return "must be " + valid_values_text(key);
   if (const auto* number = std::get_if<std::int64_t>(&value)) {
-    if (*number < key.min || *number > key.max) return "must be " + expectation(key);
+    if (*number < key.min || *number > key.max) return "must be " + valid_values_text(key);
   }
   if (const auto* text = std::get_if<std::string>(&value))
     return detail::why_invalid_text(key, *text);
@@ -779,7 +779,7 @@ inline std::string show(const Value& value) {
         *members, [](const auto& m) { return m.id; }, [](const auto& m) { return m.addr; });
   }
   return detail::show_entries(
-      std::get<Dial>(value), [](const auto& d) { return d.first; },
+      std::get<DialOverrides>(value), [](const auto& d) { return d.first; },
       [](const auto& d) { return d.second; });
 }
 

@@ -67,9 +67,9 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 
 // The result of reading the configuration again.
 struct ReloadResult {
-  Config live;  // the configuration that is in effect after the reload
-  std::vector<const config::Key*> changed;       // settings whose new values are in `live`
-  std::vector<const config::Key*> need_restart;  // settings whose new values need a restart
+  Config live;                              // the configuration that is in effect after the reload
+  std::vector<const config::Key*> changed;  // settings whose new values are in `live`
+  std::vector<const config::Key*> keys_needing_restart;  // settings whose new values need a restart
 };
 
 // Looks up a setting by name or path. Returns null if it is unknown or cannot change at run time.
@@ -239,7 +239,7 @@ inline std::string check_size_limits(const Config& before, const Config& updated
 }
 
 // Returns whether a setting has this name, including secrets, which CONFIG GET does not show.
-inline bool exists(std::string_view name, const Config& config) {
+inline bool is_known_setting(std::string_view name, const Config& config) {
   if (config::find_key(name) != nullptr) return true;
   const auto settings = all_settings(config, config);
   return std::ranges::any_of(
@@ -257,7 +257,7 @@ inline bool exists(std::string_view name, const Config& config) {
   for (const config::Key& key : config::keys()) {
     const config::Value value = key.get(updated);
     if (!live_settings_detail::takes_effect_at_once(key.path, has_same_tls_mode)) {
-      if (value != key.get(at_start)) result.need_restart.push_back(&key);
+      if (value != key.get(at_start)) result.keys_needing_restart.push_back(&key);
     } else if (value != key.get(before)) {
       key.set(result.live, value);
       result.changed.push_back(&key);
@@ -274,7 +274,7 @@ inline bool exists(std::string_view name, const Config& config) {
   for (std::size_t i = 0; i < names_and_values.size(); i += 2) {
     const std::string_view name = names_and_values[i];
     const LiveSetting* setting = find_live_setting(name);
-    if (setting == nullptr && live_settings_detail::exists(name, config)) {
+    if (setting == nullptr && live_settings_detail::is_known_setting(name, config)) {
       return config_set_error(name, "can't set immutable config");
     }
     if (setting == nullptr) {

@@ -158,7 +158,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 }
 
 // Returns whether the text begins with a date, followed by a time without a two-digit hour.
-[[nodiscard]] inline bool lacks_time(std::string_view text) {
+[[nodiscard]] inline bool is_date_without_time(std::string_view text) {
   std::string shape = to_lower(text.substr(0, 13));
   std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');
   return (shape.starts_with("0000-00-00t") || shape.starts_with("0000-00-00 0")) &&
@@ -183,7 +183,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
     const bool opens_section = c == '[' && depth == 0 && previous == '\n';
     if (opens_section && !is_section_named(text, i)) return i;
     if (c == '}' && (previous == '[' || previous == ',')) return i;
-    if (!is_ascii(c) || lacks_time(text.substr(i))) return i;
+    if (!is_ascii(c) || is_date_without_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = end_of_string(text, i) - 1;
     if ((c == '[' || c == '{') && !opens_section) ++depth;
     if ((c == ']' || c == '}') && depth > 0) --depth;

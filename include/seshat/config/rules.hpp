@@ -48,15 +48,15 @@ struct BrokenRule {
 using GivenKeys = std::set<std::string, std::less<>>;
 
 // A rule between two integer settings: `left` must be at most `percent` percent of `right`, or less
-// than that if `strictly` is set.
-struct Limit {
+// than that if `is_strict` is set.
+struct RatioRule {
   std::string_view left;
   std::string_view right;
   std::int64_t percent = 100;
-  bool strictly = false;
+  bool is_strict = false;
 };
 
-inline constexpr auto kLimits = std::to_array<Limit>({
+inline constexpr auto kLimits = std::to_array<RatioRule>({
     {"raft.heartbeat_interval_ms", "raft.election_timeout_min_ms", 50},
     {"raft.heartbeat_interval_ms", "raft.lease_ms", 100, true},
     {"raft.election_timeout_min_ms", "raft.election_timeout_max_ms"},
@@ -76,7 +76,7 @@ namespace detail {
 using Severity = BrokenRule::Severity;
 
 // Returns whether two addresses conflict, so that one machine can't listen on both.
-inline bool overlap(const HostPort& a, const HostPort& b) {
+inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
   return a.port == b.port &&
          (a.host == b.host || is_wildcard_host(a.host) || is_wildcard_host(b.host));
 }
@@ -114,14 +114,14 @@ namespace detail {
 // Collects violated rules. Each check_ function covers one subject.
 class RuleCheck {
  public:
-  RuleCheck(const Config& config, const GivenKeys& given) : config_(config), given_(given) {}
+  RuleCheck(const Config& config, const GivenKeys& given) : config_(config), given_keys_(given) {}
 
   [[nodiscard]] std::vector<BrokenRule> run() {
-    for (const Limit& limit : kLimits) check_limit(limit);
+    for (const RatioRule& limit : kLimits) check_limit(limit);
     check_profile();
     check_joining();
     check_ports();
-    check_open_port();
+    check_unprotected_port();
     check_http();
     check_sql();
     check_client_tls();
@@ -132,16 +132,16 @@ class RuleCheck {
     if (config_.node.zone.size() > 64) error("node.zone", "", "must have at most 64 bytes");
     check_members_are_unique();
     check_node_is_member();
-    check_dial();
+    check_dial_addresses();
     check_memory();
     check_request_size();
-    return std::move(broken_);
+    return std::move(broken_rules_);
   }
 
  private:
   void add(Severity severity, std::string key, std::string related_key, std::string value,
            std::string what) {
-    broken_.push_back(
+    broken_rules_.push_back(
         {severity, std::move(key), std::move(related_key), std::move(value), std::move(what)});
   }
   void error(std::string_view key, std::string_view related_key, std::string what) {
@@ -169,16 +169,16 @@ class RuleCheck {
   }
 
   [[nodiscard]] bool is_set_by_profile(std::string_view path) const {
-    return config_.node.profile == Config::Profile::kApplications && !given_.contains(path) &&
+    return config_.node.profile == Config::Profile::kApplications && !given_keys_.contains(path) &&
            std::ranges::count(kApplicationSettings, path, &ProfileSetting::path) != 0;
   }
 
-  void check_limit(const Limit& limit) {
+  void check_limit(const RatioRule& limit) {
     const std::int64_t left = number(limit.left);
     // This cannot overflow with the ranges of the settings in kLimits.
     const std::int64_t bound = number(limit.right) * limit.percent / 100;
-    if (left < bound || (left == bound && !limit.strictly)) return;
-    std::string what = limit.strictly ? "must be less than " : "must be at most ";
+    if (left < bound || (left == bound && !limit.is_strict)) return;
+    std::string what = limit.is_strict ? "must be less than " : "must be at most ";
     if (limit.percent != 100) what += "0." + std::to_string(limit.percent) + " of ";
     what += std::string(find_key(limit.right)->name()) + " (" + std::to_string(bound) + " here)";
     if (is_set_by_profile(limit.left)) what += "; node.profile has set this value";
@@ -191,7 +191,7 @@ class RuleCheck {
   void check_profile() {
     if (config_.node.profile != Config::Profile::kApplications) return;
     for (const ProfileSetting& setting : kApplicationSettings) {
-      if (!given_.contains(setting.path)) continue;
+      if (!given_keys_.contains(setting.path)) continue;
       const Key& key = *find_key(setting.path);
       const bool cancels = setting.choice.empty() ? std::cmp_less(number(key.path), setting.number)
                                                   : key.get(config_) == key.get(Config{});
@@ -206,7 +206,7 @@ class RuleCheck {
     const Config::Storage& storage = config_.storage;
     const std::string total_key = "storage.memory_mb";
     const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
-    if (given_.contains(total_key) && storage.memory_mb > machine_mb) {
+    if (given_keys_.contains(total_key) && storage.memory_mb > machine_mb) {
       warn(total_key, "",
            "is more than the memory of this machine or control group, " +
                std::to_string(machine_mb) + " MB");
@@ -218,7 +218,7 @@ class RuleCheck {
     for (const char* key :
          {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
       parts += std::string(key) + " = " + show(find_key(key)->get(config_)) + ", ";
-      if (given_.contains(key)) given = key;
+      if (given_keys_.contains(key)) given = key;
     }
     error(total_key, given,
           "must be at least " + std::to_string(needed_mb) + " for everything in it: " + parts +
@@ -250,7 +250,7 @@ class RuleCheck {
                    "must be true for a node that starts a cluster; one that joins a cluster needs "
                    "cluster.join_addr, the address of a member");
     }
-    if (cluster.bootstrap && given_.contains("cluster.bootstrap")) {
+    if (cluster.bootstrap && given_keys_.contains("cluster.bootstrap")) {
       error("cluster.bootstrap", join_key,
             "must be false, or not set, for a node that joins a cluster (join_addr is set)");
     }
@@ -258,7 +258,7 @@ class RuleCheck {
       error("cluster.initial_members", join_key,
             "must not be set for a node that joins a cluster (join_addr is set)");
     }
-    if (!given_.contains("node.id")) {
+    if (!given_keys_.contains("node.id")) {
       warn("node.id", join_key,
            "this is the default, which another member probably uses; a node that joins needs an "
            "unused id");
@@ -283,14 +283,14 @@ class RuleCheck {
       }
       return;
     }
-    if (clients && overlap(*clients, *peers)) {
+    if (clients && addresses_conflict(*clients, *peers)) {
       error("node.internal_addr", "node.client_addr",
             "must differ from the port of node.client_addr (" + config_.node.client_addr + ")");
     }
   }
 
   // Warns if other machines can connect without a password.
-  void check_open_port() {
+  void check_unprotected_port() {
     const auto clients = split_address(config_.node.client_addr);
     if (!clients || is_loopback_host(clients->host) || !config_.client.requirepass.empty()) return;
     const bool is_protected = config_.client.protected_mode;
@@ -309,14 +309,14 @@ class RuleCheck {
     const auto http = split_address(config_.admin.http_addr);
     if (!http) return;
     if (!kHasHttp) {
-      if (!given_.contains(key)) return;
+      if (!given_keys_.contains(key)) return;
       return error(key, "",
                    "has no effect, because this seshat was built without libmicrohttpd: install it "
                    "(`make deps`) and build again, or set \"\"");
     }
     for (const char* other : {"node.client_addr", "node.internal_addr"}) {
       const auto taken = split_address(std::get<std::string>(find_key(other)->get(config_)));
-      if (!taken || !overlap(*taken, *http)) continue;
+      if (!taken || !addresses_conflict(*taken, *http)) continue;
       error(key, other, "must differ from the port of " + std::string(other));
     }
     const bool wants_certificate =
@@ -335,7 +335,7 @@ class RuleCheck {
       error("sql.settings", "", parsed.error().text);
     }
     if (!config_.sql.enabled) {
-      if (given_.contains("sql.addr") && !given_.contains("sql.enabled")) {
+      if (given_keys_.contains("sql.addr") && !given_keys_.contains("sql.enabled")) {
         warn("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
       }
       return;
@@ -348,7 +348,7 @@ class RuleCheck {
       const auto own = address_of(key);
       for (const std::string& other : others) {
         const auto taken = address_of(other);
-        if (own && taken && overlap(*own, *taken)) {
+        if (own && taken && addresses_conflict(*own, *taken)) {
           error(key, other, "must differ from the port of " + other);
         }
       }
@@ -365,7 +365,7 @@ class RuleCheck {
     }
     if (!config_.has_redis_or_http_tls() && !config_.has_sql_tls()) {
       for (const char* key : {"client.tls_cert_file", "client.tls_key_file"}) {
-        if (!given_.contains(key)) continue;
+        if (!given_keys_.contains(key)) continue;
         warn(key, port_key, "has no effect without a TLS port: set client.tls_port");
       }
       return;
@@ -399,7 +399,8 @@ class RuleCheck {
     if (clients && clients->port == port && !config_.client.tls_only) {
       add_taken("node.client_addr", config_.node.client_addr);
     }
-    if (clients && peers && overlap({clients->host, static_cast<std::uint16_t>(port)}, *peers)) {
+    if (clients && peers &&
+        addresses_conflict({clients->host, static_cast<std::uint16_t>(port)}, *peers)) {
       add_taken("node.internal_addr", config_.node.internal_addr);
     }
   }
@@ -458,7 +459,7 @@ class RuleCheck {
     if (factor % 2 == 0) {
       error(key, "",
             "must be odd: " + std::to_string(factor - 1) + " or " + std::to_string(factor + 1));
-    } else if (count > 1 && factor > count && given_.contains(key)) {
+    } else if (count > 1 && factor > count && given_keys_.contains(key)) {
       warn(key, "cluster.initial_members",
            "more than the number of initial_members (" + std::to_string(count) +
                " here): there is only one copy per member");
@@ -493,7 +494,7 @@ class RuleCheck {
           "must be the id of one of initial_members (" + ids + ")");
   }
 
-  void check_dial() {
+  void check_dial_addresses() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     for (const auto& [id, address] : config_.cluster.dial) {
       const std::string key = "cluster.dial[" + std::to_string(id) + "]";
@@ -508,8 +509,8 @@ class RuleCheck {
   }
 
   const Config& config_;
-  const GivenKeys& given_;
-  std::vector<BrokenRule> broken_;
+  const GivenKeys& given_keys_;
+  std::vector<BrokenRule> broken_rules_;
 };
 
 }  // namespace detail

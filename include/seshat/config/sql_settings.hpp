@@ -79,7 +79,8 @@ inline constexpr auto kReplacedSqlSettings =
 // Parses the value of a tcp_* setting, and returns it in PostgreSQL's unit for that setting.
 // Returns nullopt if it is invalid. The node applies these settings itself, because it owns the
 // client sockets.
-[[nodiscard]] inline std::optional<int> tcp_setting(std::string_view name, std::string_view value) {
+[[nodiscard]] inline std::optional<int> parse_tcp_setting(std::string_view name,
+                                                          std::string_view value) {
   const std::size_t digits = std::min(value.find_first_not_of("0123456789"), value.size());
   const auto number = parse_number<std::uint32_t>(value.substr(0, digits));
   const std::string_view unit =
@@ -122,7 +123,7 @@ inline constexpr auto kReplacedSqlSettings =
       return Error{"must not set " + name + ", because Seshat depends on its value"};
     }
     settings.emplace_back(name, trimmed(line.substr(equals + 1), " \t'"));
-    if (name.starts_with("tcp_") && !tcp_setting(name, settings.back().second)) {
+    if (name.starts_with("tcp_") && !parse_tcp_setting(name, settings.back().second)) {
       return Error{"must give " + name + " a whole number: at most 9h, or a count of at most 127"};
     }
   }

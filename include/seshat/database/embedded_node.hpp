@@ -6,7 +6,7 @@
 // src/library/database.cpp compiles this once, for the library `seshat`.
 //
 // Guarantees: each callback is called exactly once, also when the node fails or is closed.
-// Bounds:     operations that wait hold at most kMaxWaitingBytes; further ones get an error at
+// Bounds:     operations that wait hold at most kMaxInFlightBytes; further ones get an error at
 //             once.
 // Threads:    execute(): any.
 #ifndef SESHAT_DATABASE_EMBEDDED_NODE_HPP
@@ -109,7 +109,7 @@ class EmbeddedNode final : public Database::Node {
 
   void execute(std::string requests, Done done) override {
     const auto operation = std::make_shared<Operation>(*this, requests.size(), std::move(done));
-    if (waiting_bytes_ > kMaxWaitingBytes) {
+    if (in_flight_bytes_ > kMaxInFlightBytes) {
       return operation->fail(
           {DatabaseError::Reason::kBusy, "too many operations are in progress; nothing was done"});
     }
@@ -142,14 +142,14 @@ class EmbeddedNode final : public Database::Node {
   }
 
  private:
-  static constexpr std::size_t kMaxWaitingBytes = 256U << 20;
+  static constexpr std::size_t kMaxInFlightBytes = 256U << 20;
 
   // An operation in progress. If the server drops it, its callback gets an error.
   class Operation {
    public:
     Operation(EmbeddedNode& node, std::size_t request_bytes, Done done)
         : node_(node), size_bytes_(request_bytes + kOverheadBytes), done_(std::move(done)) {
-      node_.waiting_bytes_ += size_bytes_;
+      node_.in_flight_bytes_ += size_bytes_;
     }
     ~Operation();
     Operation(const Operation&) = delete;
@@ -194,7 +194,7 @@ class EmbeddedNode final : public Database::Node {
 
   Settings settings_;
   std::function<void(const std::string&)> on_failure_;
-  std::atomic<std::size_t> waiting_bytes_{0};
+  std::atomic<std::size_t> in_flight_bytes_{0};
   std::atomic<std::thread::id> callback_thread_;  // the thread that is running a callback, if any
   std::mutex mutex_;                              // guards the next three members
   std::unique_ptr<Server> server_;                // null: the node has stopped
@@ -206,7 +206,7 @@ class EmbeddedNode final : public Database::Node {
 // ---- Operations ---------------------------------------------------------------------------------
 
 inline EmbeddedNode::Operation::~Operation() {
-  node_.waiting_bytes_ -= size_bytes_;
+  node_.in_flight_bytes_ -= size_bytes_;
   if (done_) {
     fail({DatabaseError::Reason::kUnknown,
           "the node stopped while the operation was in progress; it may or may not have happened"});

@@ -45,12 +45,12 @@ namespace seshat::codec {
 
 // ---- Fields -------------------------------------------------------------------------------------
 
-inline constexpr std::size_t kMaxIds = 1024;
+inline constexpr std::size_t kMaxConfigurationNodes = 1024;
 // The space that is reserved for the numeric fields of an encoded value or operation.
 inline constexpr std::size_t kRecordHeadBytes = 64;
 
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
-  proto::RaftConfiguration::describe(field, configuration, kMaxIds);
+  proto::RaftConfiguration::describe(field, configuration, kMaxConfigurationNodes);
 }
 
 void describe(auto& field, Is<raft::HardState> auto& state) {
@@ -85,7 +85,7 @@ void describe(auto& field, Is<Operation> auto& operation) {
 
 namespace detail {
 
-inline Error undecodable(const char* record, const char* why) {
+inline Error damaged_record_error(const char* record, const char* why) {
   return Error{std::string(record) + " is damaged: " + why};
 }
 
@@ -99,8 +99,8 @@ inline std::optional<Error> record_error(const char* name, std::uint32_t version
                  ", but this version of seshat supports only up to " + std::to_string(newest) +
                  ": use the newer version that wrote it"};
   }
-  if (!ok) return undecodable(name, "it is incomplete or damaged");
-  if (version == 0) return undecodable(name, "it has no version");
+  if (!ok) return damaged_record_error(name, "it is incomplete or damaged");
+  if (version == 0) return damaged_record_error(name, "it has no version");
   return std::nullopt;
 }
 
@@ -168,10 +168,11 @@ void describe(auto& field, EntryFields& entry) {
 
 namespace detail {
 
-inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t version, bool ok) {
+inline Result<raft::Entry> entry_from_fields(const EntryFields& fields, std::uint32_t version,
+                                             bool ok) {
   if (auto fault = record_error("VersionedLogEntry", version, ok)) return *fault;
   if (fields.type > raft::EntryType::kNoOp) {
-    return undecodable("VersionedLogEntry", "its entry type is unknown");
+    return damaged_record_error("VersionedLogEntry", "its entry type is unknown");
   }
   raft::Entry entry{fields.term, fields.index, fields.type, nullptr};
   if (entry.type != raft::EntryType::kConfigChange) {
@@ -180,7 +181,7 @@ inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t ver
   }
   raft::Configuration configuration;
   if (!read(fields.data, configuration) || configuration.voters.empty()) {
-    return undecodable("VersionedLogEntry", "it contains no configuration");
+    return damaged_record_error("VersionedLogEntry", "it contains no configuration");
   }
   entry.configuration = std::make_shared<const raft::Configuration>(std::move(configuration));
   return entry;
@@ -198,7 +199,7 @@ inline Result<raft::Entry> decode_entry(std::string_view bytes) {
   std::uint32_t version = 0;
   EntryFields fields;
   const bool ok = read(bytes, fields, version);
-  return detail::entry_of(fields, version, ok);
+  return detail::entry_from_fields(fields, version, ok);
 }
 
 inline bool read_into(std::vector<raft::Entry>& entries, std::string_view bytes,
@@ -221,14 +222,15 @@ inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   std::uint32_t version = 0;
   EntryFields row;
   const bool ok = read(bytes, row, version);
-  Result<raft::Entry> entry = detail::entry_of(row, version, ok);
+  Result<raft::Entry> entry = detail::entry_from_fields(row, version, ok);
   if (!entry) return entry.error();
   std::vector<raft::Entry> entries{*std::move(entry)};
   for (const std::string_view following : row.followed_by) {
     entry = decode_entry(following);
     if (!entry) return entry.error();
     if (entry->index != entries.back().index + 1) {
-      return detail::undecodable("VersionedLogEntry", "its entries do not follow each other");
+      return detail::damaged_record_error("VersionedLogEntry",
+                                          "its entries do not follow each other");
     }
     entries.push_back(*std::move(entry));
   }
@@ -258,7 +260,7 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   const bool ok = read(bytes, value, version);
   if (auto fault = detail::record_error("StoredValue", version, ok)) return *fault;
   if (value.type <= ValueType::kPagedString) return value;
-  return detail::undecodable("StoredValue", "its type is unknown");
+  return detail::damaged_record_error("StoredValue", "its type is unknown");
 }
 
 // One database in an encoded MachineState. A database is omitted if it is empty and its id in row
@@ -268,8 +270,8 @@ struct IndexedDatabase {
   DatabaseState state;
 };
 
-void describe(auto& field, Is<IndexedDatabase> auto& placed) {
-  proto::DatabaseState::describe(field, placed);
+void describe(auto& field, Is<IndexedDatabase> auto& indexed) {
+  proto::DatabaseState::describe(field, indexed);
 }
 
 void describe(auto& field, const MachineState& state) {
@@ -313,9 +315,9 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   MachineStateFields fields;
   bool ok = read(bytes, fields, version);
   MachineState& state = fields;
-  for (const IndexedDatabase& placed : fields.databases) {
-    ok = ok && placed.database < kMaxDatabases;
-    if (ok) state.databases[placed.database] = placed.state;
+  for (const IndexedDatabase& indexed : fields.databases) {
+    ok = ok && indexed.database < kMaxDatabases;
+    if (ok) state.databases[indexed.database] = indexed.state;
   }
   if (auto fault = detail::record_error("MachineState", version, ok)) return *fault;
   if (state.next_database_number == 0) state.next_database_number = kDatabases;
@@ -381,7 +383,7 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
     return *fault;
   }
   if (operation_version_of(operation.type) == 0)
-    return detail::undecodable("Operation", "its type is unknown");
+    return detail::damaged_record_error("Operation", "its type is unknown");
   if (has_scripts(operation.type) && lacks_lua(kOwnCapabilities))
     return Error{"Operation has a script, but this build of seshat has no Lua"};
   if (version > kScriptOperationVersion)

@@ -25,8 +25,8 @@ inline constexpr std::uint32_t kDatabases = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 
 struct DatabaseState {
-  std::uint32_t number = 0;  // the database's id in row keys; FLUSHDB and SWAPDB change it
-  std::uint64_t key_count = 0;  // not stored for database 0; see counts_of() in records.hpp
+  std::uint32_t number = 0;     // the database's id in row keys; FLUSHDB and SWAPDB change it
+  std::uint64_t key_count = 0;  // not stored for database 0; see database_state_of() in records.hpp
   std::uint64_t expiring_count = 0;
 
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
@@ -37,7 +37,7 @@ struct DatabaseState {
 class DatabaseStates {
  public:
   DatabaseStates() {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) standard_[i].number = i;
+    for (std::uint32_t i = 0; i < kDatabases; ++i) standard_databases_[i].number = i;
   }
   [[nodiscard]] static constexpr std::uint32_t initial_number(std::uint32_t database) {
     return database < kDatabases ? database : kExtraNumberBase + database;
@@ -45,13 +45,14 @@ class DatabaseStates {
 
   // Returns the state of `database`, which must be below kMaxDatabases.
   [[nodiscard]] DatabaseState operator[](std::uint32_t database) const {
-    if (database < kDatabases) return standard_[database];
-    const auto found = std::ranges::lower_bound(extra_, database, {}, &ExtraDatabase::database);
-    const bool is_used = found != extra_.end() && found->database == database;
+    if (database < kDatabases) return standard_databases_[database];
+    const auto found =
+        std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
+    const bool is_used = found != extra_databases_.end() && found->database == database;
     return is_used ? found->state : DatabaseState{initial_number(database)};
   }
   [[nodiscard]] DatabaseState& operator[](std::uint32_t database) {
-    return database < kDatabases ? standard_[database] : find_or_add_extra(database);
+    return database < kDatabases ? standard_databases_[database] : find_or_add_extra(database);
   }
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const {
     return (*this)[database].number;
@@ -69,8 +70,8 @@ class DatabaseStates {
   // index of 16 or more.
   template <class Visit>
   void for_each(Visit visit) const {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, standard_[i]);
-    for (const ExtraDatabase& each : extra_) {
+    for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, standard_databases_[i]);
+    for (const ExtraDatabase& each : extra_databases_) {
       if (each.state != DatabaseState{initial_number(each.database)})
         visit(each.database, each.state);
     }
@@ -91,13 +92,15 @@ class DatabaseStates {
     DatabaseState state;
   };
   [[nodiscard]] DatabaseState& find_or_add_extra(std::uint32_t database) {
-    const auto found = std::ranges::lower_bound(extra_, database, {}, &ExtraDatabase::database);
-    if (found != extra_.end() && found->database == database) return found->state;
-    return extra_.insert(found, {database, {initial_number(database)}})->state;
+    const auto found =
+        std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
+    if (found != extra_databases_.end() && found->database == database) return found->state;
+    return extra_databases_.insert(found, {database, {initial_number(database)}})->state;
   }
 
-  std::array<DatabaseState, kDatabases> standard_;
-  std::vector<ExtraDatabase> extra_;  // the used databases with index >= 16, sorted by index
+  std::array<DatabaseState, kDatabases> standard_databases_;
+  std::vector<ExtraDatabase>
+      extra_databases_;  // the used databases with index >= 16, sorted by index
 };
 
 }  // namespace seshat

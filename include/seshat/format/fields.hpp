@@ -162,7 +162,7 @@ class FieldReader {
 
   // Reads all fields. Returns whether the bytes are complete and valid.
   template <class Record>
-  [[nodiscard]] bool take_all(Record& record) {
+  [[nodiscard]] bool read_all_fields(Record& record) {
     while (field_ != 0) {
       const std::size_t left_bytes = in_.left_bytes();
       describe(*this, record);
@@ -173,7 +173,7 @@ class FieldReader {
 
  private:
   // The value that an enum field gets if the decoded number does not fit in a byte.
-  static constexpr std::uint32_t kUnknown = 0xff;
+  static constexpr std::uint32_t kUnknownEnumValue = 0xff;
 
   void next() { field_ = in_.next() ? in_.field() : 0; }
 
@@ -182,7 +182,7 @@ class FieldReader {
     if constexpr (std::is_enum_v<T>) {
       std::uint32_t number = 0;
       in_.take(number);
-      value = static_cast<T>(std::min(number, kUnknown));
+      value = static_cast<T>(std::min(number, kUnknownEnumValue));
     } else if constexpr (PlainNumber<T>) {
       in_.take(value);
     } else if constexpr (TypedNumber<T>) {
@@ -261,7 +261,7 @@ void append(std::string& out, const Record& record, std::size_t size_hint) {
 template <class Record>
 bool read(std::string_view bytes, Record&& record, std::uint32_t& version) {
   FieldReader fields(bytes);
-  const bool ok = fields.take_all(record);
+  const bool ok = fields.read_all_fields(record);
   version = fields.version();
   return ok;
 }

@@ -23,8 +23,8 @@ namespace seshat {
 
 // The smallest set of keys that can move between shards: a slot of database 0, or another database.
 using KeyUnit = std::uint32_t;
-inline constexpr KeyUnit kUnitCount = kSlotCount + kMaxDatabases;
-using KeyUnits = std::bitset<kUnitCount>;
+inline constexpr KeyUnit kKeyUnitCount = kSlotCount + kMaxDatabases;
+using KeyUnits = std::bitset<kKeyUnitCount>;
 
 [[nodiscard]] constexpr KeyUnit unit_of(std::uint32_t database, Slot slot) {
   return database == 0 ? slot : kSlotCount + database;
@@ -44,7 +44,7 @@ struct KeySet {
 
   [[nodiscard]] static KeySet of(const KeyUnits& units) {
     KeySet keys;
-    for (KeyUnit unit = 0; unit < kUnitCount; ++unit) {
+    for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
       if (units[unit]) keys.append(unit);
     }
     return keys;
@@ -71,14 +71,14 @@ struct KeySet {
 
   [[nodiscard]] bool empty() const { return slots.empty() && databases.empty(); }
   // Returns the first range that ends at or after `slot`, or null if there is none.
-  [[nodiscard]] const SlotRange* range_from(KeyUnit slot) const {
+  [[nodiscard]] const SlotRange* first_range_from(KeyUnit slot) const {
     const auto found = std::ranges::lower_bound(
         slots, slot, {}, [](SlotRange range) -> KeyUnit { return range.last; });
     return found == slots.end() ? nullptr : &*found;
   }
   [[nodiscard]] bool has(KeyUnit unit) const {
     if (unit >= kSlotCount) return std::ranges::binary_search(databases, unit - kSlotCount);
-    const SlotRange* range = range_from(unit);
+    const SlotRange* range = first_range_from(unit);
     return range != nullptr && range->first <= unit;
   }
   [[nodiscard]] bool is_valid() const {

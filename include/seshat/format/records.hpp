@@ -140,7 +140,8 @@ inline constexpr std::string_view kDataStateKey{"\x00", 1};
 
 // Returns a database's id in row keys and its key counts. The counts of database 0 are computed as
 // the totals minus the other databases, so that a write to database 0 updates only the totals.
-[[nodiscard]] inline DatabaseState counts_of(const MachineState& state, std::uint32_t database) {
+[[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
+                                                     std::uint32_t database) {
   if (database != 0) return state.databases[database];
   DatabaseState rest{state.databases[0].number, state.key_count, state.expiring_count};
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& other) {
@@ -316,7 +317,7 @@ struct ClusterMembership {
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
   std::uint64_t sql_founder = 0;
   // The next three fields were added in release 1.1.
-  bool has_restored_sql = false;     // an SQL database was restored, so no node may create one
+  bool has_restored_sql = false;  // an SQL database was restored, so no node may create one
   // A random id that `seshat recover` sets, because recovery may lose SQL commits; 0: no recovery.
   std::uint64_t sql_history = 0;
   std::uint64_t last_backup_ms = 0;  // Unix time of the last complete backup; 0: none
@@ -378,7 +379,7 @@ struct MovePlan {
   std::uint64_t number = 0;              // the plan's id: ShardMap::epoch when the plan began
   std::string goal = {};                 // a description for users: "reshard to 12 shards"
   std::vector<MoveTarget> targets = {};  // the keys that still have to move, by destination
-  std::uint32_t total_units = 0;  // number of slots and databases that the plan moves
+  std::uint32_t total_units = 0;         // number of slots and databases that the plan moves
   std::uint32_t moved_units = 0;
   std::uint32_t failures = 0;  // number of recent moves that failed
   bool is_cancelled = false;
@@ -462,8 +463,8 @@ struct Hello {
   std::uint64_t members_hash = 0;  // hash of initial_members, compared while there is no cluster id
   NodeId node_id;
   std::uint64_t incarnation = 0;  // random id of the sender's data directory
-  bool empty = false;         // the node has neither a log nor a vote: it is new, or wiped
-  bool log_is_empty = false;  // the node has no log entries, but may have voted
+  bool empty = false;             // the node has neither a log nor a vote: it is new, or wiped
+  bool log_is_empty = false;      // the node has no log entries, but may have voted
   std::string client_addr;
   std::string addr;                      // the sender's address for other nodes
   std::uint64_t membership_version = 0;  // version of the sender's member list; 0: it has none
@@ -537,7 +538,7 @@ struct GroupStatus {
   std::optional<ShardUsage> usage = {};
   // A node without a replica can ask the leader to report key changes (node/shard_reports.hpp).
   bool lacks_replica = false;
-  bool wants_gained_keys = false;  // report keys that gain elements, for blocked clients
+  bool wants_gained_keys = false;   // report keys that gain elements, for blocked clients
   bool wants_changed_keys = false;  // report all changed keys, for client-side caching
   bool wants_recovery = false;  // the node asks to continue the group alone after a lost majority
   std::uint64_t received_move = 0;  // id of the last key move whose rows have all arrived here
@@ -607,7 +608,7 @@ struct ForwardedReply {
   Index index;                // a write's log index, or the index to apply before a read
   std::uint64_t time_ms = 0;  // for a read: the leader's time
   std::uint32_t outcome = 0;  // for a write: its Outcome::Kind
-  std::int64_t integer = 0;  // for a write: its result, if that is an integer
+  std::int64_t integer = 0;   // for a write: its result, if that is an integer
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // the trace, if requested; parent steps come first
   bool was_slow = false;              // other entries had to wait for this write
@@ -711,7 +712,7 @@ enum class AdminAction : std::uint8_t {
   kReshard = 6,         // divide all keys among `shards` shards
   kMove = 7,            // move `keys` to `shard`, or to a new shard if that is 0
   kCancelMoves = 8,
-  kCompact = 9,  // free the disk space of deleted data on the local node; never sent to a peer
+  kCompact = 9,      // free the disk space of deleted data on the local node; never sent to a peer
   kNoteBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
 };
 

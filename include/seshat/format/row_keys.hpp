@@ -86,8 +86,8 @@ inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std
 
 // The parts of a value's row key.
 struct ValueKeyParts {
-  std::uint32_t copy = 0;  // reserved for several copies of a slot; always 0 today
-  std::uint32_t number = 0;  // the database's id (DatabaseState::number)
+  std::uint32_t copy = 0;      // reserved for several copies of a slot; always 0 today
+  std::uint32_t number = 0;    // the database's id (DatabaseState::number)
   std::uint64_t position = 0;  // slot and hash, by which the rows of a database are sorted
   std::string_view key;
 };
@@ -110,7 +110,7 @@ struct ValueKeyParts {
 }
 
 // Returns the lowest row key at `position` (slot and hash) in the database whose id is `number`.
-[[nodiscard]] inline std::string row_at(std::uint32_t number, std::uint64_t position) {
+[[nodiscard]] inline std::string first_row_key_at(std::uint32_t number, std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
   std::string row(1, number == 0 ? kValuePrefix : kNumberedValuePrefix);

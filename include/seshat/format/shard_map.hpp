@@ -91,7 +91,7 @@ namespace seshat {
 }
 
 // Returns the groups that have keys, or are about to gain or lose some.
-[[nodiscard]] inline std::set<GroupId> owners_of(const ShardMap& map) {
+[[nodiscard]] inline std::set<GroupId> key_owning_groups(const ShardMap& map) {
   std::set<GroupId> owners;
   const auto add = [&](GroupId id, const auto& keys) {
     if (!keys.slots.empty() || !keys.databases.empty()) owners.insert(id);
@@ -110,7 +110,7 @@ namespace seshat {
 // moves, and widens only after the last key has moved. Moving all of database 0 at once does not
 // narrow the scope to a slot.
 [[nodiscard]] inline KeyScope::Kind key_scope_of(const ShardMap& map) {
-  if (owners_of(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
+  if (key_owning_groups(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
     return !keys.slots.empty() && keys.slots[0] != SlotRange{0, kSlotCount - 1};
   };
@@ -138,7 +138,7 @@ class RoutingTable {
         std::fill_n(&shard_by_slot_[first], last - first + 1, id);
       for (const std::uint32_t database : shard.databases) {
         shard_by_database_[database] = id;
-        databases_ = std::max(databases_, database + 1);
+        database_count_ = std::max(database_count_, database + 1);
       }
     }
     for (const GroupInfo& group : groups_of(map_)) {
@@ -150,7 +150,7 @@ class RoutingTable {
   [[nodiscard]] bool is_known() const { return is_known_; }
   [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
   // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
-  [[nodiscard]] bool has_one_owner() const { return rules_ == KeyScope::Kind::kAll; }
+  [[nodiscard]] bool has_one_owner() const { return key_scope_ == KeyScope::Kind::kAll; }
   // Returns the group with this id, or null if the map has none.
   [[nodiscard]] const GroupInfo* find(GroupId id) const {
     for (const auto* groups : {&map_.shards, &map_.other_groups}) {
@@ -163,13 +163,13 @@ class RoutingTable {
   // the ACL users.
   [[nodiscard]] const std::vector<GroupId>& shards() const { return shards_; }
   [[nodiscard]] const std::vector<GroupId>& data_groups() const { return data_groups_; }
-  [[nodiscard]] std::uint32_t databases() const { return databases_; }
+  [[nodiscard]] std::uint32_t databases() const { return database_count_; }
 
   // Returns the shard that owns the keys of `slot` in `database`. Only database 0 is divided by
   // slot; for other databases, `slot` is ignored.
   [[nodiscard]] GroupId shard_of(std::uint32_t database, Slot slot) const {
-    return GroupId{database == 0 || database >= databases_ ? shard_by_slot_[slot]
-                                                           : shard_by_database_[database]};
+    return GroupId{database == 0 || database >= database_count_ ? shard_by_slot_[slot]
+                                                                : shard_by_database_[database]};
   }
   [[nodiscard]] GroupId shard_of(KeyUnit unit) const {
     return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
@@ -177,7 +177,7 @@ class RoutingTable {
   }
   // Returns which keys one log entry may use together with a key of `database`.
   [[nodiscard]] KeyScope::Kind scope_of(std::uint32_t database) const {
-    return database == 0 || has_one_owner() ? rules_ : KeyScope::Kind::kDatabase;
+    return database == 0 || has_one_owner() ? key_scope_ : KeyScope::Kind::kDatabase;
   }
   [[nodiscard]] bool is_sharded(std::uint32_t database) const {
     return scope_of(database) == KeyScope::Kind::kSlot;
@@ -186,8 +186,8 @@ class RoutingTable {
  private:
   ShardMap map_;
   bool is_known_;
-  KeyScope::Kind rules_ = key_scope_of(map_);
-  std::uint32_t databases_ = 1;
+  KeyScope::Kind key_scope_ = key_scope_of(map_);
+  std::uint32_t database_count_ = 1;
   std::vector<GroupId> shards_;
   std::vector<GroupId> data_groups_;
   std::vector<std::uint8_t> shard_by_slot_ = std::vector<std::uint8_t>(kSlotCount);

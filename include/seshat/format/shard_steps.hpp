@@ -47,7 +47,7 @@ struct MoveStep {
   };
 
   Kind kind = Kind::kSend;
-  std::uint64_t move = 0;  // the move's id (Move::number)
+  std::uint64_t move = 0;      // the move's id (Move::number)
   std::uint64_t token = 0;     // a random id of the process that sends the rows
   std::uint64_t sequence = 0;  // the step's number among those sent to this shard
   KeySet keys = {};  // the keys that move; set in kSend, kClose, kReceive and kComplete steps
@@ -77,17 +77,17 @@ struct Ownership {
   // The keys that the shard has given away or does not own yet. Their rows are invisible. Keys that
   // were never assigned to the shard are not listed, because no map has ever routed them here.
   KeySet absent;
-  std::uint64_t changed_in = 0;   // ShardMap::epoch when the shard last gained or lost keys
+  std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
   // Requests routed by a shard map older than this epoch are refused.
   std::uint64_t rules_since = 0;
   // A tag in the ids of new collections, so that the ids of different shards do not collide
-  // (Keyspace::tag_collections()).
+  // (Keyspace::set_collection_id_tag()).
   std::uint64_t id_tag = 0;
 
   std::uint64_t move = 0;  // the id of the shard's latest move (Move::number)
   Role role = Role::kIdle;
-  KeySet keys;  // the keys of the latest move
-  bool is_closed = false;  // requests for `keys` must wait until the move commits or is cancelled
+  KeySet keys;              // the keys of the latest move
+  bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
   // A fingerprint of the database ids in row keys. A change reveals a flush during the move.
@@ -131,7 +131,7 @@ struct CommitStep {
   GroupId home = {};
   std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards
   bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)
-  bool is_committed = false;         // in a kFinish step: true to commit, false to abort
+  bool is_committed = false;       // in a kFinish step: true to commit, false to abort
   // Finished transactions whose decisions can be deleted.
   std::vector<TransactionId> forgotten = {};
   // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and

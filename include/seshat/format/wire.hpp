@@ -95,11 +95,11 @@ class Writer {
 
   // Writes a varint field, unless `value` is 0.
   void number(std::uint32_t field, std::uint64_t value) {
-    if (value != 0) varints(tag(field, Type::kVarint), value);
+    if (value != 0) write_tag_and_varint(tag(field, Type::kVarint), value);
   }
   // Writes a varint field, even a 0, unless `value` is nullopt.
   void number(std::uint32_t field, std::optional<std::uint64_t> value) {
-    if (value) varints(tag(field, Type::kVarint), *value);
+    if (value) write_tag_and_varint(tag(field, Type::kVarint), *value);
   }
   // Writes a length-delimited field, unless `value` is empty.
   void bytes(std::uint32_t field, std::string_view value) {
@@ -113,12 +113,12 @@ class Writer {
   }
   // Begins a field of `size_bytes` bytes, which the caller writes next.
   void head(std::uint32_t field, std::size_t size_bytes) {
-    varints(tag(field, Type::kBytes), size_bytes);
+    write_tag_and_varint(tag(field, Type::kBytes), size_bytes);
   }
   void flush();
 
  private:
-  void varints(std::uint32_t tag, std::uint64_t number) {
+  void write_tag_and_varint(std::uint32_t tag, std::uint64_t number) {
     if (buffered_bytes_ + 2 * kMaxVarintSizeBytes > kBufferSizeBytes) flush();
     varint(tag);
     varint(number);
@@ -141,7 +141,8 @@ class Writer {
 // Reads protobuf fields one after another. The views that it returns refer to the input.
 class Reader {
  public:
-  explicit Reader(std::string_view bytes) : at_(bytes.data()), end_(bytes.data() + bytes.size()) {}
+  explicit Reader(std::string_view bytes)
+      : cursor_(bytes.data()), end_(bytes.data() + bytes.size()) {}
 
   // Moves to the next field. Returns false at the end, if the input is invalid, or after refuse().
   [[nodiscard]] bool next();
@@ -175,30 +176,31 @@ class Reader {
   // Marks the input as invalid, and stops reading. Callers use it to reject a value.
   void refuse() {
     ok_ = false;
-    at_ = end_;
+    cursor_ = end_;
   }
 
   // Returns the number of bytes after the current field.
-  [[nodiscard]] std::size_t left_bytes() const { return static_cast<std::size_t>(end_ - at_); }
+  [[nodiscard]] std::size_t left_bytes() const { return static_cast<std::size_t>(end_ - cursor_); }
   // Returns whether the input was valid so far. The result is final once next() has returned false.
   [[nodiscard]] bool ok() const { return ok_; }
 
  private:
   [[nodiscard]] bool varint(std::uint64_t& value) {
-    if (at_ == end_ || static_cast<unsigned char>(*at_) >= 0x80) return long_varint(value);
-    value = static_cast<unsigned char>(*at_++);
+    if (cursor_ == end_ || static_cast<unsigned char>(*cursor_) >= 0x80)
+      return read_long_varint(value);
+    value = static_cast<unsigned char>(*cursor_++);
     return true;
   }
   // Reads a varint of up to ten bytes. Returns false if it is truncated or exceeds 64 bits.
-  [[nodiscard]] bool long_varint(std::uint64_t& value) {
+  [[nodiscard]] bool read_long_varint(std::uint64_t& value) {
     constexpr unsigned kLastShift = 7 * (kMaxVarintSizeBytes - 1);
     value = 0;
-    const char* at = at_;
+    const char* at = cursor_;
     for (unsigned shift = 0; shift <= kLastShift && at != end_; shift += 7) {
       const auto byte = static_cast<unsigned char>(*at++);
       value |= std::uint64_t{byte & 0x7FU} << shift;
       if (byte >= 0x80) continue;
-      at_ = at;
+      cursor_ = at;
       return shift < kLastShift || byte <= 1;
     }
     return false;
@@ -213,12 +215,12 @@ class Reader {
   }
   [[nodiscard]] bool read_bytes(std::uint64_t size_bytes) {
     if (size_bytes > left_bytes()) return false;
-    bytes_ = {at_, static_cast<std::size_t>(size_bytes)};
-    at_ += size_bytes;
+    bytes_ = {cursor_, static_cast<std::size_t>(size_bytes)};
+    cursor_ += size_bytes;
     return true;
   }
 
-  const char* at_;
+  const char* cursor_;
   const char* end_;
   bool ok_ = true;
   Type type_ = Type::kVarint;
@@ -233,7 +235,7 @@ class Reader {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-// Appends the buffered varints to the string. If this were inlined into varints(), each number
+// Appends the buffered varints to the string. If this were inlined into write_tag_and_varint(), each number
 // would take a third more instructions.
 [[gnu::noinline]] inline void Writer::flush() {
   out_.append(buffer_.data(), buffered_bytes_);
@@ -243,11 +245,11 @@ class Reader {
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline bool Reader::next() {
-  if (at_ == end_) return false;
-  std::uint64_t tag = static_cast<unsigned char>(*at_);
+  if (cursor_ == end_) return false;
+  std::uint64_t tag = static_cast<unsigned char>(*cursor_);
   if (tag < 0x80) {
-    ++at_;
-  } else if (!long_varint(tag) || tag > std::numeric_limits<std::uint32_t>::max()) {
+    ++cursor_;
+  } else if (!read_long_varint(tag) || tag > std::numeric_limits<std::uint32_t>::max()) {
     tag = 0;
   }
   field_ = static_cast<std::uint32_t>(tag >> 3);
@@ -262,7 +264,7 @@ void Reader::take_each(Visit visit) {
   if (type_ == Type::kVarint) return visit(number_);
   if (type_ != Type::kBytes) return refuse();
   Reader numbers(bytes_);
-  while (numbers.at_ != numbers.end_) {
+  while (numbers.cursor_ != numbers.end_) {
     std::uint64_t number = 0;
     if (!numbers.varint(number)) return refuse();
     visit(number);

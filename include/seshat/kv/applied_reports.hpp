@@ -15,8 +15,8 @@
 // Guarantees: after listen() has returned true, every change is reported that was not visible in
 //             the rows at that time, until ignore() is called.
 // Cost:       nothing while reports are not wanted.
-// Threads:    begin_batch(), is_listening(), batch(), undo(), publish(), changed(), changed_all(),
-//             begin_change(): the thread that applies entries. Readers of DatabaseNumbers: any. All
+// Threads:    begin_batch(), is_listening(), batch(), undo(), publish(), changed(), mark_all_changed(),
+//             begin_renumbering(): the thread that applies entries. Readers of DatabaseNumbers: any. All
 //             others: the event loop.
 #ifndef SESHAT_KV_APPLIED_REPORTS_HPP
 #define SESHAT_KV_APPLIED_REPORTS_HPP
@@ -46,73 +46,73 @@ class AppliedReports {
   // ---- The event loop
   // Turns reporting on. Returns false if a batch is already being applied without a report.
   [[nodiscard]] bool listen() {
-    is_wanted_ = true;
-    return !is_unreported_;
+    are_reports_wanted_ = true;
+    return !has_unreported_batch_;
   }
   // Removes the reports of log entries up to `applied`, and returns them merged into one. Call this
   // function after the requests that wait for these entries were notified.
   [[nodiscard]] Report take(Index applied) {
     Report taken;
-    if (!has_published_) return taken;
+    if (!has_queued_reports_) return taken;
     const std::lock_guard lock(mutex_);
-    while (!published_.empty() && published_.front().first <= applied) {
-      taken.add(std::move(published_.front().second));
-      published_.pop_front();
+    while (!queued_reports_.empty() && queued_reports_.front().first <= applied) {
+      taken.add(std::move(queued_reports_.front().second));
+      queued_reports_.pop_front();
     }
-    has_published_ = !published_.empty();
+    has_queued_reports_ = !queued_reports_.empty();
     return taken;
   }
   // Turns reporting off until the next listen(), and discards pending reports. A batch that is
   // being applied may still publish its report; the next ignore() discards that report.
   void ignore() {
-    if (is_wanted_) is_wanted_ = false;
-    if (!has_published_) return;
+    if (are_reports_wanted_) are_reports_wanted_ = false;
+    if (!has_queued_reports_) return;
     const std::lock_guard lock(mutex_);
-    published_.clear();
-    has_published_ = false;
+    queued_reports_.clear();
+    has_queued_reports_ = false;
   }
 
   // ---- Applying
   // Starts the report of a new batch. The order of the atomic accesses ensures that either this
   // function sees a concurrent listen(), or listen() sees that the batch has begun.
   void begin_batch() {
-    is_unreported_ = true;
-    batch_is_reported_ = is_wanted_;
-    if (batch_is_reported_) is_unreported_ = false;
-    if (!batch_.empty()) batch_ = {};  // drop the report of an abandoned batch
+    has_unreported_batch_ = true;
+    batch_is_reported_ = are_reports_wanted_;
+    if (batch_is_reported_) has_unreported_batch_ = false;
+    if (!batch_report_.empty()) batch_report_ = {};  // drop the report of an abandoned batch
   }
   [[nodiscard]] bool is_listening() const { return batch_is_reported_; }
-  [[nodiscard]] Report& batch() { return batch_; }
+  [[nodiscard]] Report& batch() { return batch_report_; }
   // Discards the current report, because the batch's changes so far were rolled back.
-  void undo() { batch_ = {}; }
+  void undo() { batch_report_ = {}; }
   // Passes the batch's report to the event loop. Call it once the batch's rows are visible. `last`
   // is the index of its last entry.
   void publish(Index last) {
-    is_unreported_ = false;
-    if (!batch_is_reported_ || batch_.empty()) return;
+    has_unreported_batch_ = false;
+    if (!batch_is_reported_ || batch_report_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (published_.size() < kMaxPublished) {
-      published_.emplace_back(last, std::exchange(batch_, {}));
+    if (queued_reports_.size() < kMaxQueuedReports) {
+      queued_reports_.emplace_back(last, std::exchange(batch_report_, {}));
     } else {
-      published_.back().first = last;
-      published_.back().second.add(std::exchange(batch_, {}));
+      queued_reports_.back().first = last;
+      queued_reports_.back().second.add(std::exchange(batch_report_, {}));
     }
-    has_published_ = true;
+    has_queued_reports_ = true;
   }
 
  private:
   // The maximum number of queued reports. Further reports are merged into the last one.
-  static constexpr std::size_t kMaxPublished = 64;
+  static constexpr std::size_t kMaxQueuedReports = 64;
 
-  std::atomic<bool> is_wanted_{false};
-  std::atomic<bool> is_unreported_{false};  // a batch is being applied without a report
+  std::atomic<bool> are_reports_wanted_{false};
+  std::atomic<bool> has_unreported_batch_{false};  // a batch is being applied without a report
   // The state of the batch that is being applied.
   bool batch_is_reported_ = false;
-  Report batch_;
+  Report batch_report_;
 
-  std::atomic<bool> has_published_{false};
-  std::mutex mutex_;  // guards `published_`
-  std::deque<std::pair<Index, Report>> published_;
+  std::atomic<bool> has_queued_reports_{false};
+  std::mutex mutex_;  // guards `queued_reports_`
+  std::deque<std::pair<Index, Report>> queued_reports_;
 };
 
 class ChangedKeys {
@@ -122,11 +122,11 @@ class ChangedKeys {
 
   [[nodiscard]] const Keys& keys() const { return keys_; }
   // Returns whether every key must be treated as changed. In that case, keys() is empty.
-  [[nodiscard]] bool has_all() const { return has_all_; }
-  [[nodiscard]] bool empty() const { return keys_.empty() && !has_all_; }
+  [[nodiscard]] bool has_all() const { return all_keys_changed_; }
+  [[nodiscard]] bool empty() const { return keys_.empty() && !all_keys_changed_; }
 
   void add(std::string_view key, Index index) {
-    if (has_all_) return;
+    if (all_keys_changed_) return;
     const auto known = keys_.find(key);
     if (known != keys_.end()) {
       if (known->second != index) known->second = {};
@@ -139,12 +139,12 @@ class ChangedKeys {
   void add_all() {
     keys_.clear();
     size_bytes_ = 0;
-    has_all_ = true;
+    all_keys_changed_ = true;
   }
   void add(ChangedKeys&& later) {
     if (empty()) {
       *this = std::move(later);
-    } else if (later.has_all_) {
+    } else if (later.all_keys_changed_) {
       add_all();
     } else {
       for (const auto& [key, index] : later.keys_) add(key, index);
@@ -157,7 +157,7 @@ class ChangedKeys {
 
   Keys keys_;
   std::size_t size_bytes_ = 0;
-  bool has_all_ = false;
+  bool all_keys_changed_ = false;
 };
 
 using ChangeReports = AppliedReports<ChangedKeys>;
@@ -165,8 +165,8 @@ using ChangeReports = AppliedReports<ChangedKeys>;
 // Says how many of the clients that are blocked on a key (BLPOP, XREAD) should retry.
 struct KeyGain {
   static constexpr std::uint64_t kAllWaiters = ~std::uint64_t{0};
-  std::uint64_t elements = 0;    // how many blocked clients can get an element
-  bool is_more = false;  // true: `elements` adds to earlier reports; false: it replaces them
+  std::uint64_t elements = 0;  // how many blocked clients can get an element
+  bool is_more = false;        // true: `elements` adds to earlier reports; false: it replaces them
   std::uint64_t fill_order = 0;  // the order in which keys gained elements; set by GainedKeys
 };
 
@@ -210,7 +210,7 @@ class GainReports : public AppliedReports<GainedKeys> {
   void changed(std::uint32_t database, std::string_view key, const KeyGain& gain) {
     batch().add({database, std::string(key)}, gain);
   }
-  void changed_all() { batch().has_all = true; }
+  void mark_all_changed() { batch().has_all = true; }
 };
 
 // Each database's id in row keys (its "number"), shared with reading threads through a seqlock.
@@ -234,20 +234,20 @@ class DatabaseNumbers {
   // ---- Applying
   // Begins a seqlock write if `next` changes any database id. Call this function before the batch's
   // rows become visible.
-  void begin_change(const DatabaseStates& next) {
-    if (version_ % 2 == 0 && differs(next)) ++version_;
+  void begin_renumbering(const DatabaseStates& next) {
+    if (version_ % 2 == 0 && has_other_numbers(next)) ++version_;
   }
   // Stores the new database ids, and ends the seqlock write. Call this function once the batch's
   // rows are visible.
   void publish(const DatabaseStates& databases) {
-    if (version_ % 2 == 0 && !differs(databases)) return;
+    if (version_ % 2 == 0 && !has_other_numbers(databases)) return;
     if (version_ % 2 == 0) ++version_;
     set(databases);
     ++version_;
   }
 
  private:
-  [[nodiscard]] bool differs(const DatabaseStates& databases) const {
+  [[nodiscard]] bool has_other_numbers(const DatabaseStates& databases) const {
     std::uint32_t changes = 0;
     databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
       changes |= numbers_[i] ^ state.number;

@@ -52,7 +52,7 @@ namespace kv {
                                           const CommandToApply& to_apply);
 // Rolls back the transaction or script if `reply` reports a limit that only Seshat has. Programs
 // written for Redis do not expect these errors, and would leave their work half done.
-void undo_after_limit(const CommandToApply& to_apply, std::string_view reply);
+void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply);
 
 }  // namespace kv
 

@@ -83,10 +83,10 @@ inline std::string database_error(std::string_view text) {
 
 // Parses an integer of at least `minimum`. On failure, writes the error `problem` and returns
 // nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> at_least(resp::Writer& reply,
-                                                          std::string_view text,
-                                                          std::int64_t minimum,
-                                                          std::string_view problem) {
+[[nodiscard]] inline std::optional<std::int64_t> parse_at_least(resp::Writer& reply,
+                                                                std::string_view text,
+                                                                std::int64_t minimum,
+                                                                std::string_view problem) {
   const auto number = resp::parse_integer(text);
   if (number && *number >= minimum) return number;
   reply.error(problem);
@@ -95,8 +95,8 @@ inline std::string database_error(std::string_view text) {
 
 // Parses a count that may be negative. INT64_MIN is refused, because it can't be negated. On
 // failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> signed_count(resp::Writer& reply,
-                                                              std::string_view text) {
+[[nodiscard]] inline std::optional<std::int64_t> parse_signed_count(resp::Writer& reply,
+                                                                    std::string_view text) {
   const auto number = integer(reply, text);
   if (!number || *number >= -kMaxInteger) return number;
   reply.error("ERR value is out of range, value must between " + std::to_string(-kMaxInteger) +
@@ -159,8 +159,8 @@ struct ElementScan {
                                                   : kSyntaxError;
 }
 
-[[nodiscard]] inline bool scan_options(resp::Writer& reply, Args options, ElementScan& scan,
-                                       bool is_hash) {
+[[nodiscard]] inline bool parse_scan_options(resp::Writer& reply, Args options, ElementScan& scan,
+                                             bool is_hash) {
   for (std::size_t i = 0; i < options.size(); i += 2) {
     const bool has_next = i + 1 < options.size();
     if (has_next && equals_ignoring_case(options[i], "count")) {
@@ -198,17 +198,18 @@ struct ElementScan {
 
 // ---- A number of keys ---------------------------------------------------------------------------
 
-struct CountedArguments {
+struct KeysAndOptions {
   Args keys;
   Args options;
 };
 
 // Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `at` is the position
 // of numkeys. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<CountedArguments> counted_arguments(Args args, std::size_t at,
-                                                                       resp::Writer& reply) {
+[[nodiscard]] inline std::optional<KeysAndOptions> parse_numkeys_arguments(Args args,
+                                                                           std::size_t at,
+                                                                           resp::Writer& reply) {
   const auto count =
-      arguments::at_least(reply, args[at], 1, "ERR numkeys should be greater than 0");
+      arguments::parse_at_least(reply, args[at], 1, "ERR numkeys should be greater than 0");
   if (!count) return std::nullopt;
   const Args rest = args.subspan(at + 1);
   if (static_cast<std::uint64_t>(*count) > rest.size()) {
@@ -216,7 +217,7 @@ struct CountedArguments {
     return std::nullopt;
   }
   const auto keys = static_cast<std::size_t>(*count);
-  return CountedArguments{rest.first(keys), rest.subspan(keys)};
+  return KeysAndOptions{rest.first(keys), rest.subspan(keys)};
 }
 
 // The arguments of LMPOP and ZMPOP: numkeys key ... first|last [COUNT count].
@@ -226,10 +227,12 @@ struct PopArguments {
   std::uint64_t count = 1;
 };
 
-[[nodiscard]] inline std::optional<PopArguments> pop_arguments(Args args, std::string_view first,
-                                                               std::string_view last,
-                                                               resp::Writer& reply) {
-  const auto count = arguments::at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
+[[nodiscard]] inline std::optional<PopArguments> parse_pop_arguments(Args args,
+                                                                     std::string_view first,
+                                                                     std::string_view last,
+                                                                     resp::Writer& reply) {
+  const auto count =
+      arguments::parse_at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
   if (!count) return std::nullopt;
   const Args rest = args.subspan(2);
   const auto refuse = [&reply]() -> std::optional<PopArguments> {
@@ -244,7 +247,7 @@ struct PopArguments {
   if (options.empty()) return parsed;
   if (options.size() < 2 || !equals_ignoring_case(options[0], "count")) return refuse();
   const auto max_count =
-      arguments::at_least(reply, options[1], 1, "ERR count should be greater than 0");
+      arguments::parse_at_least(reply, options[1], 1, "ERR count should be greater than 0");
   if (!max_count) return std::nullopt;
   if (options.size() > 2) return refuse();
   parsed.count = static_cast<std::uint64_t>(*max_count);
@@ -253,15 +256,16 @@ struct PopArguments {
 
 // Parses the LIMIT option of SINTERCARD and ZINTERCARD. On failure, writes an error reply and
 // returns nullopt.
-[[nodiscard]] inline std::optional<std::size_t> cardinality_limit(Args options,
-                                                                  resp::Writer& reply) {
+[[nodiscard]] inline std::optional<std::size_t> parse_cardinality_limit(Args options,
+                                                                        resp::Writer& reply) {
   std::int64_t limit = 0;
   for (std::size_t i = 0; i < options.size(); i += 2) {
     if (!equals_ignoring_case(options[i], "limit") || i + 1 == options.size()) {
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
     }
-    const auto given = arguments::at_least(reply, options[i + 1], 0, "ERR LIMIT can't be negative");
+    const auto given =
+        arguments::parse_at_least(reply, options[i + 1], 0, "ERR LIMIT can't be negative");
     if (!given) return std::nullopt;
     limit = *given;
   }

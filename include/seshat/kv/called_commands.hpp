@@ -47,28 +47,30 @@ class CalledCommands {
     if (count == counts_.end()) count = counts_.insert(count, {command});
     ++count->calls;
     count->failed += has_failed ? 1 : 0;
-    if (!is_monitored_ || lines_.size() >= kMaxLinesBytes) return;
-    lines_ += std::to_string(database);
+    if (!is_monitored_ || monitor_lines_.size() >= kMaxMonitorBytes) return;
+    monitor_lines_ += std::to_string(database);
     for (const std::string_view word : args.first(std::min(args.size(), kMaxArguments))) {
-      append_c_string(lines_ += ' ', word.substr(0, kMaxArgumentBytes));
-      if (word.size() > kMaxArgumentBytes) lines_.insert(lines_.size() - 1, "...");
+      append_c_string(monitor_lines_ += ' ', word.substr(0, kMaxArgumentBytes));
+      if (word.size() > kMaxArgumentBytes) monitor_lines_.insert(monitor_lines_.size() - 1, "...");
     }
-    lines_ += args.size() > kMaxArguments ? " \"...\"\n" : "\n";
-    if (lines_.size() >= kMaxLinesBytes) lines_ += "0 \"... (further calls are not shown)\"\n";
+    monitor_lines_ += args.size() > kMaxArguments ? " \"...\"\n" : "\n";
+    if (monitor_lines_.size() >= kMaxMonitorBytes)
+      monitor_lines_ += "0 \"... (further calls are not shown)\"\n";
   }
 
   [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
   void add_read(std::string_view key) {
-    tracks_keys_ = tracks_keys_ && keys_.size() < kMaxKeysBytes;
+    tracks_keys_ = tracks_keys_ && key_lines_.size() < kMaxKeysBytes;
     if (!tracks_keys_ || !read_keys_.emplace(key).second) return;
-    keys_ += '@';
-    for (const char byte : key) append_hex(keys_, static_cast<unsigned char>(byte), 2);
-    keys_ += '\n';
+    key_lines_ += '@';
+    for (const char byte : key) append_hex(key_lines_, static_cast<unsigned char>(byte), 2);
+    key_lines_ += '\n';
   }
   // Returns the keys that a script has read, according to its `report`. Returns nullopt if keys
   // were not tracked, or if there were too many.
-  [[nodiscard]] static std::optional<std::vector<std::string>> keys_in(std::string_view report) {
-    if (!report.starts_with(kHasKeys)) return std::nullopt;
+  [[nodiscard]] static std::optional<std::vector<std::string>> read_keys_in_report(
+      std::string_view report) {
+    if (!report.starts_with(kTrackedKeysMarker)) return std::nullopt;
     std::vector<std::string> keys;
     for (const std::string_view line : split(report, "\n")) {
       if (!line.starts_with('@')) continue;
@@ -92,7 +94,7 @@ class CalledCommands {
   }
 
   [[nodiscard]] std::string report() const {
-    std::string text = tracks_keys_ ? std::string(kHasKeys) + keys_ : "";
+    std::string text = tracks_keys_ ? std::string(kTrackedKeysMarker) + key_lines_ : "";
     for (const auto& [command, calls, failed] : counts_) {
       text.append(command)
           .append(" ")
@@ -100,7 +102,7 @@ class CalledCommands {
           .append(" ")
           .append(std::to_string(failed)) += '\n';
     }
-    return text + lines_;
+    return text + monitor_lines_;
   }
 
   // Calls on_count(Count) and on_call(database, quoted arguments) for the lines of a report.
@@ -120,18 +122,18 @@ class CalledCommands {
   }
 
  private:
-  static constexpr std::string_view kHasKeys = "!keys\n";
+  static constexpr std::string_view kTrackedKeysMarker = "!keys\n";
   static constexpr std::size_t kMaxKeysBytes = 256 << 10;
-  static constexpr std::size_t kMaxLinesBytes = 64 << 10;
+  static constexpr std::size_t kMaxMonitorBytes = 64 << 10;
   static constexpr std::size_t kMaxArguments = 32;
   static constexpr std::size_t kMaxArgumentBytes = 128;
 
   bool is_monitored_;
   bool tracks_keys_;
   std::set<std::string> read_keys_;
-  std::string keys_;  // the report's lines for the keys in `read_keys_`
+  std::string key_lines_;  // the report's lines for the keys in `read_keys_`
   std::vector<Count> counts_;
-  std::string lines_;
+  std::string monitor_lines_;
 };
 
 }  // namespace seshat

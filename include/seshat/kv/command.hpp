@@ -50,10 +50,10 @@ inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
 // Lets a read fetch the current time lazily, once it finds a key that can expire. The fields are
 // the arguments of ReplicatedStore::times(). Only the event loop may use this struct.
-struct GroupTimes {
+struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
-  bool read_only;  // whether the client has sent READONLY
+  bool read_only;         // whether the client has sent READONLY
   bool is_fresh = false;  // whether a log entry has advanced the clock since the request arrived
 };
 
@@ -63,7 +63,7 @@ struct ReadCall {
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
-  std::variant<ReadTimes, GroupTimes> clock;    // the time for expiry checks, or how to fetch it
+  std::variant<ReadTimes, LazyReadTimes> clock;  // the time for expiry checks, or how to fetch it
   int first_key = 1;  // position in `args` of the key from which `slot` was computed
   std::optional<std::uint64_t> key_count = {};  // if set, overrides the key count in `map`
   // The limits on reply size and work. Only commands with many keys or values come near them.
@@ -77,7 +77,7 @@ struct ReadCall {
   std::uint64_t random_seed = 0;
   // Where a blocking command may store the arguments for its retry. Null if the request can't
   // block.
-  std::vector<std::string>* next_args = nullptr;
+  std::vector<std::string>* retry_args = nullptr;
   bool has_waited = false;  // whether this is a retry of a blocking command that found nothing
   // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
   // entry, because all replicas must then give the same reply.
@@ -87,7 +87,7 @@ struct ReadCall {
   const DatabaseNumbers* numbers = nullptr;
   std::string_view permissions = {};   // a script's ACL rules; empty: no restrictions
   std::uint64_t max_memory_bytes = 0;  // a script's memory limit, as in Operation
-  bool is_frozen = false;              // `map` is a snapshot that does not change
+  bool reads_snapshot = false;         // `map` is a snapshot that does not change
   KeyScope scope = {};                 // the keys that a script may use
   CalledCommands* called = nullptr;    // records the commands that a script calls; may be null
   // Keys that the shard does not own, which scans skip; may be null.
@@ -301,9 +301,9 @@ enum CommandFlag : std::uint32_t {
   kChecksSizes = 1U << 19,          // the command checks the sizes of its arguments itself
   kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
   kNoMulti = 1U << 21,             // not allowed inside a transaction
-  kRunsInMulti = 1U << 22,         // runs at once after MULTI, instead of being queued
-  kForgetsWatches = 1U << 23,      // clears the client's watches, so it waits for pending WATCHes
-  kSelects = 1U << 24,             // SELECT: changes the database of later commands
+  kNotQueuedInMulti = 1U << 22,    // runs at once after MULTI, instead of being queued
+  kClearsWatches = 1U << 23,       // clears the client's watches, so it waits for pending WATCHes
+  kSelectsDatabase = 1U << 24,     // SELECT: changes the database of later commands
   kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
   kSubscribes = 1U << 26,          // the command subscribes to channels, as SUBSCRIBE does
   kNeedsChangeReports = 1U << 27,  // CLIENT TRACKING: needs the reports of changed keys
@@ -329,7 +329,7 @@ enum class Reach : std::uint8_t {
 };
 
 // How the replies of several shards become one, like Redis' response_policy.
-enum class Merge : std::uint8_t {
+enum class ReplyMerge : std::uint8_t {
   kAllSucceeded,  // return the first error, or any shard's reply if none failed
   kOneSucceeded,  // like kAllSucceeded, but ignores "not found" if any shard succeeds
   kSum,
@@ -353,7 +353,7 @@ enum class Resp2Form : std::uint8_t {
 //   first, last, step  Keys are at first, first + step, ... last. A negative `last` counts from
 //                      the end.
 //   access             The flags of Redis' key specifications, such as "RW access update".
-//   count_at           The position of numkeys; that many further keys follow it. If `first` is
+//   numkeys_at           The position of numkeys; that many further keys follow it. If `first` is
 //                      0, they are `step` apart.
 //   streams_at         The earliest position of STREAMS. The first half of what follows are keys.
 //   store_at           The earliest position of STORE or STOREDIST, which a key follows.
@@ -362,11 +362,11 @@ struct KeyPositions {
   int last = 0;
   int step = 0;
   std::string_view access = {};
-  int count_at = 0;
+  int numkeys_at = 0;
   int streams_at = 0;
   int store_at = 0;
 
-  [[nodiscard]] std::size_t counted_step() const {
+  [[nodiscard]] std::size_t numkeys_step() const {
     return first == 0 && step > 1 ? static_cast<std::size_t>(step) : 1;
   }
 };
@@ -420,15 +420,16 @@ struct Command {
   CommandKind kind =
       default_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // The operation type of the command's log entry if it has no options and runs in database 0.
-  OperationType plain = OperationType::kCommand;
+  OperationType plain_operation = OperationType::kCommand;
   std::span<const Command> subcommands = {};
-  WaitFunction waits = nullptr;  // returns a request's timeout; null if the command never blocks
+  WaitFunction block_timeout =
+      nullptr;  // returns a request's timeout; null if the command never blocks
   ConsumerGroupFunction shares_with = nullptr;  // returns the consumer group of an XREADGROUP
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
   OnlyReadsFunction only_reads = nullptr;
   Resp2Form resp2 = Resp2Form::kUsual;
   Reach reach = Reach::kKeys;
-  Merge merge = Merge::kAllSucceeded;
+  ReplyMerge merge = ReplyMerge::kAllSucceeded;
   // The cluster version that introduced the command. In an older cluster, clients get an error, and
   // scripts in log entries do not see the command.
   ClusterVersion first_version = ClusterVersion::k1_0;
@@ -564,7 +565,7 @@ void for_each_key(const Command& command, Args args, Visit visit) {
 inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
                             std::uint32_t number) {
   if (uses == nullptr || !uses->is_recording() || command.has(kNoTouch)) return;
-  for_each_key(command, args, [&](std::string_view key) { uses->note(number, key); });
+  for_each_key(command, args, [&](std::string_view key) { uses->record_access(number, key); });
 }
 
 // Returns whether a blocking command pushes the popped element to its second key, as BLMOVE and
@@ -635,15 +636,15 @@ inline std::pair<std::size_t, std::size_t> keys_of_streams(Args args) {
 
 // Returns the positions [first, end) of the keys that follow numkeys or STREAMS. The range is empty
 // if numkeys is invalid; the command will then reply with an error.
-inline std::pair<std::size_t, std::size_t> counted_keys(const KeyPositions& keys, Args args) {
+inline std::pair<std::size_t, std::size_t> movable_key_range(const KeyPositions& keys, Args args) {
   if (keys.streams_at != 0) return keys_of_streams(args);
-  const auto at = static_cast<std::size_t>(keys.count_at);
+  const auto at = static_cast<std::size_t>(keys.numkeys_at);
   if (at == 0 || at >= args.size()) return {0, 0};
   const auto count = resp::parse_integer(args[at]);
   const std::size_t left = args.size() - at - 1;
-  if (!count || *count < 1 || static_cast<std::uint64_t>(*count) > left / keys.counted_step())
+  if (!count || *count < 1 || static_cast<std::uint64_t>(*count) > left / keys.numkeys_step())
     return {0, 0};
-  return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.counted_step()};
+  return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.numkeys_step()};
 }
 
 // Returns the position of the key in which SORT or GEORADIUS stores its result, or 0 if there is
@@ -669,8 +670,8 @@ inline std::size_t store_key_position(const KeyPositions& keys, Args args) {
 inline bool is_key(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
   if (keys.store_at != 0 && index != 0 && index == store_key_position(keys, args)) return true;
-  const auto [first, end] = counted_keys(keys, args);
-  if (index >= first && index < end) return (index - first) % keys.counted_step() == 0;
+  const auto [first, end] = movable_key_range(keys, args);
+  if (index >= first && index < end) return (index - first) % keys.numkeys_step() == 0;
   const auto at = static_cast<std::int64_t>(index);
   const auto size = static_cast<std::int64_t>(args.size());
   const std::int64_t last = keys.last < 0 ? size + keys.last : keys.last;
@@ -681,9 +682,9 @@ inline bool is_key(const Command& command, std::size_t index, Args args) {
 template <class Visit>
 void for_each_key_position(const Command& command, Args args, Visit visit) {
   const KeyPositions& keys = command.keys;
-  if (keys.count_at != 0 || keys.streams_at != 0) {
-    const auto [first, end] = counted_keys(keys, args);
-    for (std::size_t i = first; i < end; i += keys.counted_step()) visit(i);
+  if (keys.numkeys_at != 0 || keys.streams_at != 0) {
+    const auto [first, end] = movable_key_range(keys, args);
+    for (std::size_t i = first; i < end; i += keys.numkeys_step()) visit(i);
   }
   if (keys.first == 0) return;
   const auto size = static_cast<std::int64_t>(args.size());
@@ -750,7 +751,7 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
 }
 
 inline ReadTimes ReadCall::times() const {
-  const auto* of = std::get_if<GroupTimes>(&clock);
+  const auto* of = std::get_if<LazyReadTimes>(&clock);
   if (of == nullptr) return std::get<ReadTimes>(clock);
   ReadTimes times = of->store.times(of->group, of->read_only);
   times.is_fresh = of->is_fresh;

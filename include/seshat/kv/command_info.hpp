@@ -45,9 +45,9 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
   std::vector<std::string_view> names;
   for (const auto& [flag, name] : kFlagNames) {
     if ((command.flags & flag) != 0) names.push_back(name);
-    if (flag == kNoScript && command.waits != nullptr) names.emplace_back("blocking");
+    if (flag == kNoScript && command.block_timeout != nullptr) names.emplace_back("blocking");
   }
-  if (command.keys.count_at != 0 || command.keys.streams_at != 0 || command.keys.store_at != 0) {
+  if (command.keys.numkeys_at != 0 || command.keys.streams_at != 0 || command.keys.store_at != 0) {
     names.emplace_back("movablekeys");
   }
   return names;
@@ -63,16 +63,16 @@ inline std::vector<std::string> tips(const Command& command) {
   const bool is_for_all =
       reach == Reach::kDatabase || reach == Reach::kCode || reach == Reach::kEverything;
   if (!is_for_all && reach != Reach::kEachKey) return {};
-  const std::string split = command.merge == Merge::kCursor ? "special"
-                            : is_for_all                    ? "all_shards"
-                                                            : "multi_shard";
+  const std::string split = command.merge == ReplyMerge::kCursor ? "special"
+                            : is_for_all                         ? "all_shards"
+                                                                 : "multi_shard";
   const std::string merge(kMerges[static_cast<std::size_t>(command.merge)]);
   if (merge.empty()) return {"request_policy:" + split};
   return {"request_policy:" + split, "response_policy:" + merge};
 }
 
 template <class Names>
-void simple_strings(const Names& names, resp::Writer& reply) {
+void write_string_set(const Names& names, resp::Writer& reply) {
   reply.set(names.size());
   for (const auto& name : names) reply.simple_string(name);
 }
@@ -84,7 +84,7 @@ inline void begin_key_spec(std::string_view access, int index, std::string_view 
                            resp::Writer& reply, std::string_view keyword = {}) {
   reply.map(3);
   reply.bulk("flags");
-  simple_strings(split(access, " "), reply);
+  write_string_set(split(access, " "), reply);
   reply.bulk("begin_search");
   reply.map(2);
   reply.field("type", keyword.empty() ? "index" : "keyword");
@@ -104,7 +104,7 @@ inline void begin_key_spec(std::string_view access, int index, std::string_view 
 
 // Completes a key specification of the type "range". `last` is relative to the first key or, if
 // negative, to the end of the request.
-inline void end_range(int last, int step, int limit, resp::Writer& reply) {
+inline void end_range_key_spec(int last, int step, int limit, resp::Writer& reply) {
   reply.field("lastkey", last);
   reply.field("keystep", step);
   reply.field("limit", limit);
@@ -112,23 +112,23 @@ inline void end_range(int last, int step, int limit, resp::Writer& reply) {
 
 // Writes the specification of the keys that follow a numkeys argument.
 inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply) {
-  begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.count_at, "keynum", reply);
+  begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.numkeys_at, "keynum", reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
-  reply.field("keystep", keys.counted_step());
+  reply.field("keystep", keys.numkeys_step());
 }
 
 // Writes the specification of stream keys: the first half of the arguments after STREAMS.
 inline void describe_stream_keys(const KeyPositions& keys, resp::Writer& reply) {
   begin_key_spec(keys.access, keys.streams_at, "range", reply, "STREAMS");
-  end_range(-1, 1, 2, reply);
+  end_range_key_spec(-1, 1, 2, reply);
 }
 
 // Writes the specification of the key that follows STORE or STOREDIST.
 inline void describe_stored_key(const KeyPositions& keys, std::string_view keyword,
                                 resp::Writer& reply) {
   begin_key_spec("OW update", keys.store_at, "range", reply, keyword);
-  end_range(0, 1, 0, reply);
+  end_range_key_spec(0, 1, 0, reply);
 }
 
 inline void describe_keys(const Command& command, resp::Writer& reply) {
@@ -139,15 +139,15 @@ inline void describe_keys(const Command& command, resp::Writer& reply) {
   }
   const bool stores = keys.store_at != 0;
   const bool stores_distances = stores && command.group == "geo";
-  reply.set((keys.first != 0 ? 1U : 0U) + (keys.count_at != 0 ? 1U : 0U) + (stores ? 1U : 0U) +
+  reply.set((keys.first != 0 ? 1U : 0U) + (keys.numkeys_at != 0 ? 1U : 0U) + (stores ? 1U : 0U) +
             (stores_distances ? 1U : 0U));
   if (keys.first == 0) {
-    if (keys.count_at != 0) describe_counted_keys(keys, reply);
+    if (keys.numkeys_at != 0) describe_counted_keys(keys, reply);
     return;
   }
   begin_key_spec(keys.access, keys.first, "range", reply);
-  end_range(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
-  if (keys.count_at != 0) describe_counted_keys(keys, reply);
+  end_range_key_spec(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
+  if (keys.numkeys_at != 0) describe_counted_keys(keys, reply);
   if (stores) describe_stored_key(keys, "STORE", reply);
   if (stores_distances) describe_stored_key(keys, "STOREDIST", reply);
 }
@@ -159,12 +159,12 @@ inline void describe(const Command& command, resp::Writer& reply) {
   reply.array(10);
   reply.bulk(command.name);
   reply.integer(command.arity);
-  detail::simple_strings(detail::flag_names(command), reply);
+  detail::write_string_set(detail::flag_names(command), reply);
   reply.integer(command.keys.first);
   reply.integer(command.keys.last);
   reply.integer(command.keys.step);
-  detail::simple_strings(categories(command), reply);
-  detail::simple_strings(detail::tips(command), reply);
+  detail::write_string_set(categories(command), reply);
+  detail::write_string_set(detail::tips(command), reply);
   detail::describe_keys(command, reply);
   if (command.subcommands.empty()) return reply.set(0);
   reply.array(command.subcommands.size());
@@ -236,7 +236,7 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
       add_if_passes(command);
       for (const Command& subcommand : command.subcommands) add_if_passes(subcommand);
     }
-    if (glob.is_exhausted()) return reply.error(kPatternTooSlow);
+    if (glob.is_exhausted()) return reply.error(kPatternTooSlowError);
   }
   reply.array(names.size());
   for (const std::string_view name : names) reply.bulk(name);
@@ -281,7 +281,7 @@ inline void get_keys_and_flags(CommandTable commands, Args request, resp::Writer
   for (const std::string_view key : keys) {
     reply.array(2);
     reply.bulk(key);
-    detail::simple_strings(split(access, " "), reply);
+    detail::write_string_set(split(access, " "), reply);
   }
 }
 

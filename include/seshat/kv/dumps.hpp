@@ -44,7 +44,7 @@
 
 namespace seshat::stream_parts {
 
-using backup::write_part;
+using backup::serialize_stream_part;
 using collections::ConsumerGroup;
 using collections::Stream;
 using collections::StreamId;
@@ -56,27 +56,27 @@ using collections::StreamId;
 using backup::StreamPart;
 
 // Encodes one stream entry for a backup.
-inline std::string entry_part(const StreamId& id, std::string_view value) {
+inline std::string stream_entry_part(const StreamId& id, std::string_view value) {
   const std::string text = text_of(id);
-  StreamPart part = backup::entry_part(text);
+  StreamPart part = backup::stream_entry_part(text);
   collections::Fields fields(value);
   for (std::size_t i = 0; i < fields.count(); ++i) part.push_back(fields.next());
-  return write_part(part);
+  return serialize_stream_part(part);
 }
 
 // Encodes the stream's metadata for a backup: its last id, entries added, and highest deleted id.
-inline std::string head_part(Stream& stream) {
+inline std::string stream_metadata_part(Stream& stream) {
   const Stream::Head& head = stream.head();
-  return write_part(backup::head_part(text_of(head.last_id), std::to_string(head.added),
-                                      text_of(head.deleted_id)));
+  return serialize_stream_part(backup::stream_metadata_part(
+      text_of(head.last_id), std::to_string(head.added), text_of(head.deleted_id)));
 }
 
 // Encodes the consumer group `name` for a backup.
-inline std::string group_part(Stream& stream, std::string_view name) {
+inline std::string stream_group_part(Stream& stream, std::string_view name) {
   const ConsumerGroup group(stream, name);
   const auto& read = group.entries_read();
-  return write_part(
-      backup::group_part(name, text_of(group.last_id()), read ? std::to_string(*read) : "-1"));
+  return serialize_stream_part(backup::stream_group_part(name, text_of(group.last_id()),
+                                                         read ? std::to_string(*read) : "-1"));
 }
 
 // Encodes a consumer or a pending entry of `group` for a backup. Returns an empty string if
@@ -87,14 +87,14 @@ inline std::string consumer_or_pending_part(ConsumerGroup& group,
   ConsumerGroup::decode_element(
       element,
       [&](std::string_view name, const collections::Consumer& consumer) {
-        part =
-            write_part(backup::consumer_part(group.name(), name, std::to_string(consumer.seen_ms),
-                                             std::to_string(consumer.active_ms)));
+        part = serialize_stream_part(
+            backup::stream_consumer_part(group.name(), name, std::to_string(consumer.seen_ms),
+                                         std::to_string(consumer.active_ms)));
       },
       [&](const StreamId& id, const collections::PendingEntry& entry) {
-        part = write_part(backup::pending_part(group.name(), group.name_of(entry.consumer),
-                                               text_of(id), std::to_string(entry.delivered_ms),
-                                               std::to_string(entry.deliveries)));
+        part = serialize_stream_part(backup::stream_pending_entry_part(
+            group.name(), group.name_of(entry.consumer), text_of(id),
+            std::to_string(entry.delivered_ms), std::to_string(entry.deliveries)));
       });
   return part.value_or(std::string());
 }
@@ -110,14 +110,14 @@ template <class Visit>
     stream.visit({position, length - position}, collections::Direction::kForward,
                  [&](const StreamId& id, std::string_view fields) {
                    ++position;
-                   return wants_more = visit(entry_part(id, fields));
+                   return wants_more = visit(stream_entry_part(id, fields));
                  });
     if (!wants_more || stream.failed()) return position;
   }
   if (position == length) {
     ++position;
-    if (length == 0) wants_more = visit(write_part(backup::empty_stream_part()));
-    wants_more = visit(head_part(stream)) && wants_more;
+    if (length == 0) wants_more = visit(serialize_stream_part(backup::empty_stream_part()));
+    wants_more = visit(stream_metadata_part(stream)) && wants_more;
     if (!wants_more) return position;
   }
   std::map<std::uint32_t, ConsumerGroup> groups;
@@ -130,8 +130,8 @@ template <class Visit>
   stream.visit_group_elements(first, [&](const collections::Element& element) {
     ++position;
     std::string part;
-    if (element.key.starts_with(Stream::kGroupKey)) {
-      part = group_part(stream, element.key.substr(1));
+    if (element.key.starts_with(Stream::kGroupKeyPrefix)) {
+      part = stream_group_part(stream, element.key.substr(1));
     } else if (const auto group = groups.find(ConsumerGroup::group_number_in(element.key));
                group != groups.end()) {
       part = consumer_or_pending_part(group->second, element);
@@ -154,7 +154,7 @@ inline bool add_entry(Stream& stream, const StreamPart& part) {
   return true;
 }
 
-inline bool set_head(Stream& stream, const StreamPart& part) {
+inline bool restore_stream_metadata(Stream& stream, const StreamPart& part) {
   if (part.size() != 6) return false;
   const auto last_id = parse_id(part[1]);
   const auto added = parse_number<std::uint64_t>(part[3]);
@@ -166,7 +166,7 @@ inline bool set_head(Stream& stream, const StreamPart& part) {
   return true;
 }
 
-inline bool add_pending(Stream& stream, const StreamPart& part, std::uint64_t now_ms) {
+inline bool add_pending_entry(Stream& stream, const StreamPart& part, std::uint64_t now_ms) {
   if (part.size() != 11) return false;
   ConsumerGroup group(stream, part[1]);
   const auto id = parse_id(part[4]);
@@ -180,11 +180,11 @@ inline bool add_pending(Stream& stream, const StreamPart& part, std::uint64_t no
 }
 
 inline bool add_part(Stream& stream, std::string_view bytes, std::uint64_t now_ms) {
-  const auto part = backup::read_part(bytes);
+  const auto part = backup::parse_stream_part(bytes);
   if (!part) return false;
   if (part->front() == "XADD") return add_entry(stream, *part);
-  if (part->front() == "XSETID") return set_head(stream, *part);
-  if (part->front() == "XCLAIM") return add_pending(stream, *part, now_ms);
+  if (part->front() == "XSETID") return restore_stream_metadata(stream, *part);
+  if (part->front() == "XCLAIM") return add_pending_entry(stream, *part, now_ms);
   ConsumerGroup group(stream, (*part)[2]);
   if ((*part)[1] == "CREATECONSUMER") {
     const auto time = [&](std::size_t at) {
@@ -208,7 +208,7 @@ namespace dump_payloads {
 // The RDB version of Redis 7.0, so that Redis 7.0 can restore our payloads.
 inline constexpr unsigned kRdbVersion = 10;
 // The RDB version of Redis 7.4, used for hashes whose fields have expiry times.
-inline constexpr unsigned kFieldTimesRdbVersion = 12;
+inline constexpr unsigned kFieldExpiryRdbVersion = 12;
 inline constexpr std::size_t kFooterBytes = 10;
 
 }  // namespace dump_payloads
@@ -254,7 +254,7 @@ namespace dump_payloads {
 // Appends the RDB version and the checksum to a payload.
 inline void append_footer(std::string& payload) {
   const bool has_times = payload.starts_with(backup::rdb_type_number(backup::Type::kExpiringHash));
-  append_little_endian(payload, has_times ? kFieldTimesRdbVersion : kRdbVersion, 2);
+  append_little_endian(payload, has_times ? kFieldExpiryRdbVersion : kRdbVersion, 2);
   append_little_endian(payload, crc64(payload), 8);
 }
 
@@ -296,16 +296,16 @@ class Input {
 // payload could take a second here and 700 MB of memory on every node.
 inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version,
                      std::uint64_t max_value_size_bytes) {
-  constexpr std::uint64_t kAlwaysAllowedBytes = 64ULL << 20;
+  constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
   constexpr std::size_t kElementHeadBytes = 4;
   const std::uint64_t max_total_bytes =
-      kAlwaysAllowedBytes + 4 * (size_bytes + max_value_size_bytes);
+      kBaseSizeLimitBytes + 4 * (size_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
   const std::uint8_t type = input->read_byte();
   std::uint64_t count = 1;
   std::size_t longest_bytes = 0;
-  if (backup::RdbElements::type_of(type, version)) {
-    backup::RdbElements elements(*input, type, version);
+  if (backup::RdbElementReader::type_of(type, version)) {
+    backup::RdbElementReader elements(*input, type, version);
     count = 0;
     for (backup::Element element; elements.next(element); ++count) {
       longest_bytes = std::max(longest_bytes, element.longest_bytes());
@@ -318,7 +318,7 @@ inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version
     longest_bytes = text.size();
     if (type != 0) return false;
   }
-  return input->is_valid() && input->find_end() && count > 0 &&
+  return input->is_valid() && input->reached_end() && count > 0 &&
          longest_bytes <= max_value_size_bytes;
 }
 
@@ -357,7 +357,7 @@ inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& p
   if (hash == nullptr || hash->empty()) return;
   const auto type = hash->times() != nullptr ? backup::Type::kExpiringHash : backup::Type::kHash;
   payload.assign(1, backup::rdb_type_number(type));
-  backup::begin_rdb_elements(type, hash->size(), payload);
+  backup::append_rdb_collection_header(type, hash->size(), payload);
   hash->visit(0, hash->size(), Direction::kForward, [&](const Element& field) {
     backup::append_rdb_element(type, backup_field(*hash, field), payload);
     return payload.size() <= call.budget.memory_bytes;
@@ -417,8 +417,8 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
 }
 
 struct RestoreOptions {
-  bool replaces = false;
-  bool is_absolute = false;  // ABSTTL: `ttl_ms` is a Unix time
+  bool replaces_existing_key = false;
+  bool is_ttl_absolute = false;  // ABSTTL: `ttl_ms` is a Unix time
   std::int64_t ttl_ms = 0;
 };
 
@@ -433,9 +433,9 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
     const std::string_view option = call.args[i];
     const bool has_next = i + 1 < call.args.size();
     if (equals_ignoring_case(option, "replace")) {
-      options.replaces = true;
+      options.replaces_existing_key = true;
     } else if (equals_ignoring_case(option, "absttl")) {
-      options.is_absolute = true;
+      options.is_ttl_absolute = true;
     } else if (has_next && equals_ignoring_case(option, "idletime")) {
       const auto idle = arguments::integer(call.reply, call.args[++i]);
       if (!idle) return std::nullopt;
@@ -458,7 +458,7 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
 }
 
 // Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
-inline bool restore_batch(Collection& value, ValueType type, backup::RdbElements& elements) {
+inline bool restore_batch(Collection& value, ValueType type, backup::RdbElementReader& elements) {
   constexpr std::size_t kBatchElements = 4096;
   constexpr std::size_t kBatchBytes = 1 << 20;
   std::size_t size_bytes = 0;
@@ -478,7 +478,7 @@ inline bool restore_batch(Collection& value, ValueType type, backup::RdbElements
 }
 
 template <ValueType kType>
-void restore_elements(WriteCall& call, backup::RdbElements& elements,
+void restore_elements(WriteCall& call, backup::RdbElementReader& elements,
                       std::optional<std::uint64_t> expires_at_ms) {
   ChangedValue<kType> value(call, call.args[1], typename ChangedValue<kType>::Replace{});
   if constexpr (kType == ValueType::kSortedSet) {
@@ -494,19 +494,19 @@ void restore_elements(WriteCall& call, backup::RdbElements& elements,
   value.save();
 }
 
-inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
+inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fields,
                                   std::optional<std::uint64_t> expires_at_ms) {
   ChangedValue<ValueType::kHash> hash(call, call.args[1],
                                       ChangedValue<ValueType::kHash>::Replace{});
   std::map<std::string, std::pair<std::string, std::uint64_t>> by_name;
   for (backup::Element field; fields.next(field);) {
     if (!call.keys->rows().count_work(collections::kSortCostBytes)) return;
-    if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expired_by_ms()) continue;
+    if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expiry_cutoff_ms()) continue;
     by_name[std::string(field.name)] = {
         std::string(field.value), std::min(field.expires_at_ms, collections::kMaxFieldTimeMs)};
   }
   std::vector<Element> values;
-  std::vector<SortedSet::Scored> times;
+  std::vector<SortedSet::ScoredMember> times;
   for (const auto& [name, field] : by_name) {
     values.push_back({name, field.first});
     if (field.second != 0) times.push_back({name, static_cast<double>(field.second)});
@@ -524,10 +524,11 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
 inline void xrestore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerWord = 20;
   for (const std::string_view part : call.args.subspan(2)) {
-    const auto words = backup::read_part(part);
+    const auto words = backup::parse_stream_part(part);
     if (!words) return call.reply.error("ERR Bad data format");
     if (!call.count_work_since(ClusterVersion::k1_1, kWorkPerWord * words->size())) return;
-    if (!arguments::fits(call, backup::Element{.name = part, .is_part = true}.longest_bytes()))
+    if (!arguments::fits(call,
+                         backup::Element{.name = part, .is_stream_part = true}.longest_bytes()))
       return;
   }
   if (call.checking()) return;
@@ -539,7 +540,7 @@ inline void xrestore(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-inline void restore_stream(WriteCall& call, backup::RdbElements& elements,
+inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
                            std::optional<std::uint64_t> expires_at_ms) {
   ChangedValue<ValueType::kStream> stream(call, call.args[1],
                                           ChangedValue<ValueType::kStream>::Replace{});
@@ -555,14 +556,14 @@ inline void restore_value(WriteCall& call, std::string_view value,
                           std::optional<std::uint64_t> expires_at_ms) {
   dump_payloads::Input input(value, call.max_value_size_bytes);
   const std::uint8_t type = input->read_byte();
-  const std::uint64_t version = backup::version_of_payload(call.args[3]);
-  const auto collection = backup::RdbElements::type_of(type, version);
+  const std::uint64_t version = backup::dump_payload_version(call.args[3]);
+  const auto collection = backup::RdbElementReader::type_of(type, version);
   if (!collection) {
     std::string text;
     input->read_string(text);
     return call.keys->put(call.args[1], text, expires_at_ms);
   }
-  backup::RdbElements elements(*input, type, version);
+  backup::RdbElementReader elements(*input, type, version);
   switch (*collection) {
     case backup::Type::kHash:
       return restore_elements<ValueType::kHash>(call, elements, expires_at_ms);
@@ -584,16 +585,16 @@ inline void restore_value(WriteCall& call, std::string_view value,
 }
 
 inline void restore_key(WriteCall& call, const RestoreOptions& options, std::string_view value) {
-  if (!options.replaces && call.keys->get(call.args[1]) != nullptr) {
+  if (!options.replaces_existing_key && call.keys->get(call.args[1]) != nullptr) {
     return call.reply.error("BUSYKEY Target key name already exists.");
   }
   std::optional<std::uint64_t> expires_at_ms;
   if (options.ttl_ms != 0) {
-    const std::uint64_t since_ms = options.is_absolute ? 0 : call.keys->now_ms();
+    const std::uint64_t since_ms = options.is_ttl_absolute ? 0 : call.keys->now_ms();
     expires_at_ms = since_ms + static_cast<std::uint64_t>(options.ttl_ms);
   }
   (void)call.keys->erase(call.args[1]);
-  if (!expires_at_ms || *expires_at_ms > call.keys->expired_by_ms()) {
+  if (!expires_at_ms || *expires_at_ms > call.keys->expiry_cutoff_ms()) {
     restore_value(call, value, expires_at_ms);
   }
   call.reply.simple_string("OK");
@@ -613,7 +614,7 @@ inline void restore(WriteCall& call) {
   input->limit_work(max_work_bytes);
   input->count_work(kWorkPerPayload + value->size());
   const bool is_valid = dump_payloads::is_valid(
-      input, value->size(), backup::version_of_payload(call.args[3]), call.max_value_size_bytes);
+      input, value->size(), backup::dump_payload_version(call.args[3]), call.max_value_size_bytes);
   if (!is_valid && input->work_bytes() <= max_work_bytes) call.reply.error("ERR Bad data format");
   if (call.checking()) return;
   const LimitedBatch& rows = call.keys->rows();

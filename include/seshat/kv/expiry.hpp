@@ -11,7 +11,7 @@
 // Each scan continues at the row where the last one has ended, so it does not step over the tombstones
 // of earlier ones. The state machine reports rows that were added before that place.
 //
-// A round removes all keys that have expired when it begins. Rounds begin at least kPauseMs apart,
+// A round removes all keys that have expired when it begins. Rounds begin at least kRoundIntervalMs apart,
 // because each writes the applied state to disk first. The scans of a round follow each other at once.
 // They grow with the rate at which clients set expiry times, so removal keeps up with any rate.
 //
@@ -45,28 +45,28 @@ using ExpiryCursor = std::array<std::string, 2>;
 
 // The parameters of one scan of the expiry index.
 struct ExpiryScan {
-  static constexpr std::size_t kKeysPerEntry = 512;
+  static constexpr std::size_t kKeysPerLogEntry = 512;
   // The limit for the total size of the keys that a scan takes from each part of the expiry index.
   static constexpr std::size_t kMaxBytes = 1 << 20;
 
-  ExpiryCursor from = {};  // index position at which the scan starts
-  std::uint64_t until_ms = 0;  // the scan finds keys that expire up to this time
-  std::size_t max_keys = kKeysPerEntry;  // limit for each of the index's two parts
-  DiskRead how = DiskRead::kScan;
+  ExpiryCursor from = {};                   // index position at which the scan starts
+  std::uint64_t until_ms = 0;               // the scan finds keys that expire up to this time
+  std::size_t max_keys = kKeysPerLogEntry;  // limit for each of the index's two parts
+  DiskRead read_mode = DiskRead::kScan;
 };
 
 struct ExpiredKeys {
   std::vector<std::string> keys;
   // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
-  std::uint64_t next_ms = 0;
+  std::uint64_t next_expiry_ms = 0;
   // For each of `keys`, the internal number of its database (DatabaseState::number).
   std::vector<std::uint32_t> numbers = {};
-  ExpiryCursor begin = {};                  // index position of the first key found
-  ExpiryCursor end = {};                    // index position after the last key found
+  ExpiryCursor begin = {};  // index position of the first key found
+  ExpiryCursor end = {};    // index position after the last key found
 
   // Returns how many log entries are needed to remove `keys`; see removal_operation().
   [[nodiscard]] std::size_t entries() const {
-    return (keys.size() + ExpiryScan::kKeysPerEntry - 1) / ExpiryScan::kKeysPerEntry;
+    return (keys.size() + ExpiryScan::kKeysPerLogEntry - 1) / ExpiryScan::kKeysPerLogEntry;
   }
 };
 
@@ -87,26 +87,27 @@ class Expiry final : public Waiter {
   // Records that log entries have added `rows` rows to the expiry index, the earliest of which
   // expires at `earliest_ms`.
   void add(std::uint64_t earliest_ms, std::uint64_t rows) {
-    earliest_added_ms_ = std::min(earliest_added_ms_, earliest_ms);
+    earliest_added_expiry_ms_ = std::min(earliest_added_expiry_ms_, earliest_ms);
     added_rows_ += rows;
   }
   // Makes the next round of scans read the expiry index from its beginning.
-  void reset() { earliest_added_ms_ = 0; }
+  void reset() { earliest_added_expiry_ms_ = 0; }
 
   // Returns the scan to run now, or nullopt if none is due. `time_ms` is the leader's clock.
   [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
     const std::uint64_t added_rows = std::exchange(added_rows_, 0);
     if (state_ == State::kHasMore) {
-      scan_.how = DiskRead::kLive;
-      scan_.max_keys = ExpiryScan::kKeysPerEntry + 2 * added_rows;
+      scan_.read_mode = DiskRead::kManyLookups;
+      scan_.max_keys = ExpiryScan::kKeysPerLogEntry + 2 * added_rows;
     } else {
-      if (now_ms < pause_until_ms_ || std::min(next_expiry_ms_, earliest_added_ms_) > time_ms)
+      if (now_ms < next_round_at_ms_ ||
+          std::min(next_expiry_ms_, earliest_added_expiry_ms_) > time_ms)
         return std::nullopt;
       const std::string added =
-          expiry_position(std::exchange(earliest_added_ms_, Keyspace::kNever));
+          expiry_position(std::exchange(earliest_added_expiry_ms_, Keyspace::kNever));
       scan_ = {{std::min(scan_.from[0], added), std::min(scan_.from[1], added)}, time_ms};
-      pause_until_ms_ = now_ms + kPauseMs;
+      next_round_at_ms_ = now_ms + kRoundIntervalMs;
     }
     state_ = State::kScanning;
     return scan_;
@@ -115,60 +116,60 @@ class Expiry final : public Waiter {
   // found keys, with this object as their Waiter.
   void found(const ExpiredKeys& found) {
     state_ = State::kRemoving;
-    next_expiry_ms_ = found.next_ms;
+    next_expiry_ms_ = found.next_expiry_ms;
     if (next_expiry_ms_ != 0) scan_.from = found.begin;
-    end_ = found.end;
-    waiting_entries_ = found.entries();
+    scan_end_ = found.end;
+    entries_in_flight_ = found.entries();
     remaining_keys_ = found.keys.size();
-    was_slow_ = false;
-    if (waiting_entries_ == 0) end_scan();
+    was_removal_slow_ = false;
+    if (entries_in_flight_ == 0) end_scan();
   }
   // Returns whether more expired keys remain, so that begin() should be called at once.
   [[nodiscard]] bool has_more() const { return state_ == State::kHasMore; }
   // Returns how many expired keys were removed by entries that this node proposed.
-  [[nodiscard]] std::uint64_t removed() const { return removed_; }
+  [[nodiscard]] std::uint64_t removed() const { return removed_key_count_; }
 
   void done(const Outcome& outcome) override {
-    removed_ += static_cast<std::uint64_t>(outcome.integer);
+    removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
     remaining_keys_ -= static_cast<std::size_t>(outcome.integer);
-    was_slow_ = was_slow_ || outcome.was_slow;
-    if (--waiting_entries_ == 0) end_scan();
+    was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
+    if (--entries_in_flight_ == 0) end_scan();
   }
   void readable() override {}
   void failed(Refusal refusal) override {
     next_expiry_ms_ = 0;
     // Retry without a pause, or clients would take all log space that becomes free.
-    if (refusal == Refusal::kLogFull) pause_until_ms_ = 0;
-    if (--waiting_entries_ == 0) end_scan();
+    if (refusal == Refusal::kLogFull) next_round_at_ms_ = 0;
+    if (--entries_in_flight_ == 0) end_scan();
   }
 
  private:
-  static constexpr std::uint64_t kPauseMs = 200;
+  static constexpr std::uint64_t kRoundIntervalMs = 200;
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
   // Ends the scan and decides whether another scan follows at once. The same index rows are read
   // again later if the removal has failed, or has stopped early because it was slow.
   void end_scan() {
-    if (was_slow_ && remaining_keys_ != 0) next_expiry_ms_ = pause_until_ms_ = 0;
-    if (next_expiry_ms_ != 0) scan_.from = end_;
+    if (was_removal_slow_ && remaining_keys_ != 0) next_expiry_ms_ = next_round_at_ms_ = 0;
+    if (next_expiry_ms_ != 0) scan_.from = scan_end_;
     const bool continues = next_expiry_ms_ != 0 && next_expiry_ms_ <= scan_.until_ms;
     state_ = continues ? State::kHasMore : State::kIdle;
   }
 
   State state_ = State::kIdle;
   ExpiryScan scan_;
-  std::uint64_t pause_until_ms_ = 0;
-  std::uint64_t earliest_added_ms_ =
-      Keyspace::kNever;  // earliest expiry time added during this round of scans
+  std::uint64_t next_round_at_ms_ = 0;
+  std::uint64_t earliest_added_expiry_ms_ =
+      Keyspace::kNever;           // earliest expiry time added during this round of scans
   std::uint64_t added_rows_ = 0;  // index rows added since the scan began
-  std::uint64_t removed_ = 0;
+  std::uint64_t removed_key_count_ = 0;
 
   // The result of the last scan, and the progress of the log entries that remove its keys
   std::uint64_t next_expiry_ms_ = 0;
-  ExpiryCursor end_;
-  std::size_t waiting_entries_ = 0;
+  ExpiryCursor scan_end_;
+  std::size_t entries_in_flight_ = 0;
   std::size_t remaining_keys_ = 0;
-  bool was_slow_ = false;
+  bool was_removal_slow_ = false;
 };
 
 namespace expiry_detail {
@@ -176,7 +177,7 @@ namespace expiry_detail {
 // The maximum number of obsolete index rows that one scan skips. Tombstones and the rows of flushed
 // databases stay in the index until a compaction. A scan that hits the limit reports the expiry
 // time that it has reached, so the next scan may come too early, but never too late.
-inline constexpr std::size_t kMaxDeadRows = 1024;
+inline constexpr std::size_t kMaxSkippedRows = 1024;
 
 // Adds the expired keys in one of the two parts of the expiry index to `found`. Skips the slots and
 // databases in `absent`, which this shard does not own.
@@ -189,7 +190,8 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
   std::size_t size_bytes = 0;
   found.end[part] = expiry_position(scan.until_ms + 1);
   const auto end_at = [&](std::string_view row) {
-    found.next_ms = std::min(found.next_ms, std::max<std::uint64_t>(expiry_of(row), 1));
+    found.next_expiry_ms =
+        std::min(found.next_expiry_ms, std::max<std::uint64_t>(expiry_of(row), 1));
     if (expiry_of(row) <= scan.until_ms) found.end[part] = row.substr(1);
     return false;
   };
@@ -201,7 +203,7 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
     const auto database = state.databases.database_of(place->number);
     if (!database || state.imports(*database) ||
         absent.has(unit_of(*database, static_cast<Slot>(place->position >> 48))))
-      return ++dead_rows <= kMaxDeadRows || end_at(row);
+      return ++dead_rows <= kMaxSkippedRows || end_at(row);
     const std::size_t keys = found.keys.size() - keys_before;
     if (expiry_of(row) > scan.until_ms || keys == scan.max_keys ||
         size_bytes >= ExpiryScan::kMaxBytes)
@@ -222,7 +224,7 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
 
 [[nodiscard]] inline ExpiredKeys expired_keys(const OrderedMap& map, const ExpiryScan& scan) {
   ExpiredKeys found;
-  found.next_ms = Keyspace::kNever;
+  found.next_expiry_ms = Keyspace::kNever;
   std::string storage;
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
@@ -234,7 +236,7 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
       lookup = expiry_detail::find_expired_in_part(part, map, scan, state, ownership.absent, found);
     }
   }
-  if (lookup != Lookup::kFound) found.next_ms = 0;
+  if (lookup != Lookup::kFound) found.next_expiry_ms = 0;
   return found;
 }
 
@@ -246,9 +248,9 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
   numbers.clear();
-  numbers.reserve(ExpiryScan::kKeysPerEntry);
-  const std::size_t end = std::min(found.keys.size(), (entry + 1) * ExpiryScan::kKeysPerEntry);
-  for (std::size_t i = entry * ExpiryScan::kKeysPerEntry; i < end; ++i) {
+  numbers.reserve(ExpiryScan::kKeysPerLogEntry);
+  const std::size_t end = std::min(found.keys.size(), (entry + 1) * ExpiryScan::kKeysPerLogEntry);
+  for (std::size_t i = entry * ExpiryScan::kKeysPerLogEntry; i < end; ++i) {
     operation.arguments.push_back(numbers.emplace_back(std::to_string(found.numbers[i])));
     operation.arguments.push_back(found.keys[i]);
   }

@@ -53,22 +53,22 @@ struct FoundFunction {
 namespace function_store_detail {
 
 // A parser for the row that lists the libraries. After an error, all reads return 0 or "".
-class ListReader {
+class LibraryListReader {
  public:
-  explicit ListReader(std::string_view row) : unread_(row) {}
-  [[nodiscard]] bool is_at_end() const { return unread_.empty(); }
+  explicit LibraryListReader(std::string_view row) : unread_bytes_(row) {}
+  [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
 
   [[nodiscard]] std::uint64_t number() {
-    const auto taken = backup::take_varint(unread_);
+    const auto taken = backup::take_varint(unread_bytes_);
     if (!taken) fail();
     return taken.value_or(0);
   }
   [[nodiscard]] std::string_view text() {
     const std::uint64_t size = number();
-    if (size > unread_.size()) fail();
-    const std::string_view taken = unread_.substr(0, size);
-    unread_.remove_prefix(taken.size());
+    if (size > unread_bytes_.size()) fail();
+    const std::string_view taken = unread_bytes_.substr(0, size);
+    unread_bytes_.remove_prefix(taken.size());
     return taken;
   }
   [[nodiscard]] std::optional<std::string_view> description() {
@@ -78,9 +78,9 @@ class ListReader {
  private:
   void fail() {
     is_damaged_ = true;
-    unread_ = {};
+    unread_bytes_ = {};
   }
-  std::string_view unread_;
+  std::string_view unread_bytes_;
   bool is_damaged_ = false;
 };
 
@@ -102,7 +102,7 @@ inline void append_library(const FunctionLibrary& library, std::string& out) {
 }
 
 inline std::string code_key(std::string_view sha1) { return kFunctionPrefix + std::string(sha1); }
-inline constexpr std::string_view kListKey{"\x61", 1};
+inline constexpr std::string_view kLibraryListKey{"\x61", 1};
 
 }  // namespace function_store_detail
 
@@ -111,9 +111,9 @@ inline constexpr std::string_view kListKey{"\x61", 1};
                                            std::vector<FunctionLibrary>& libraries) {
   libraries.clear();
   std::string row;
-  const Lookup lookup = map.get(function_store_detail::kListKey, row);
+  const Lookup lookup = map.get(function_store_detail::kLibraryListKey, row);
   if (lookup != Lookup::kFound) return lookup;
-  function_store_detail::ListReader list(row);
+  function_store_detail::LibraryListReader list(row);
   while (!list.is_at_end()) {
     FunctionLibrary& library = libraries.emplace_back();
     library.name = list.text();
@@ -137,9 +137,9 @@ inline constexpr std::string_view kListKey{"\x61", 1};
 // encoded form, without the allocations of read_libraries().
 inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundFunction& found) {
   std::string row;
-  const Lookup lookup = map.get(function_store_detail::kListKey, row);
+  const Lookup lookup = map.get(function_store_detail::kLibraryListKey, row);
   if (lookup != Lookup::kFound) return lookup;
-  function_store_detail::ListReader list(row);
+  function_store_detail::LibraryListReader list(row);
   while (!list.is_at_end()) {
     (void)list.text();
     const std::string_view sha1 = list.text();
@@ -160,11 +160,11 @@ class FunctionStore {
  public:
   explicit FunctionStore(Batch& batch) : batch_(batch) {
     const Lookup lookup = read_libraries(batch, libraries_);
-    failed_ = lookup != Lookup::kFound && lookup != Lookup::kAbsent;
+    has_read_failed_ = lookup != Lookup::kFound && lookup != Lookup::kAbsent;
   }
 
   // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
-  [[nodiscard]] bool failed() const { return failed_; }
+  [[nodiscard]] bool failed() const { return has_read_failed_; }
   // Returns the names of the functions of all libraries, in upper case.
   [[nodiscard]] HashSet<std::string> function_names() const {
     HashSet<std::string> names;
@@ -202,10 +202,10 @@ class FunctionStore {
 
  private:
   // The size limit for the row that lists the libraries. Each FCALL searches that row linearly.
-  static constexpr std::size_t kMaxListBytes = 256 << 10;
+  static constexpr std::size_t kMaxLibraryListBytes = 256 << 10;
 
   Batch& batch_;
-  bool failed_ = false;
+  bool has_read_failed_ = false;
   std::vector<FunctionLibrary> libraries_;
   std::vector<std::string> unused_sha1s_;  // SHA-1s of code that is not needed any more
   std::vector<std::pair<std::string, std::string>>
@@ -217,14 +217,14 @@ inline bool FunctionStore::save() {
   for (const FunctionLibrary& library : libraries_) {
     function_store_detail::append_library(library, list);
   }
-  if (list.size() > kMaxListBytes) return false;
+  if (list.size() > kMaxLibraryListBytes) return false;
   for (const std::string& sha1 : unused_sha1s_) batch_.erase(function_store_detail::code_key(sha1));
   for (const auto& [sha1, code] : added_code_)
     batch_.put(function_store_detail::code_key(sha1), code);
   if (list.empty()) {
-    batch_.erase(function_store_detail::kListKey);
+    batch_.erase(function_store_detail::kLibraryListKey);
   } else {
-    batch_.put(function_store_detail::kListKey, list);
+    batch_.put(function_store_detail::kLibraryListKey, list);
   }
   return true;
 }

@@ -39,7 +39,7 @@ struct KeyEvent {
   enum class Kind : std::uint8_t { kChange, kMessage, kShardMessage };
 
   raft::Index index;  // the log entry that caused the event
-  std::string name;  // the event's name, such as "set" or "expired"
+  std::string name;   // the event's name, such as "set" or "expired"
   std::string key;
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
@@ -55,11 +55,11 @@ namespace key_event_detail {
 struct EventNames {
   std::string_view command;
   KeyEventClass event_class;
-  std::string_view written;
-  std::string_view expires = {};  // extra event if a write gives the key a new expiry time
-  std::string_view removed = "del";
-  std::string_view persists = {};  // extra event if a write leaves the key without expiry
-  std::string_view second_event = {};  // extra event that always follows the write event
+  std::string_view write_event;
+  std::string_view expire_event = {};  // extra event if a write gives the key a new expiry time
+  std::string_view removal_event = "del";
+  std::string_view persist_event = {};  // extra event if a write leaves the key without expiry
+  std::string_view second_event = {};   // extra event that always follows the write event
   // Whether the command removes elements of a collection. If the command removes the last element,
   // the write event (such as "lpop") is sent before the removal event ("del").
   bool removes_elements = false;
@@ -67,13 +67,13 @@ struct EventNames {
 
 // Returns the event names of a command that removes elements from a collection.
 constexpr EventNames removes_elements(std::string_view name, KeyEventClass event_class,
-                                      std::string_view written) {
-  return {name, event_class, written, {}, "del", {}, {}, true};
+                                      std::string_view write_event) {
+  return {name, event_class, write_event, {}, "del", {}, {}, true};
 }
 
 // The event names of each command. Names that depend on the arguments are empty here. The last row
 // is the fallback for all other commands.
-inline constexpr auto kNames = std::to_array<EventNames>({
+inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"append", kStringEvents, "append"},
     {"bitfield", kStringEvents, "setbit"},
     {"bitop", kStringEvents, "set"},
@@ -185,29 +185,29 @@ inline constexpr auto kNames = std::to_array<EventNames>({
 
 class KeyEvents {
  public:
-  void set_classes(KeyEventClasses classes) { classes_ = classes; }
-  [[nodiscard]] KeyEventClasses classes() const { return classes_; }
+  void set_classes(KeyEventClasses classes) { enabled_classes_ = classes; }
+  [[nodiscard]] KeyEventClasses classes() const { return enabled_classes_; }
 
-  // Returns whether the table kNames lists the keyspace events of this command.
+  // Returns whether the table kEventNamesByCommand lists the keyspace events of this command.
   [[nodiscard]] static bool has_event_names(std::string_view command) {
-    return !names_of(command).command.empty();
+    return !event_names_of(command).command.empty();
   }
 
   // ---- While entries are applied
   // Starts collecting the events of the log entry `index`. An entry is applied again if its batch
   // was discarded, so this first drops any events of this entry and of later ones.
   void begin_entry(raft::Index index, MessageId after = {}) {
-    drop_from(index);
-    index_ = index;
-    after_message_ = after;
+    drop_events_from(index);
+    entry_index_ = index;
+    preceding_message_ = after;
     has_published_ = false;
-    wants_changes_ = (classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
-    if (wants_changes_) names_ = source_names_ = {};
+    are_notifications_on_ = (enabled_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
+    if (are_notifications_on_) event_names_ = source_event_names_ = {};
   }
   // Returns whether keyspace notifications are on for this entry, so that changes must be reported.
-  [[nodiscard]] bool wants_changes() const { return wants_changes_; }
+  [[nodiscard]] bool are_notifications_on() const { return are_notifications_on_; }
   // Discards the events of the entry `index` and of later entries, which were undone.
-  void drop_from(raft::Index index) {
+  void drop_events_from(raft::Index index) {
     while (!events_.empty() && events_.back().index >= index) events_.pop_back();
   }
   // Chooses the event names for the command that is about to run. `args` begin with the command's
@@ -215,31 +215,32 @@ class KeyEvents {
   void begin_command(std::span<const std::string_view> args);
 
   void set_event_names(std::string_view first, std::string_view second) {
-    names_.written = first;
-    names_.second_event = second;
+    event_names_.write_event = first;
+    event_names_.second_event = second;
   }
   // How a write affects a key's expiry time: the key has none, keeps its old one, or gets a new
   // one.
   enum class Expiry : std::uint8_t { kNever, kSameTime, kNewTime };
   // Records the events for a write to `key`. `is_new` means that the key did not exist before.
-  void written(std::uint32_t database, std::string_view key, bool is_new, Expiry expiry);
-  void removed(std::uint32_t database, std::string_view key);
+  void on_key_written(std::uint32_t database, std::string_view key, bool is_new, Expiry expiry);
+  void on_key_removed(std::uint32_t database, std::string_view key);
   // Records the "expired" event for `key`.
   void expired(std::uint32_t database, std::string_view key) {
     add(kExpiredEvents, "expired", database, key);
   }
   // Records one keyspace event if its class is enabled in notify-keyspace-events. Use this function
-  // for events that the table kNames does not cover.
+  // for events that the table kEventNamesByCommand does not cover.
   void add(KeyEventClass event_class, std::string_view name, std::uint32_t database,
            std::string_view key) {
-    if ((classes_ & event_class) == 0 || name.empty()) return;
-    events_.push_back({index_, std::string(name), std::string(key), database,
-                       KeyEvent::Kind::kChange, after_message_});
+    if ((enabled_classes_ & event_class) == 0 || name.empty()) return;
+    events_.push_back({entry_index_, std::string(name), std::string(key), database,
+                       KeyEvent::Kind::kChange, preceding_message_});
   }
   // Records a message that a script has published.
-  void published(bool is_sharded, std::string_view channel, std::string_view text) {
+  void on_message_published(bool is_sharded, std::string_view channel, std::string_view text) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
-    events_.push_back({index_, std::string(channel), std::string(text), 0, kind, after_message_});
+    events_.push_back(
+        {entry_index_, std::string(channel), std::string(text), 0, kind, preceding_message_});
     has_published_ = true;
   }
   // Returns whether the current log entry has published a message.
@@ -251,26 +252,27 @@ class KeyEvents {
 
  private:
   using EventNames = key_event_detail::EventNames;
-  static const EventNames& names_of(std::string_view command) {
-    const auto found = std::ranges::find_if(key_event_detail::kNames, [&](const EventNames& names) {
-      return names.command.empty() || equals_ignoring_case(names.command, command);
-    });
+  static const EventNames& event_names_of(std::string_view command) {
+    const auto found =
+        std::ranges::find_if(key_event_detail::kEventNamesByCommand, [&](const EventNames& names) {
+          return names.command.empty() || equals_ignoring_case(names.command, command);
+        });
     return *found;
   }
   using Args = std::span<const std::string_view>;
   void set_names_from_arguments(Args args);
-  void set_move_names(Args args, std::string_view taken, std::string_view added);
+  void set_element_move_events(Args args, std::string_view taken, std::string_view added);
 
-  std::atomic<KeyEventClasses> classes_{0};
-  bool wants_changes_ = false;
-  raft::Index index_;
-  MessageId after_message_;
+  std::atomic<KeyEventClasses> enabled_classes_{0};
+  bool are_notifications_on_ = false;
+  raft::Index entry_index_;
+  MessageId preceding_message_;
   bool has_published_ = false;
   // The event names of the running command
-  EventNames names_{};
+  EventNames event_names_{};
   std::string
-      unlisted_command_name_;  // the command's name in lower case, if kNames does not list it
-  EventNames source_names_{};  // event names for the source key of LMOVE, SMOVE and the like
+      unlisted_command_name_;  // the command's name in lower case, if kEventNamesByCommand does not list it
+  EventNames source_event_names_{};  // event names for the source key of LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
 };
@@ -288,17 +290,17 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 
 // ---- Names --------------------------------------------------------------------------------------
 
-// Chooses the event names for a command from the table kNames. A command that the table does not
+// Chooses the event names for a command from the table kEventNamesByCommand. A command that the table does not
 // list uses its own name as the event name.
 inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
-  if (!wants_changes_) return;
-  names_ = names_of(args[0]);
-  source_names_ = {};
-  if (names_.command.empty()) {
+  if (!are_notifications_on_) return;
+  event_names_ = event_names_of(args[0]);
+  source_event_names_ = {};
+  if (event_names_.command.empty()) {
     unlisted_command_name_ = args[0];
     for (char& c : unlisted_command_name_) c = to_lower(c);
-    names_.written = unlisted_command_name_;
-  } else if (names_.written.empty()) {
+    event_names_.write_event = unlisted_command_name_;
+  } else if (event_names_.write_event.empty()) {
     set_names_from_arguments(args);
   }
 }
@@ -316,7 +318,7 @@ inline std::string_view argument_after_keys(std::span<const std::string_view> ar
 }
 
 // Returns whether the options of ZADD, which end before the first score, include INCR.
-inline bool adds_to_score(std::span<const std::string_view> args) {
+inline bool has_incr_option(std::span<const std::string_view> args) {
   for (const std::string_view arg : args.subspan(2)) {
     if (equals_ignoring_case(arg, "incr")) return true;
     const bool is_option = std::ranges::any_of(
@@ -333,12 +335,12 @@ inline bool replaces_key(std::string_view event) {
   return event == "copy_to" || event == "rename_to" || event == "restore";
 }
 
-inline std::string_view name_of_subcommand(std::string_view subcommand) {
-  static constexpr auto kNames =
+inline std::string_view xgroup_event_name(std::string_view subcommand) {
+  static constexpr auto kXgroupEvents =
       std::to_array<std::string_view>({"xgroup-create", "xgroup-setid", "xgroup-destroy",
                                        "xgroup-createconsumer", "xgroup-delconsumer"});
   constexpr std::size_t kPrefix = std::string_view("xgroup-").size();
-  for (const std::string_view name : kNames) {
+  for (const std::string_view name : kXgroupEvents) {
     if (equals_ignoring_case(name.substr(kPrefix), subcommand)) return name;
   }
   return {};
@@ -347,13 +349,14 @@ inline std::string_view name_of_subcommand(std::string_view subcommand) {
 }  // namespace key_event_detail
 
 // Sets the event names for a command that moves an element from the key args[1] to args[2].
-inline void KeyEvents::set_move_names(Args args, std::string_view taken, std::string_view added) {
-  names_.written = added;
+inline void KeyEvents::set_element_move_events(Args args, std::string_view taken,
+                                               std::string_view added) {
+  event_names_.write_event = added;
   if (args[1] == args[2]) {
-    names_.second_event = taken;
+    event_names_.second_event = taken;
   } else {
-    source_names_ = names_;
-    source_names_.written = taken;
+    source_event_names_ = event_names_;
+    source_event_names_.write_event = taken;
     source_key_ = args[1];
   }
 }
@@ -361,56 +364,57 @@ inline void KeyEvents::set_move_names(Args args, std::string_view taken, std::st
 // Sets the event names that depend on the command's arguments. The arguments may be invalid, apart
 // from their number. That is harmless, because an invalid command causes no events.
 inline void KeyEvents::set_names_from_arguments(Args args) {
-  const auto is = [&](std::string_view name) { return names_.command == name; };
+  const auto is = [&](std::string_view name) { return event_names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };
   if (is("lmove") || is("blmove")) {
-    set_move_names(args, is_left(args[3]) ? "lpop" : "rpop", is_left(args[4]) ? "lpush" : "rpush");
+    set_element_move_events(args, is_left(args[3]) ? "lpop" : "rpop",
+                            is_left(args[4]) ? "lpush" : "rpush");
   } else if (is("rpoplpush") || is("brpoplpush")) {
-    set_move_names(args, "rpop", "lpush");
+    set_element_move_events(args, "rpop", "lpush");
   } else if (is("smove")) {
-    set_move_names(args, "srem", "sadd");
+    set_element_move_events(args, "srem", "sadd");
   } else if (is("lmpop") || is("blmpop")) {
     const std::string_view end = key_event_detail::argument_after_keys(args, is("lmpop") ? 1 : 2);
-    names_.written = is_left(end) ? "lpop" : "rpop";
+    event_names_.write_event = is_left(end) ? "lpop" : "rpop";
   } else if (is("zmpop") || is("bzmpop")) {
     const std::string_view end = key_event_detail::argument_after_keys(args, is("zmpop") ? 1 : 2);
-    names_.written = equals_ignoring_case(end, "min") ? "zpopmin" : "zpopmax";
+    event_names_.write_event = equals_ignoring_case(end, "min") ? "zpopmin" : "zpopmax";
   } else if (is("zadd")) {
-    names_.written = key_event_detail::adds_to_score(args) ? "zincr" : "zadd";
+    event_names_.write_event = key_event_detail::has_incr_option(args) ? "zincr" : "zadd";
   } else if (is("xgroup")) {
-    names_.written = key_event_detail::name_of_subcommand(args[1]);
+    event_names_.write_event = key_event_detail::xgroup_event_name(args[1]);
   }
 }
 
 // ---- Events -------------------------------------------------------------------------------------
 
-inline void KeyEvents::written(std::uint32_t database, std::string_view key, bool is_new,
-                               Expiry expiry) {
-  const bool is_source = !source_names_.command.empty() && key == source_key_;
-  const EventNames& names = is_source ? source_names_ : names_;
-  if (is_new || key_event_detail::replaces_key(names.written)) {
+inline void KeyEvents::on_key_written(std::uint32_t database, std::string_view key, bool is_new,
+                                      Expiry expiry) {
+  const bool is_source = !source_event_names_.command.empty() && key == source_key_;
+  const EventNames& names = is_source ? source_event_names_ : event_names_;
+  if (is_new || key_event_detail::replaces_key(names.write_event)) {
     add(kNewKeyEvents, "new", database, key);
   }
-  add(names.event_class, names.written, database, key);
+  add(names.event_class, names.write_event, database, key);
   add(names.event_class, names.second_event, database, key);
-  if (expiry == Expiry::kNewTime) add(kGenericEvents, names.expires, database, key);
-  if (expiry == Expiry::kNever) add(kGenericEvents, names.persists, database, key);
+  if (expiry == Expiry::kNewTime) add(kGenericEvents, names.expire_event, database, key);
+  if (expiry == Expiry::kNever) add(kGenericEvents, names.persist_event, database, key);
 }
 
 // Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
 // "move_from" before "move_to", so these two events are swapped.
-inline void KeyEvents::removed(std::uint32_t database, std::string_view key) {
-  const bool is_source = !source_names_.command.empty() && key == source_key_;
-  const EventNames& names = is_source ? source_names_ : names_;
+inline void KeyEvents::on_key_removed(std::uint32_t database, std::string_view key) {
+  const bool is_source = !source_event_names_.command.empty() && key == source_key_;
+  const EventNames& names = is_source ? source_event_names_ : event_names_;
   if (names.removes_elements) {
-    add(names.event_class, names.written, database, key);
+    add(names.event_class, names.write_event, database, key);
     add(names.event_class, names.second_event, database, key);
   }
-  add(kGenericEvents, names.removed, database, key);
+  add(kGenericEvents, names.removal_event, database, key);
   const std::size_t count = events_.size();
   const bool is_out_of_order = count > 1 && events_[count - 1].name == "move_from" &&
                                events_[count - 2].name == "move_to" &&
-                               events_[count - 2].index == index_;
+                               events_[count - 2].index == entry_index_;
   if (is_out_of_order) std::swap(events_[count - 1], events_[count - 2]);
 }
 

@@ -27,16 +27,16 @@ inline constexpr std::string_view kCrossSlot =
     "CROSSSLOT Keys in request don't hash to the same slot. Give them the same hash tag, as in "
     "{user7}:name and {user7}:cart, or use another database than 0, in which any keys can be used "
     "together";
-inline constexpr std::string_view kUndeclaredSlot =
+inline constexpr std::string_view kUndeclaredSlotError =
     "ERR Script attempted to access a key of another slot than those that it was given in KEYS. "
     "Use "
     "the same hash tag for all of them, or another database than 0";
 inline constexpr std::string_view kTwoDatabases =
     "ERR a command, transaction or script can use only one database, because this cluster has many "
     "shards";
-inline constexpr std::string_view kManyShards =
+inline constexpr std::string_view kMultiShardCommandError =
     "ERR this command uses many shards, so it can't be part of a transaction or script";
-inline constexpr std::string_view kSortPatterns =
+inline constexpr std::string_view kSortPatternsError =
     "ERR BY and GET of SORT can't have patterns in database 0, because this cluster has many "
     "shards; use another database";
 
@@ -78,16 +78,16 @@ inline constexpr std::string_view kSortPatterns =
     case Reach::kSlot:
       break;
     case Reach::kPatterns:
-      return !is_single_shard && has_patterns(args) ? kSortPatterns : "";
+      return !is_single_shard && has_patterns(args) ? kSortPatternsError : "";
     case Reach::kDatabase:
     case Reach::kCode:
-      return is_single_shard ? "" : kManyShards;
+      return is_single_shard ? "" : kMultiShardCommandError;
     case Reach::kTwoDatabases:
       return kTwoDatabases;
     case Reach::kDatabaseOption:
       return has_db_option(args) ? kTwoDatabases : "";
     case Reach::kEverything:
-      return kManyShards;
+      return kMultiShardCommandError;
   }
   return {};
 }
@@ -99,7 +99,8 @@ inline constexpr std::string_view kSortPatterns =
   if (scope.kind == Kind::kAll || !command.accesses_keys()) return {};
   const std::string_view why = shard_scope_error(command, args, scope.kind == Kind::kDatabase);
   if (!why.empty() || scope.kind == Kind::kDatabase) return why;
-  return scope.kind == Kind::kSlot && is_in_slot(command, args, scope.slot) ? "" : kUndeclaredSlot;
+  return scope.kind == Kind::kSlot && is_in_slot(command, args, scope.slot) ? ""
+                                                                            : kUndeclaredSlotError;
 }
 
 }  // namespace seshat::key_scope

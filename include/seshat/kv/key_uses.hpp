@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/key_uses.hpp - when this node last saw a key used, for OBJECT IDLETIME.
 //
-//   reads, log entries ──> note(key) ──> a table of times: the hash of the key gives the place
+//   reads, log entries ──> record_access(key) ──> a table of times: the hash of the key gives the place
 //   OBJECT IDLETIME    ──> idle_s(key)
 //
 // Most nodes never need this, so a node records nothing until its first OBJECT IDLETIME. Keys with
@@ -37,7 +37,7 @@ class KeyUses {
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
   // Records that `key` is used now, unless another thread has recorded a later time. `number` is
   // the internal number of the key's database. Requires is_recording().
-  void note(std::uint32_t number, std::string_view key) {
+  void record_access(std::uint32_t number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     std::atomic<std::uint32_t>& last_s = last_use(number, key);
     std::uint32_t before_s = last_s.load(std::memory_order_relaxed);
@@ -49,9 +49,9 @@ class KeyUses {
   // recording. The result is reduced by 2 s, because times are rounded down and the clock may lag
   // by a second.
   [[nodiscard]] std::uint32_t idle_s(std::uint32_t number, std::string_view key) {
-    std::call_once(begin_once_, [this] { begin(); });
+    std::call_once(start_recording_once_, [this] { start_recording(); });
     const std::uint32_t last_s =
-        std::max(began_s_, last_use(number, key).load(std::memory_order_relaxed));
+        std::max(recording_start_s_, last_use(number, key).load(std::memory_order_relaxed));
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     constexpr std::uint32_t kMaxErrorSeconds = 2;
     return now_s > last_s + kMaxErrorSeconds ? now_s - last_s - kMaxErrorSeconds : 0;
@@ -60,23 +60,23 @@ class KeyUses {
  private:
   static constexpr std::size_t kBuckets = std::size_t{1} << 20;
   // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
-  using Times = std::array<std::atomic<std::uint32_t>, kBuckets>;
+  using AccessTimes = std::array<std::atomic<std::uint32_t>, kBuckets>;
 
   [[nodiscard]] std::atomic<std::uint32_t>& last_use(std::uint32_t number, std::string_view key) {
-    return (*last_uses_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];
+    return (*last_access_times_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];
   }
-  void begin() {
-    last_uses_ = std::make_unique<Times>();
-    began_s_ = now_s_.load(std::memory_order_relaxed);
+  void start_recording() {
+    last_access_times_ = std::make_unique<AccessTimes>();
+    recording_start_s_ = now_s_.load(std::memory_order_relaxed);
     is_recording_.store(true, std::memory_order_release);
   }
 
   std::atomic<std::uint32_t> now_s_{0};
   std::atomic<bool> is_recording_{false};
-  std::once_flag begin_once_;
-  // `last_uses_` and `began_s_` do not change once `is_recording_` is set.
-  std::unique_ptr<Times> last_uses_;
-  std::uint32_t began_s_ = 0;
+  std::once_flag start_recording_once_;
+  // `last_access_times_` and `recording_start_s_` do not change once `is_recording_` is set.
+  std::unique_ptr<AccessTimes> last_access_times_;
+  std::uint32_t recording_start_s_ = 0;
 };
 
 }  // namespace seshat

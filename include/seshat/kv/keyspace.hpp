@@ -53,8 +53,8 @@ class CompiledScripts {
   // Records that the entry runs the script `id`. Returns whether its compilation is charged.
   [[nodiscard]] bool add(std::uint64_t id) {
     if (std::ranges::find(recent_ids_, id) != recent_ids_.end()) return false;
-    recent_ids_[count_ % recent_ids_.size()] = id;
-    return count_++ > 0;
+    recent_ids_[compilation_count_ % recent_ids_.size()] = id;
+    return compilation_count_++ > 0;
   }
 
   // The work that this replica has spent on compilations that were not charged to the entry.
@@ -62,7 +62,7 @@ class CompiledScripts {
 
  private:
   std::array<std::uint64_t, 4> recent_ids_{};
-  std::size_t count_ = 0;
+  std::size_t compilation_count_ = 0;
 };
 
 inline constexpr std::string_view kImportingReply =
@@ -84,19 +84,19 @@ class Keyspace {
  public:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
   // The number of copied bytes that are charged like one written byte; see cost_bytes().
-  static constexpr std::uint64_t kCopiesPerByte = 32;
+  static constexpr std::uint64_t kCopyCostDivisor = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
   struct Scratch {
     std::string key;
     std::string map_key;
     std::string record;
     std::string expiry_key;
-    std::string encoded;
+    std::string value_buffer;
 
-    static constexpr std::size_t kKeptSizeBytes = 65'536;
-    void release_excess() {
-      for (std::string* text : {&key, &map_key, &record, &expiry_key, &encoded}) {
-        if (text->capacity() > kKeptSizeBytes) std::string().swap(*text);
+    static constexpr std::size_t kMaxRetainedBytes = 65'536;
+    void free_large_buffers() {
+      for (std::string* text : {&key, &map_key, &record, &expiry_key, &value_buffer}) {
+        if (text->capacity() > kMaxRetainedBytes) std::string().swap(*text);
       }
     }
   };
@@ -113,7 +113,7 @@ class Keyspace {
         map_key_(scratch.map_key),
         record_(scratch.record),
         expiry_key_(scratch.expiry_key),
-        encoded_(scratch.encoded),
+        value_buffer_(scratch.value_buffer),
         database_number_(state.databases[0].number) {}
   Keyspace(const Keyspace&) = delete;
   Keyspace& operator=(const Keyspace&) = delete;
@@ -127,7 +127,7 @@ class Keyspace {
     return cluster_version() < version || rows_.count_work(bytes);
   }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
-  [[nodiscard]] std::uint64_t expired_by_ms() const {
+  [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
     return is_import_batch_ ? 0 : state_.time_ms;
   }
   // Marks this entry as a batch of an import (kv/commands/import.hpp), in which nothing expires.
@@ -172,7 +172,9 @@ class Keyspace {
   [[nodiscard]] std::uint32_t database() const { return database_; }
   [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
   // Returns the number of keys in the selected database.
-  [[nodiscard]] std::uint64_t key_count() const { return counts_of(state_, database_).key_count; }
+  [[nodiscard]] std::uint64_t key_count() const {
+    return database_state_of(state_, database_).key_count;
+  }
   // Removes all keys of the selected database, or of all databases, in constant time.
   void flush();
   void flush_all();
@@ -198,7 +200,7 @@ class Keyspace {
     put(key, std::string(value_.data), expires_at_ms, value_.type);
   }
   // Removes `key` and returns whether it existed. The rows of an expired key are removed, too.
-  bool erase(std::string_view key) { return erase(key, Pages::kDrop); }
+  bool erase(std::string_view key) { return erase(key, PageHandling::kDrop); }
   // Gives a key, with its value and expiry time, another name. Returns false if it is absent.
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired.
@@ -210,7 +212,7 @@ class Keyspace {
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
   // Returns the earliest expiry time that this entry has set, or kNever.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
-  [[nodiscard]] std::uint64_t new_expiries() const { return new_expiries_; }
+  [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
   // Returns the size of the values and pages that the entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const {
     return written_value_bytes_ + rows_.changed_bytes();
@@ -219,7 +221,7 @@ class Keyspace {
   // Cluster version 1.0 adds a fraction of the bytes that the entry has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
-    return written_bytes() + (counts_copies ? copied_bytes_ / kCopiesPerByte : 0);
+    return written_bytes() + (counts_copies ? copied_bytes_ / kCopyCostDivisor : 0);
   }
   // Returns the entry's memory limit, given the operation's limits for reply size and memory.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
@@ -227,8 +229,8 @@ class Keyspace {
     if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().is_urgent) return reply_bytes;
     return std::max(reply_bytes, memory_bytes);
   }
-  void count_copied(std::uint64_t bytes) { copied_bytes_ += bytes; }
-  void count_written(std::uint64_t bytes) { written_value_bytes_ += bytes; }
+  void count_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
+  void count_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   // Returns a hash of everything that the entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return batch_.changes_hash(); }
 
@@ -237,7 +239,7 @@ class Keyspace {
   [[nodiscard]] collections::CollectionId new_collection(std::string_view key);
   // Sets where to report keys that gain elements, so that blocked clients can be woken.
   void report_to(GainReports& reports) {
-    if (reports.is_listening()) gains_ = &reports;
+    if (reports.is_listening()) gain_reports_ = &reports;
   }
   // Declares that the next put() of a stream adds no stream entry, so it wakes no blocked client.
   void skip_stream_wakeup() { skips_stream_wakeup_ = true; }
@@ -250,36 +252,36 @@ class Keyspace {
   void report_to(KeyObserver& observer) { observer_ = &observer; }
   // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
   // shard that has received keys uses its group id as the tag, to keep the ids unique.
-  void tag_collections(std::uint64_t tag) { id_tag_ = tag; }
+  void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
   // Makes the next scan for expired keys start no later than the expiry time `at_ms`.
   void schedule_expiry_scan(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
-    ++new_expiries_;
+    ++new_expiry_count_;
   }
   void postpone_expiry(std::string_view key) {
     load(key);
-    if (found_ && may_expire(value_)) schedule_expiry_scan(due_ms(value_));
+    if (has_row_ && may_expire(value_)) schedule_expiry_scan(due_ms(value_));
   }
   void report_all_changed() {
-    if (gains_ != nullptr) gains_->changed_all();
-    if (changes_ != nullptr) changes_->add_all();
+    if (gain_reports_ != nullptr) gain_reports_->mark_all_changed();
+    if (changed_keys_ != nullptr) changed_keys_->add_all();
   }
   // Gives the selected database a new internal number. Row keys contain that number, so all its
   // rows become unreachable. The caller must have subtracted its keys from the total counts.
-  void renumber() {
+  void renumber_database() {
     state_.creation_before_flush = state_.last_creation;
     state_.databases[database_] = {state_.next_database_number++, 0, 0};
     select(database_);
   }
   // Adds `change` to the total key count and to that of the selected database. Database 0 stores no
-  // count; counts_of() derives it from the others.
-  void count_key(std::int64_t change) {
+  // count; database_state_of() derives it from the others.
+  void adjust_key_count(std::int64_t change) {
     state_.key_count += static_cast<std::uint64_t>(change);
     if (database_ == 0) return;
     state_.databases[database_].key_count += static_cast<std::uint64_t>(change);
   }
-  void count_expiring(std::int64_t change) {
+  void adjust_expiring_count(std::int64_t change) {
     state_.expiring_count += static_cast<std::uint64_t>(change);
     if (database_ == 0) return;
     state_.databases[database_].expiring_count += static_cast<std::uint64_t>(change);
@@ -287,48 +289,48 @@ class Keyspace {
 
   // ---- For scripts
   [[nodiscard]] CompiledScripts& scripts() { return scripts_; }
-  void report_to(CalledCommands& called) { called_ = &called; }
+  void report_to(CalledCommands& called_commands) { called_commands_ = &called_commands; }
   // Returns the record of commands that scripts call, or null if no client waits for this entry.
-  [[nodiscard]] CalledCommands* called() const { return called_; }
+  [[nodiscard]] CalledCommands* called_commands() const { return called_commands_; }
 
   // ---- For clients that cache values (kv/applied_reports.hpp)
   void report_to(ChangeReports& reports) {
-    if (reports.is_listening()) changes_ = &reports.batch();
+    if (reports.is_listening()) changed_keys_ = &reports.batch();
   }
 
   // ---- For OBJECT IDLETIME
   void report_to(KeyUses& uses) {
-    if (uses.is_recording()) uses_ = &uses;
+    if (uses.is_recording()) key_uses_ = &uses;
   }
-  [[nodiscard]] KeyUses* uses() const { return uses_; }
+  [[nodiscard]] KeyUses* uses() const { return key_uses_; }
 
   // ---- For subscribers (kv/key_events.hpp)
   // Sets where to report keyspace events and the messages that scripts publish.
   void report_to(KeyEvents& events) { events_ = &events; }
   // Returns whether keyspace notifications are on.
-  [[nodiscard]] bool reports_changes() const {
-    return events_ != nullptr && events_->wants_changes();
+  [[nodiscard]] bool are_key_events_on() const {
+    return events_ != nullptr && events_->are_notifications_on();
   }
   // Chooses the event names for the command that is about to run; see KeyEvents::begin_command().
   void begin_command(std::span<const std::string_view> args) {
-    if (reports_changes()) events_->begin_command(args);
+    if (are_key_events_on()) events_->begin_command(args);
   }
   // Sets the event names of a command whose events depend on the data. Call it before put() or
   // erase().
   void set_event_names(std::string_view first, std::string_view second = {}) {
-    if (reports_changes()) events_->set_event_names(first, second);
+    if (are_key_events_on()) events_->set_event_names(first, second);
   }
   // Reports an extra keyspace event. Call it after put() or erase(), which report their own events.
   void add_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
-    if (reports_changes()) events_->add(event_class, name, database_, key);
+    if (are_key_events_on()) events_->add(event_class, name, database_, key);
   }
   // Publishes a message for a script. Each node delivers it to its own subscribers after it has
   // applied this entry.
   void publish(bool is_sharded, std::string_view channel, std::string_view text);
 
   // Records that a read has failed. The changes of this entry must then be discarded.
-  void fail() { failed_ = true; }
-  [[nodiscard]] bool failed() const { return failed_; }
+  void fail() { has_read_failed_ = true; }
+  [[nodiscard]] bool failed() const { return has_read_failed_; }
 
  private:
   // The work charged for each byte of a key. It covers hashing the key several times.
@@ -336,25 +338,27 @@ class Keyspace {
 
   // Reads the row of a key, expired or not, unless it is loaded already.
   void load(std::string_view key);
-  [[nodiscard]] bool is_expired() const { return found_ && has_expired(value_, expired_by_ms()); }
+  [[nodiscard]] bool is_expired() const {
+    return has_row_ && has_expired(value_, expiry_cutoff_ms());
+  }
   // Updates the expiry index and the count of expiring keys for `next`, the new value of the loaded
   // key. `next` is null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
   void report_expiry();
   void report_write(std::optional<std::uint64_t> expires_at_ms);
-  enum class Pages : std::uint8_t { kDrop, kKeep };
-  bool erase(std::string_view key, Pages pages);
+  enum class PageHandling : std::uint8_t { kDrop, kKeep };
+  bool erase(std::string_view key, PageHandling pages);
   // Schedules the pages of the loaded value for deletion, unless the new value `next` uses them.
   void drop_pages(const StoredValue& next);
   // Reports the loaded key's new value to blocked clients. For a removal, pass kString.
   void report_to_blocked_clients(ValueType type, std::string_view data);
   // Subtracts the loaded value's size from written_bytes() if this same entry wrote that value.
   void subtract_overwritten_bytes() {
-    if (found_ && value_.mod_index == index_) written_value_bytes_ -= value_.data.size();
+    if (has_row_ && value_.mod_index == index_) written_value_bytes_ -= value_.data.size();
   }
-  [[nodiscard]] Index last_removal();
-  void note_removal(Index index);
-  void note_creation() {
+  [[nodiscard]] Index last_removal_index();
+  void record_key_removal(Index index);
+  void record_key_creation() {
     if (state_.removals_since != Index{}) state_.last_creation = index_;
   }
 
@@ -365,31 +369,32 @@ class Keyspace {
   KeyEvents* events_ = nullptr;  // receives keyspace events; may be null
   std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
-  bool failed_ = false;
+  bool has_read_failed_ = false;
   std::uint64_t earliest_new_expiry_ms_ = kNever;
-  std::uint64_t new_expiries_ = 0;
+  std::uint64_t new_expiry_count_ = 0;
   // The key that load() has read last, with its row and value
-  bool loaded_ = false;
+  bool is_key_loaded_ = false;
   std::string& key_;
   std::string& map_key_;
   std::string& record_;
   std::string& expiry_key_;
-  std::string& encoded_;
-  bool found_ = false;
+  std::string& value_buffer_;
+  bool has_row_ = false;
   StoredValue value_;
   std::optional<StoredValue> assembled_string_;  // the paged string that get_string() has assembled
-  std::uint64_t new_collections_ = 0;
-  std::uint64_t random_count_ = 0;
+  std::uint64_t new_collection_count_ = 0;
+  std::uint64_t random_call_count_ = 0;
   std::uint64_t random_seed_ = index_.value;
-  std::uint64_t id_tag_ = 0;
+  std::uint64_t collection_id_tag_ = 0;
   KeyObserver* observer_ = nullptr;
   // The selected database: its index for SELECT, and its internal number, which row keys contain
   std::uint32_t database_ = 0;
   std::uint32_t database_number_;
-  GainReports* gains_ = nullptr;  // wakes blocked clients; null until a client blocks on a key
-  ChangedKeys* changes_ = nullptr;
-  KeyUses* uses_ = nullptr;  // access times of keys; null until the first OBJECT IDLETIME
-  CalledCommands* called_ = nullptr;
+  GainReports* gain_reports_ =
+      nullptr;  // wakes blocked clients; null until a client blocks on a key
+  ChangedKeys* changed_keys_ = nullptr;
+  KeyUses* key_uses_ = nullptr;  // access times of keys; null until the first OBJECT IDLETIME
+  CalledCommands* called_commands_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
   bool skips_stream_wakeup_ = false;
@@ -398,11 +403,11 @@ class Keyspace {
 
 // What WATCH remembers about a key. When EXEC is applied, the key is compared with this token.
 struct WatchToken {
-  Index mod_index;  // the log entry that last wrote the key; 0: the key was not stored
+  Index mod_index;          // the log entry that last wrote the key; 0: the key was not stored
   bool is_present = false;  // the key existed and had not expired
   // For an absent key, the applied index at the time of WATCH. EXEC uses the index to detect that
   // the key was created and removed again. The index is 0 if the shard did not record removals yet.
-  Index seen_at;
+  Index watch_index;
   std::uint32_t database = 0;
   // The database's internal number, which changes when the database is flushed or swapped.
   std::uint32_t number = 0;
@@ -426,7 +431,7 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   token = {};
   token.number = number;
   // Read the state first: an entry that creates the key between the two reads must have an index
-  // above `seen_at`.
+  // above `watch_index`.
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -435,11 +440,11 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   if (lookup == Lookup::kFound) {
     token.mod_index = value.mod_index;
     lookup = check_expiry(value, times);
-    if (lookup == Lookup::kDue) return lookup;
+    if (lookup == Lookup::kExpiryPending) return lookup;
     token.is_present = lookup == Lookup::kFound;
   }
   if (token.is_present) return Lookup::kFound;
-  if (state.removals_since != Index{}) token.seen_at = state.applied_index;
+  if (state.removals_since != Index{}) token.watch_index = state.applied_index;
   return Lookup::kFound;
 }
 
@@ -447,29 +452,29 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
 
 inline void Keyspace::load(std::string_view key) {
   if (observer_ != nullptr) observer_->on_key(database_, key);
-  if (loaded_ && key_ == key) return;
-  if (uses_ != nullptr) uses_->note(database_number_, key);
+  if (is_key_loaded_ && key_ == key) return;
+  if (key_uses_ != nullptr) key_uses_->record_access(database_number_, key);
   key_.assign(key);
   value_key(database_number_, slot_of(key), key, map_key_);
-  const Lookup lookup = is_too_large()
-                            ? Lookup::kNotInMemory
-                            : keyspace_detail::read_at(batch_, map_key_, record_, value_);
-  found_ = lookup == Lookup::kFound;
-  if (!found_ && lookup != Lookup::kAbsent) failed_ = true;
-  const bool is_changed = found_ && value_.mod_index == index_;
+  const Lookup lookup =
+      is_too_large() ? Lookup::kNotInMemory
+                     : keyspace_detail::read_and_decode_row(batch_, map_key_, record_, value_);
+  has_row_ = lookup == Lookup::kFound;
+  if (!has_row_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
+  const bool is_changed = has_row_ && value_.mod_index == index_;
   (void)rows_.count_work((is_changed ? kLookupCostBytes : cost_of_first_read(lookup)) +
                          kWorkPerKeyByte * key.size());
-  if (found_) {
-    count_copied(value_.data.size());
+  if (has_row_) {
+    count_copied_bytes(value_.data.size());
     // Charge less for reading a value than put() does for writing it, which takes more copies.
     (void)rows_.count_work(value_.data.size() / 2);
   }
-  loaded_ = true;
+  is_key_loaded_ = true;
 }
 
 inline const StoredValue* Keyspace::get(std::string_view key) {
   load(key);
-  return found_ && !is_expired() ? &value_ : nullptr;
+  return has_row_ && !is_expired() ? &value_ : nullptr;
 }
 
 inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64_t needed_bytes) {
@@ -478,15 +483,15 @@ inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64
   collections::String text(rows_, value->data, true);
   assembled_string_ = *value;
   assembled_string_->type = ValueType::kString;
-  assembled_string_->data = encoded_ = text.read_first(needed_bytes);
-  failed_ = failed_ || text.problem() != Lookup::kFound;
+  assembled_string_->data = value_buffer_ = text.read_prefix(needed_bytes);
+  has_read_failed_ = has_read_failed_ || text.problem() != Lookup::kFound;
   return &*assembled_string_;
 }
 
 inline void Keyspace::update_expiry_index(const StoredValue* next) {
-  if (found_ && value_.expires_at_ms) count_expiring(-1);
-  if (next != nullptr && next->expires_at_ms) count_expiring(1);
-  const std::uint64_t before_ms = found_ ? due_ms(value_) : 0;
+  if (has_row_ && value_.expires_at_ms) adjust_expiring_count(-1);
+  if (next != nullptr && next->expires_at_ms) adjust_expiring_count(1);
+  const std::uint64_t before_ms = has_row_ ? due_ms(value_) : 0;
   const std::uint64_t next_ms = next != nullptr ? due_ms(*next) : 0;
   if (before_ms == next_ms) return;
   if (before_ms != 0) {
@@ -502,7 +507,7 @@ inline void Keyspace::update_expiry_index(const StoredValue* next) {
 }
 
 inline void Keyspace::report_expiry() {
-  if (value_.expires_at_ms.value_or(kNever) <= expired_by_ms())
+  if (value_.expires_at_ms.value_or(kNever) <= expiry_cutoff_ms())
     return events_->expired(database_, key_);
   add_event(kHashEvents, "hexpired", key_);
   add_event(kGenericEvents, "del", key_);
@@ -510,17 +515,18 @@ inline void Keyspace::report_expiry() {
 
 inline void Keyspace::put(std::string_view key, std::string_view data,
                           std::optional<std::uint64_t> expires_at_ms, ValueType type) {
-  if (expires_at_ms && *expires_at_ms <= expired_by_ms()) {
+  if (expires_at_ms && *expires_at_ms <= expiry_cutoff_ms()) {
     (void)erase(key);
-    note_creation();
-    note_removal(index_);  // the key existed for a moment, which WATCH of an absent key must notice
+    record_key_creation();
+    record_key_removal(
+        index_);  // the key existed for a moment, which WATCH of an absent key must notice
     return;
   }
   load(key);
-  if (!found_ || is_expired()) note_creation();
-  if (reports_changes()) report_write(expires_at_ms);
-  if (changes_ != nullptr) changes_->add(key, index_);
-  if (gains_ != nullptr) report_to_blocked_clients(type, data);
+  if (!has_row_ || is_expired()) record_key_creation();
+  if (are_key_events_on()) report_write(expires_at_ms);
+  if (changed_keys_ != nullptr) changed_keys_->add(key, index_);
+  if (gain_reports_ != nullptr) report_to_blocked_clients(type, data);
   StoredValue next;
   next.type = type;
   next.data = data;
@@ -528,56 +534,56 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   next.expires_at_ms = expires_at_ms;
   next.mod_index = index_;
   drop_pages(next);
-  codec::encode(next, encoded_);
-  if (!found_) count_key(1);
-  if (may_expire(next) || (found_ && may_expire(value_))) update_expiry_index(&next);
-  batch_.put(map_key_, encoded_);
+  codec::encode(next, value_buffer_);
+  if (!has_row_) adjust_key_count(1);
+  if (may_expire(next) || (has_row_ && may_expire(value_))) update_expiry_index(&next);
+  batch_.put(map_key_, value_buffer_);
   rows_.count_change(key);
   (void)rows_.count_work(kFirstChangeCostBytes);
-  count_copied(data.size());
+  count_copied_bytes(data.size());
   (void)rows_.count_work(2 * data.size());
   written_value_bytes_ += data.size();
   subtract_overwritten_bytes();
-  loaded_ = false;
+  is_key_loaded_ = false;
 }
 
 // Records the keyspace events for a write to the loaded key. Call it before the value changes.
 inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
   using Expiry = KeyEvents::Expiry;
-  const bool existed = found_ && !is_expired();
-  if (found_ && !existed) report_expiry();
+  const bool existed = has_row_ && !is_expired();
+  if (has_row_ && !existed) report_expiry();
   const bool has_same_expiry = existed && value_.expires_at_ms == expires_at_ms;
   const Expiry expiry = has_same_expiry ? Expiry::kSameTime : Expiry::kNewTime;
-  events_->written(database_, key_, !existed, expires_at_ms ? expiry : Expiry::kNever);
+  events_->on_key_written(database_, key_, !existed, expires_at_ms ? expiry : Expiry::kNever);
 }
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
-  count_written(channel.size() + text.size());
+  count_written_bytes(channel.size() + text.size());
   rows_.count_change({});
   (void)rows_.count_work(kFirstChangeCostBytes);
-  if (events_ != nullptr) events_->published(is_sharded, channel, text);
+  if (events_ != nullptr) events_->on_message_published(is_sharded, channel, text);
 }
 
-inline bool Keyspace::erase(std::string_view key, Pages pages) {
+inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
   load(key);
-  if (!found_) return false;
-  if (changes_ != nullptr) changes_->add(key, index_);
-  if (gains_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
-  if (pages == Pages::kDrop) drop_pages({});
+  if (!has_row_) return false;
+  if (changed_keys_ != nullptr) changed_keys_->add(key, index_);
+  if (gain_reports_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
+  if (pages == PageHandling::kDrop) drop_pages({});
   const bool existed = !is_expired();
-  if (reports_changes()) {
-    existed ? events_->removed(database_, key) : report_expiry();
+  if (are_key_events_on()) {
+    existed ? events_->on_key_removed(database_, key) : report_expiry();
   }
   update_expiry_index(nullptr);
   batch_.erase(map_key_);
   rows_.count_change(key);
   (void)rows_.count_work(kFirstChangeCostBytes);
   subtract_overwritten_bytes();
-  count_key(-1);
+  adjust_key_count(-1);
   // Record the removal for WATCH. Removing an expired key is no visible change, so in that case
   // record the entry that wrote the key instead of this entry.
-  note_removal(existed ? index_ : value_.mod_index);
-  loaded_ = false;
+  record_key_removal(existed ? index_ : value_.mod_index);
+  is_key_loaded_ = false;
   return existed;
 }
 
@@ -593,21 +599,22 @@ inline bool Keyspace::remove_if_expired(std::string_view key) {
 inline bool Keyspace::remove_expired_fields(std::string_view key) {
   const StoredValue* value = get(key);
   if (value == nullptr || !has_field_times(*value) ||
-      field_times(*value).first_ms > expired_by_ms())
+      field_times(*value).first_expiry_ms > expiry_cutoff_ms())
     return false;
   if (is_read_only()) return true;
-  collections::Hash hash(rows_, value->data, expired_by_ms(), [&] { return new_collection(key); });
+  collections::Hash hash(rows_, value->data, expiry_cutoff_ms(),
+                         [&] { return new_collection(key); });
   hash.remove_expired();
   const std::string data = hash.encoded();
-  failed_ = failed_ || hash.failed();
-  if (failed_) return false;
+  has_read_failed_ = has_read_failed_ || hash.failed();
+  if (has_read_failed_) return false;
   put(key, data, value->expires_at_ms, ValueType::kHash);
   add_event(kHashEvents, "hexpired", key);
   return true;
 }
 
 inline void Keyspace::drop_pages(const StoredValue& next) {
-  if (!found_ || value_.type == ValueType::kString) return;
+  if (!has_row_ || value_.type == ValueType::kString) return;
   const auto drop = [this](std::string_view before, std::string_view after) {
     const auto header = collections::read_header(before);
     if (!header) return;
@@ -624,13 +631,13 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
   const bool skips_wakeup = std::exchange(skips_stream_wakeup_, false);
   if (type == ValueType::kStream) {
-    if (!skips_wakeup) gains_->changed(database_, key_, {1, true});
-  } else if (found_ && value_.type == ValueType::kStream) {
-    gains_->changed(database_, key_, {KeyGain::kAllWaiters});
+    if (!skips_wakeup) gain_reports_->changed(database_, key_, {1, true});
+  } else if (has_row_ && value_.type == ValueType::kStream) {
+    gain_reports_->changed(database_, key_, {KeyGain::kAllWaiters});
   } else if (type == ValueType::kList || type == ValueType::kSortedSet) {
-    gains_->changed(database_, key_, {collections::element_count_in(data)});
-  } else if (found_ && !is_string(value_.type)) {
-    gains_->changed(database_, key_, {0});
+    gain_reports_->changed(database_, key_, {collections::element_count_in(data)});
+  } else if (has_row_ && !is_string(value_.type)) {
+    gain_reports_->changed(database_, key_, {0});
   }
 }
 
@@ -641,17 +648,17 @@ inline collections::CollectionId Keyspace::new_collection(std::string_view key) 
   constexpr int kOrdinalBits = 16;
   constexpr int kTagShift = 58;
   constexpr std::uint64_t kBytesPerCollection = 16 << 10;
-  if (cluster_version() == ClusterVersion::k1_0) count_written(kBytesPerCollection);
-  if (new_collections_ >> kOrdinalBits != 0) rows_.mark_exceeded();
+  if (cluster_version() == ClusterVersion::k1_0) count_written_bytes(kBytesPerCollection);
+  if (new_collection_count_ >> kOrdinalBits != 0) rows_.mark_exceeded();
   if (observer_ != nullptr) observer_->on_key(database_, key);
   return {slot_of(key), database_number_,
-          id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collections_++};
+          collection_id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collection_count_++};
 }
 
 // Returns a pseudo-random number derived from the entry's index, its time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
   std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
-  state += random_count_++ * kSplitmix64Step;
+  state += random_call_count_++ * kSplitmix64Step;
   return splitmix64(state);
 }
 
@@ -664,7 +671,7 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   const ValueType type = value->type;
-  (void)erase(from, Pages::kKeep);
+  (void)erase(from, PageHandling::kKeep);
   put(to, data, expires_at_ms, type);
   return true;
 }
@@ -674,7 +681,7 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
 inline void Keyspace::select(std::uint32_t database) {
   database_ = database;
   const std::uint32_t number = state_.databases.number(database);
-  if (std::exchange(database_number_, number) != number) loaded_ = false;
+  if (std::exchange(database_number_, number) != number) is_key_loaded_ = false;
 }
 
 inline bool Keyspace::select_number(std::uint32_t number) {
@@ -686,13 +693,13 @@ inline bool Keyspace::select_number(std::uint32_t number) {
 // Empties the selected database by giving it a new internal number, unless it is empty already.
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
-  if (changes_ != nullptr) changes_->add_all();
-  const DatabaseState counts = counts_of(state_, database_);
+  if (changed_keys_ != nullptr) changed_keys_->add_all();
+  const DatabaseState counts = database_state_of(state_, database_);
   if (counts.key_count == 0) return;
   state_.key_count -= counts.key_count;
   state_.expiring_count -= counts.expiring_count;
-  if (gains_ != nullptr) gains_->changed_all();
-  renumber();
+  if (gain_reports_ != nullptr) gain_reports_->mark_all_changed();
+  renumber_database();
 }
 
 inline void Keyspace::flush_all() {
@@ -705,13 +712,13 @@ inline void Keyspace::flush_all() {
 }
 
 inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
-  DatabaseState first_counts = counts_of(state_, first);
-  DatabaseState second_counts = counts_of(state_, second);
-  // Database 0 stores no key counts, because counts_of() derives them from the totals.
+  DatabaseState first_counts = database_state_of(state_, first);
+  DatabaseState second_counts = database_state_of(state_, second);
+  // Database 0 stores no key counts, because database_state_of() derives them from the totals.
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   report_all_changed();
-  note_creation();  // for WATCH, the keys that come from the other database are new
+  record_key_creation();  // for WATCH, the keys that come from the other database are new
   state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;
   state_.databases[second] = first_counts;
@@ -720,20 +727,21 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
 
 // ---- Watched keys
 
-inline Index Keyspace::last_removal() {
-  const Lookup lookup = batch_.get(removal_key(database_number_, map_key_), encoded_);
+inline Index Keyspace::last_removal_index() {
+  const Lookup lookup = batch_.get(removal_key(database_number_, map_key_), value_buffer_);
   if (lookup == Lookup::kAbsent) return {};
-  failed_ = failed_ || lookup != Lookup::kFound || encoded_.size() != sizeof(std::uint64_t);
-  return failed_ ? Index{} : Index{read_big_endian(encoded_)};
+  has_read_failed_ =
+      has_read_failed_ || lookup != Lookup::kFound || value_buffer_.size() != sizeof(std::uint64_t);
+  return has_read_failed_ ? Index{} : Index{read_big_endian(value_buffer_)};
 }
 
 // Records for WATCH that the loaded key still existed at the entry `index`, and is now removed.
-inline void Keyspace::note_removal(Index index) {
+inline void Keyspace::record_key_removal(Index index) {
   if (state_.removals_since == Index{}) return;
-  if (index != index_ && last_removal() >= index) return;
-  encoded_.clear();
-  append_big_endian(encoded_, index.value, 8);
-  batch_.put(removal_key(database_number_, map_key_), encoded_);
+  if (index != index_ && last_removal_index() >= index) return;
+  value_buffer_.clear();
+  append_big_endian(value_buffer_, index.value, 8);
+  batch_.put(removal_key(database_number_, map_key_), value_buffer_);
 }
 
 // Returns whether a watched key is unchanged since WATCH created `token`. The old rows of a flushed
@@ -742,16 +750,17 @@ inline void Keyspace::note_removal(Index index) {
 inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_emptied = database_number_ != token.number;
-  if (was_emptied && (token.is_present || state_.creation_before_flush > token.seen_at))
+  if (was_emptied && (token.is_present || state_.creation_before_flush > token.watch_index))
     return false;
   const bool is_present = get(key) != nullptr;
-  const Index mod_index = found_ ? value_.mod_index : Index{};
+  const Index mod_index = has_row_ ? value_.mod_index : Index{};
   if (is_present != token.is_present) return false;
   // An expired hash field counts as a change, because it may have expired after WATCH. The field is
   // removed here, so that the client's retry can succeed.
   if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
-  const bool is_recorded = token.seen_at != Index{} && state_.removals_since <= token.seen_at;
-  return is_recorded && mod_index <= token.seen_at && last_removal() <= token.seen_at;
+  const bool is_recorded =
+      token.watch_index != Index{} && state_.removals_since <= token.watch_index;
+  return is_recorded && mod_index <= token.watch_index && last_removal_index() <= token.watch_index;
 }
 
 }  // namespace seshat

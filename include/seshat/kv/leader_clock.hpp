@@ -32,15 +32,15 @@ class LeaderClock {
   // clock, and `applied_ms` is the highest timestamp that was applied.
   [[nodiscard]] std::uint64_t stamp_ms(raft::Term term, std::uint64_t monotonic_ms,
                                        std::uint64_t applied_ms) {
-    const bool new_term = term != term_ || last_ms_ == 0;
-    if (new_term) last_ms_ = std::max(last_ms_, wall_clock_());
-    if (!new_term) last_ms_ += monotonic_ms - last_monotonic_ms_;
+    const bool new_term = term != term_ || last_timestamp_ms_ == 0;
+    if (new_term) last_timestamp_ms_ = std::max(last_timestamp_ms_, wall_clock_());
+    if (!new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
     term_ = term;
     last_monotonic_ms_ = monotonic_ms;
     // Entries of an earlier leader may have been applied since the last timestamp was issued. The
     // new timestamp must not be lower than the timestamps of those entries.
-    last_ms_ = std::max(last_ms_, applied_ms);
-    return last_ms_;
+    last_timestamp_ms_ = std::max(last_timestamp_ms_, applied_ms);
+    return last_timestamp_ms_;
   }
 
   [[nodiscard]] static std::uint64_t wall_ms() { return wall_clock_us() / 1000; }
@@ -48,7 +48,7 @@ class LeaderClock {
  private:
   WallClock wall_clock_;
   raft::Term term_;
-  std::uint64_t last_ms_ = 0;
+  std::uint64_t last_timestamp_ms_ = 0;
   std::uint64_t last_monotonic_ms_ = 0;
 };
 

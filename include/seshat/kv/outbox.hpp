@@ -104,18 +104,18 @@ class Mark {
   // Decodes a stored progress marker. An empty `row` means that nothing was executed yet.
   explicit Mark(std::string_view row = {}) {
     if (row.size() < 16) return;
-    batch_ = read_big_endian(row.substr(0, 8));
-    id_ = read_big_endian(row.substr(8, 8));
+    last_batch_ = read_big_endian(row.substr(0, 8));
+    last_row_id_ = read_big_endian(row.substr(8, 8));
     errors_ = row.substr(16);
   }
 
   // Records the outbox row `id` of `batch` as the last one executed. Returns false if that row was
   // executed before.
   [[nodiscard]] bool advance(std::uint64_t batch, std::uint64_t id) {
-    if (std::pair(batch, id) <= std::pair(batch_, id_)) return false;
-    if (batch != batch_) errors_.clear();
-    batch_ = batch;
-    id_ = id;
+    if (std::pair(batch, id) <= std::pair(last_batch_, last_row_id_)) return false;
+    if (batch != last_batch_) errors_.clear();
+    last_batch_ = batch;
+    last_row_id_ = id;
     return true;
   }
   // Records the RESP reply to the row that advance() has just accepted, if the reply is an error.
@@ -123,26 +123,29 @@ class Mark {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
     const std::size_t size = std::min(reply.find('\r') - 1, kMaxErrorBytes);
-    errors_.append(std::to_string(id_)).append(" ").append(reply.substr(1, size)).append("\n");
+    errors_.append(std::to_string(last_row_id_))
+        .append(" ")
+        .append(reply.substr(1, size))
+        .append("\n");
   }
 
-  [[nodiscard]] std::string errors_of(std::uint64_t batch) const {
-    return batch == batch_ ? errors_ : std::string();
+  [[nodiscard]] std::string errors_of_batch(std::uint64_t batch) const {
+    return batch == last_batch_ ? errors_ : std::string();
   }
   [[nodiscard]] std::string row() const {
     std::string row;
-    append_big_endian(row, batch_, 8);
-    append_big_endian(row, id_, 8);
+    append_big_endian(row, last_batch_, 8);
+    append_big_endian(row, last_row_id_, 8);
     return row + errors_;
   }
 
  private:
-  std::uint64_t batch_ = 0;
-  std::uint64_t id_ = 0;
+  std::uint64_t last_batch_ = 0;
+  std::uint64_t last_row_id_ = 0;
   std::string errors_;
 };
 
-// Parses the result of Mark::errors_of() into a map from row id to error text.
+// Parses the result of Mark::errors_of_batch() into a map from row id to error text.
 [[nodiscard]] inline std::map<std::uint64_t, std::string> errors_by_id(std::string_view errors) {
   std::map<std::uint64_t, std::string> found;
   for (const std::string_view line : split(errors, "\n")) {

@@ -56,7 +56,7 @@ bool is_one_of(const Command& command, const std::array<std::string_view, kCount
   return std::ranges::find(names, command.name) != names.end();
 }
 
-inline constexpr auto kSort = std::to_array<std::string_view>({"sort", "sort_ro"});
+inline constexpr auto kSortCommands = std::to_array<std::string_view>({"sort", "sort_ro"});
 inline constexpr auto kKeyspaceCommands =
     std::to_array<std::string_view>({"dbsize", "flushall", "flushdb", "swapdb"});
 inline constexpr auto kFunctionWriteCommands = std::to_array<std::string_view>(
@@ -72,7 +72,7 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
   if (is_container) return {"@slow"};
   const auto has = [&](CommandFlag flag) { return command.has(flag); };
   const std::string_view group = command.group;
-  const bool sorts = detail::is_one_of(command, detail::kSort);
+  const bool sorts = detail::is_one_of(command, detail::kSortCommands);
   const bool is_generic = group == "generic" && !has(kConnectionCategory) && !sorts;
   const bool reads_or_writes =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
@@ -97,7 +97,7 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
   add_if(group == "pubsub", "@pubsub");
   add_if(is_for_admins, "@admin");
   names.push_back(has(kFast) ? "@fast" : "@slow");
-  add_if(command.waits != nullptr, "@blocking");
+  add_if(command.block_timeout != nullptr, "@blocking");
   add_if(is_for_admins || has(kDangerous), "@dangerous");
   add_if(has(kConnectionCategory), "@connection");
   add_if(group == "transactions", "@transaction");
@@ -138,8 +138,8 @@ class Permissions {
   Permissions(const std::vector<acl::Selector>& selectors, CommandTable commands) {
     for (const acl::Selector& selector : selectors) {
       selectors_.emplace_back(selector, commands);
-      if (!text_.empty()) text_ += '\n';
-      text_ += joined(acl::rules_of(selector), " ");
+      if (!rules_text_.empty()) rules_text_ += '\n';
+      rules_text_ += joined(acl::rules_of(selector), " ");
     }
   }
 
@@ -147,23 +147,23 @@ class Permissions {
   // none does, returns the denial of the selector that came closest, as Redis does. A request is
   // also denied if its keys or channels take too long to match against the patterns.
   [[nodiscard]] Verdict check(const Command& command, Args args) const {
-    GlobMatcher glob(kMaxSteps);
+    GlobMatcher glob(kMaxGlobSteps);
     return check(command, args, glob);
   }
   // Checks the request, and adds the cost of the check to `work_bytes` (base/budget.hpp).
   [[nodiscard]] Verdict check(const Command& command, Args args, std::uint64_t& work_bytes) const {
     constexpr std::uint64_t kWorkPerSelector = 50;
     constexpr std::uint64_t kWorkPerGlobStep = 4;
-    GlobMatcher glob(kMaxSteps);
+    GlobMatcher glob(kMaxGlobSteps);
     const Verdict verdict = check(command, args, glob);
     work_bytes += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps();
     return verdict;
   }
-  [[nodiscard]] bool allow_everything() const {
+  [[nodiscard]] bool allows_everything() const {
     return std::ranges::any_of(selectors_, &CompiledSelector::allows_everything);
   }
   // Returns the selectors as ACL rules, one selector per line.
-  [[nodiscard]] const std::string& text() const { return text_; }
+  [[nodiscard]] const std::string& text() const { return rules_text_; }
   // Parses the result of text(). Returns nullopt if `text` is malformed.
   [[nodiscard]] static std::optional<Permissions> from_text(std::string_view text,
                                                             CommandTable commands) {
@@ -178,7 +178,7 @@ class Permissions {
   }
 
  private:
-  static constexpr std::uint64_t kMaxSteps = 32 * GlobMatcher::kEventLoopSteps;
+  static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kEventLoopSteps;
 
   [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const {
     Verdict closest{Denial::kCommand, 0};
@@ -210,17 +210,17 @@ class Permissions {
     [[nodiscard]] bool may_run(const Command& command, Args args) const;
     [[nodiscard]] bool may_use_key(std::string_view key, const KeyAccess& access,
                                    GlobMatcher& glob) const;
-    void apply(std::string_view rule, CommandTable commands);
-    void set(const Command& command, bool is_allowed);
+    void apply_rule(std::string_view rule, CommandTable commands);
+    void set_allowed(const Command& command, bool is_allowed);
 
     acl::Selector selector_;
-    HashSet<std::string_view> commands_;  // commands that are allowed with any arguments
+    HashSet<std::string_view> allowed_commands_;  // commands that are allowed with any arguments
     // The allowed first arguments of each command, from rules such as "+select|0".
-    std::map<std::string_view, std::vector<std::string>> first_arguments_;
+    std::map<std::string_view, std::vector<std::string>> allowed_first_arguments_;
   };
 
   std::vector<CompiledSelector> selectors_;
-  std::string text_;
+  std::string rules_text_;
 };
 
 // ---- What commands do with keys -----------------------------------------------------------------
@@ -242,7 +242,7 @@ inline KeyAccess access_of(const Command& command, Args args, std::size_t positi
   const bool is_after_first_key =
       keys.first != 0 && keys.step == 1 && position != static_cast<std::size_t>(keys.first);
   // In ZUNIONSTORE, SDIFFSTORE or PFMERGE, the keys after the first are sources and are only read.
-  const bool has_sources = keys.count_at != 0 || keys.access.starts_with("OW");
+  const bool has_sources = keys.numkeys_at != 0 || keys.access.starts_with("OW");
   if (is_after_first_key && (has_sources || command.name == "pfmerge")) return {true, false};
   // In COPY, LMOVE or RENAME, the second key is the destination and is only written.
   if (is_after_first_key && keys.last == 2 && command.is_write()) return {false, true};
@@ -274,19 +274,19 @@ void visit_patterns_of_sort(Args args, Visit visit) {
 }
 
 // The arguments of a request that are channels.
-struct Channels {
+struct ChannelArguments {
   std::size_t first = 0;
   std::size_t end = 0;
   bool are_patterns = false;
 };
 
-inline Channels channels_of(const Command& command, Args args) {
+inline ChannelArguments channels_of(const Command& command, Args args) {
   if (command.group != "pubsub") return {};
   if (command.name == "publish" || command.name == "spublish") return {1, 2};
   const bool are_patterns = command.name == "psubscribe";
   const bool subscribes =
       are_patterns || command.name == "subscribe" || command.name == "ssubscribe";
-  return subscribes ? Channels{1, args.size(), are_patterns} : Channels{};
+  return subscribes ? ChannelArguments{1, args.size(), are_patterns} : ChannelArguments{};
 }
 
 template <class Visit>
@@ -337,19 +337,19 @@ inline bool is_only_in_redis(std::string_view name, CommandTable commands) {
   return is_help || std::ranges::count(kNames, name) != 0 || name.starts_with("debug|");
 }
 
-inline std::string_view name_error(std::string_view name, bool allows, CommandTable commands) {
+inline std::string_view rule_name_error(std::string_view name, bool allows, CommandTable commands) {
   if (name.starts_with('@')) {
     const bool exists = std::ranges::find(kCategories, name) != kCategories.end();
-    return exists || name == "@all" ? std::string_view() : acl::kUnknownName;
+    return exists || name == "@all" ? std::string_view() : acl::kUnknownCommandError;
   }
   const std::size_t bar = name.rfind('|');
   if (find_full_name(commands, name) != nullptr || is_only_in_redis(name, commands)) return {};
-  if (!allows || bar == name.npos) return acl::kUnknownName;
+  if (!allows || bar == name.npos) return acl::kUnknownCommandError;
   const Command* command = find_full_name(commands, name.substr(0, bar));
-  if (command == nullptr) return acl::kUnknownName;
+  if (command == nullptr) return acl::kUnknownCommandError;
   if (name.find('|') != bar) return "Allowing first-arg of a subcommand is not supported";
   if (bar + 1 == name.size()) return "Syntax error";
-  return command->subcommands.empty() ? std::string_view() : acl::kUnknownName;
+  return command->subcommands.empty() ? std::string_view() : acl::kUnknownCommandError;
 }
 
 }  // namespace permissions_detail
@@ -358,7 +358,7 @@ inline std::string_view name_error(std::string_view name, bool allows, CommandTa
 // command without subcommands, it also accepts a first argument, as in "+select|0".
 [[nodiscard]] inline acl::NameCheck acl_name_check(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
-    return permissions_detail::name_error(name, allows, commands);
+    return permissions_detail::rule_name_error(name, allows, commands);
   };
 }
 
@@ -369,45 +369,48 @@ inline Permissions::CompiledSelector::CompiledSelector(acl::Selector selector,
     : selector_(std::move(selector)) {
   if (allows_all_commands()) return;
   permissions_detail::for_each_command(commands, [&](const Command& command) {
-    set(command, selector_.allows_commands_by_default);
+    set_allowed(command, selector_.allows_commands_by_default);
   });
-  for (const std::string& rule : selector_.commands) apply(rule, commands);
+  for (const std::string& rule : selector_.commands) apply_rule(rule, commands);
 }
 
-inline void Permissions::CompiledSelector::set(const Command& command, bool is_allowed) {
+inline void Permissions::CompiledSelector::set_allowed(const Command& command, bool is_allowed) {
   if (is_allowed) {
-    commands_.insert(command.name);
+    allowed_commands_.insert(command.name);
   } else {
-    commands_.erase(command.name);
+    allowed_commands_.erase(command.name);
   }
-  first_arguments_.erase(command.name);
+  allowed_first_arguments_.erase(command.name);
 }
 
 // Applies one rule, such as "+get" or "-@write". Rules about unknown commands are ignored.
-inline void Permissions::CompiledSelector::apply(std::string_view rule, CommandTable commands) {
+inline void Permissions::CompiledSelector::apply_rule(std::string_view rule,
+                                                      CommandTable commands) {
   const bool allows = rule.starts_with('+');
   const std::string_view name = rule.substr(1);
   if (name.starts_with('@')) {
     return permissions_detail::for_each_command(commands, [&](const Command& command) {
-      if (is_in_category(command, name)) set(command, allows);
+      if (is_in_category(command, name)) set_allowed(command, allows);
     });
   }
   if (const Command* command = find_full_name(commands, name)) {
-    set(*command, allows);
-    for (const Command& subcommand : command->subcommands) set(subcommand, allows);
+    set_allowed(*command, allows);
+    for (const Command& subcommand : command->subcommands) set_allowed(subcommand, allows);
     return;
   }
   const std::size_t bar = name.find('|');
   const Command* command = find_command(commands, name.substr(0, bar));
   const bool has_argument = command != nullptr && command->subcommands.empty() && bar != name.npos;
-  if (allows && has_argument) first_arguments_[command->name].emplace_back(name.substr(bar + 1));
+  if (allows && has_argument)
+    allowed_first_arguments_[command->name].emplace_back(name.substr(bar + 1));
 }
 
 inline bool Permissions::CompiledSelector::may_run(const Command& command, Args args) const {
-  if (allows_all_commands() || (command.flags & kNoAuth) != 0 || commands_.contains(command.name))
+  if (allows_all_commands() || (command.flags & kNoAuth) != 0 ||
+      allowed_commands_.contains(command.name))
     return true;
-  const auto found = first_arguments_.find(command.name);
-  return found != first_arguments_.end() && args.size() > 1 &&
+  const auto found = allowed_first_arguments_.find(command.name);
+  return found != allowed_first_arguments_.end() && args.size() > 1 &&
          std::ranges::any_of(found->second, [&](const std::string& argument) {
            return equals_ignoring_case(argument, args[1]);
          });
@@ -446,7 +449,8 @@ inline Verdict Permissions::CompiledSelector::check(const Command& command, Args
     });
   }
   if (selector_.has_all_channels || !verdict.is_allowed()) return verdict;
-  const permissions_detail::Channels channels = permissions_detail::channels_of(command, args);
+  const permissions_detail::ChannelArguments channels =
+      permissions_detail::channels_of(command, args);
   for (std::size_t i = channels.first; i < std::min(channels.end, args.size()); ++i) {
     if (!may_use_channel(args[i], channels.are_patterns, glob)) return {Denial::kChannel, i};
   }

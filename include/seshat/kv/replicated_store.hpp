@@ -124,7 +124,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual std::uint64_t replica_number(GroupId group) const = 0;
   // Sends the read in `body` to the leader's RemoteReader. waiter.done() gets the answer.
   virtual void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) = 0;
-  // Returns whether requests wait for this group to elect a leader (LocalNode::await_leader).
+  // Returns whether requests wait for this group to elect a leader (LocalNode::check_pending_elections).
   [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
   // Proposes the operation with the leader's timestamp, or forwards it to the leader; see
   // Replica::propose.

@@ -2,10 +2,10 @@
 // seshat/kv/script_calls.hpp - the commands that scripts know, and those of them that need no keys.
 //
 //   kv::commands()   GET, SET, ...                          ─┬─> known_commands()
-//   kOtherCommands   PING, ECHO, COMMAND, TIME, SELECT, ... ─┘
+//   kKeylessCommands   PING, ECHO, COMMAND, TIME, SELECT, ... ─┘
 //
 // Every replica runs a script, so a command may only return what is the same on all of them. The
-// server has its own entries for kOtherCommands; a test compares them.
+// server has its own entries for kKeylessCommands; a test compares them.
 //
 // Threads: any.
 #ifndef SESHAT_KV_SCRIPT_CALLS_HPP
@@ -40,7 +40,7 @@ inline constexpr auto kCommandSubcommands = in_group("server", std::to_array<Com
     {.name = "command|info", .arity = -2, .flags = kServerInfoFlags},
     {.name = "command|list", .arity = -2, .flags = kServerInfoFlags},
 }));
-inline constexpr auto kOtherCommands = std::to_array<Command>({
+inline constexpr auto kKeylessCommands = std::to_array<Command>({
     {.name = "cluster", .arity = -2, .group = "cluster", .subcommands = kClusterCommands},
     {.name = "command", .arity = -1, .flags = kServerInfoFlags, .group = "server",
      .kind = CommandKind::kLocal, .subcommands = kCommandSubcommands},
@@ -62,7 +62,7 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
 [[nodiscard]] inline const CommandIndex& known_commands(ClusterVersion version) {
   static const auto kIndexes = [] {
     std::deque<CommandIndex> indexes;
-    const std::initializer_list<CommandTable> tables = {kv::commands(), kOtherCommands};
+    const std::initializer_list<CommandTable> tables = {kv::commands(), kKeylessCommands};
     while (indexes.size() <= static_cast<std::size_t>(ClusterVersion::kNewest))
       indexes.emplace_back(tables, static_cast<ClusterVersion>(indexes.size()));
     return indexes;

@@ -5,7 +5,7 @@
 //                              ├─> kNotInMemory: it needs the disk, or longer; try another thread
 //                              └─> kAbsent:      it wants to write; propose a log entry
 //
-//   log entry ──> run_script() ──> script::Interpreter ──> redis.call() ──> CommandsOfEntry
+//   log entry ──> run_script() ──> script::Interpreter ──> redis.call() ──> LogEntryCallHandler
 //                                                             kv::apply_command() <──┘
 //
 // The first command that writes ends a read, and the interpreter remembers that the script writes.
@@ -53,12 +53,12 @@ inline constexpr std::string_view kUnknownScript = "NOSCRIPT No matching script.
 
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct Header {
-  std::string_view source;  // the script after the shebang, starting with its newline
-  std::uint32_t flags = 0;  // bits for the shebang's flags; see script::kFunctionFlags
+  std::string_view source;   // the script after the shebang, starting with its newline
+  std::uint32_t flags = 0;   // bits for the shebang's flags; see script::kFunctionFlags
   std::string problem = {};  // error text if the script is invalid, else empty
 };
 
-inline void read_flags(std::string_view flags, Header& header) {
+inline void parse_shebang_flags(std::string_view flags, Header& header) {
   while (!flags.empty() && header.problem.empty()) {
     const std::string_view flag = flags.substr(0, flags.find(','));
     flags.remove_prefix(std::min(flag.size() + 1, flags.size()));
@@ -94,7 +94,7 @@ inline Header read_header(std::string_view body) {
   while (!rest.empty() && header.problem.empty()) {
     const std::string_view option = take_word();
     if (option.starts_with("flags=")) {
-      read_flags(option.substr(6), header);
+      parse_shebang_flags(option.substr(6), header);
     } else if (!option.empty()) {
       header.problem = "ERR Unknown lua shebang option: " + std::string(option);
     }
@@ -140,7 +140,7 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 
 // The limit in steps (Lua instructions) for a read-only run of a script on the event loop. It
 // amounts to about 2 ms.
-inline constexpr std::int64_t kUrgentSteps = 500'000;
+inline constexpr std::int64_t kMaxEventLoopSteps = 500'000;
 
 // Returns this thread's interpreter, set to follow the rules of `version`.
 inline script::Interpreter& interpreter(ClusterVersion version = ClusterVersion::kNewest) {
@@ -207,7 +207,7 @@ inline std::string script_error_reply(std::string_view body) {
 }
 
 // Returns the error text if a script may not call the command with these arguments, else "".
-[[nodiscard]] inline std::string refusal_of(const Command* command, Args args, bool is_read_only,
+[[nodiscard]] inline std::string call_error(const Command* command, Args args, bool is_read_only,
                                             const ScriptUser* user, KeyScope scope) {
   if (command == nullptr) return std::string(unknown_command_error(args));
   if (!arity_fits(*command, args.size())) {
@@ -233,7 +233,7 @@ inline std::string script_error_reply(std::string_view body) {
 // The base class for handlers of redis.call(). It charges the script's Lua instructions to the same
 // work budget as its data accesses, so that the script and its commands share one limit.
 template <class Rows>
-class CommandsWithLimit : public script::Commands {
+class BudgetedCallHandler : public script::Commands {
  public:
   // Returns how many steps (Lua instructions) the script may still run, or -1 if it is over its
   // limit.
@@ -242,7 +242,7 @@ class CommandsWithLimit : public script::Commands {
     return static_cast<std::int64_t>(
         std::min(rows_.work_left_bytes() / kWorkPerStep, max_steps_between_commands_));
   }
-  std::int64_t share_steps(std::int64_t left) final {
+  std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes = user_ != nullptr ? user_->take_work_bytes() : 0;
     (void)rows_.count_work(static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerStep +
                            checks_bytes);
@@ -252,28 +252,29 @@ class CommandsWithLimit : public script::Commands {
   bool call(Args args, resp::Protocol protocol, std::string& reply) final {
     const Command* const command = known_commands_.find(args);
     const bool may_continue = run(command, args, protocol, reply);
-    if (called_ != nullptr && command != nullptr)
-      called_->add(command->name, database(), args, reply.starts_with('-'));
+    if (called_commands_ != nullptr && command != nullptr)
+      called_commands_->add(command->name, database(), args, reply.starts_with('-'));
     const bool is_tracked =
-        called_ != nullptr && called_->tracks_keys() && command != nullptr &&
+        called_commands_ != nullptr && called_commands_->tracks_keys() && command != nullptr &&
         command->has(kReadOnly) && arity_fits(*command, args.size()) &&
         denial_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
             Denial::kNothing;
     if (is_tracked)
-      for_each_key(*command, args, [this](std::string_view key) { called_->add_read(key); });
+      for_each_key(*command, args,
+                   [this](std::string_view key) { called_commands_->add_read(key); });
     return may_continue;
   }
 
  protected:
-  CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions,
-                    CalledCommands* called, ClusterVersion version,
-                    std::uint64_t max_steps_at_once = Budget::kUnlimited)
+  BudgetedCallHandler(const LimitedRows<Rows>& rows, std::string_view permissions,
+                      CalledCommands* called, ClusterVersion version,
+                      std::uint64_t max_steps_at_once = Budget::kUnlimited)
       : known_commands_(known_commands(version)),
         user_(script_user(permissions, known_commands_.all())),
         rows_(rows),
         max_steps_between_commands_(max_steps_at_once),
         granted_steps_(steps_left()),
-        called_(called) {}
+        called_commands_(called) {}
 
   // Executes one command that the script has called. Returns whether the script may continue.
   // `command` is null if the command is unknown.
@@ -284,16 +285,17 @@ class CommandsWithLimit : public script::Commands {
   // Records whether the command uses a database or slot that the script has not declared, so that
   // `seshat reshard` can warn about the script. `script` holds the arguments of EVAL or FCALL.
   void record_scope_violation(const Command* command, Args args, Args script) {
-    if (called_ == nullptr || command == nullptr || !arity_fits(*command, args.size())) return;
+    if (called_commands_ == nullptr || command == nullptr || !arity_fits(*command, args.size()))
+      return;
     const bool selects = is_select(args) && resp::parse_integer(args[1]) != database();
     if (selects || !key_scope::shard_scope_error(*command, args, true).empty())
-      return called_->note(CalledCommands::kCrossesDatabases);
+      return called_commands_->note(CalledCommands::kCrossesDatabases);
     if (database() != 0) return;
     const KeyScope scope = script.size() <= kFirstKey || script[kFirstKey - 1] == "0"
                                ? KeyScope{KeyScope::Kind::kNone}
                                : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKey])};
     if (!key_scope::script_scope_error(scope, *command, args).empty())
-      called_->note(CalledCommands::kCrossesSlots);
+      called_commands_->note(CalledCommands::kCrossesSlots);
   }
 
   const CommandIndex& known_commands_;
@@ -303,7 +305,7 @@ class CommandsWithLimit : public script::Commands {
   const LimitedRows<Rows>& rows_;
   const std::uint64_t max_steps_between_commands_;
   std::int64_t granted_steps_;  // the Lua instructions that the script was last allowed to run
-  CalledCommands* const called_;
+  CalledCommands* const called_commands_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
@@ -317,13 +319,13 @@ class CommandsWithLimit : public script::Commands {
 }
 
 // Executes redis.call() for a script whose log entry is being applied.
-class CommandsOfEntry final : public CommandsWithLimit<Batch> {
+class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
  public:
-  CommandsOfEntry(const CommandToApply& to_apply, std::uint32_t flags)
-      : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called(),
-                          to_apply.keys.cluster_version(),
-                          max_steps_between_commands(to_apply.keys)),
-        to_apply_(to_apply),
+  LogEntryCallHandler(const CommandToApply& to_apply, std::uint32_t flags)
+      : BudgetedCallHandler(to_apply.keys.rows(), to_apply.permissions,
+                            to_apply.keys.called_commands(), to_apply.keys.cluster_version(),
+                            max_steps_between_commands(to_apply.keys)),
+        script_command_(to_apply),
         budget_{to_apply.keys.memory_limit_bytes(to_apply.budget->memory_bytes,
                                                  to_apply.max_memory_bytes),
                 to_apply.budget->work_bytes},
@@ -334,8 +336,8 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
     const bool may_continue = execute(command, args, protocol, reply);
-    kv::undo_after_limit(to_apply_, reply);
-    return may_continue && !to_apply_.keys.has_exceeded_budget();
+    kv::undo_if_limit_error(script_command_, reply);
+    return may_continue && !script_command_.keys.has_exceeded_budget();
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
     return command_info_steps(known_commands_, args);
@@ -347,60 +349,61 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  private:
   bool execute(const Command* command, Args args, resp::Protocol protocol, std::string& reply) {
     resp::Writer writer(reply, protocol);
-    record_scope_violation(command, args, to_apply_.args);
+    record_scope_violation(command, args, script_command_.args);
     if (is_select(args)) {
-      const auto database =
-          answer_select(args, user_, to_apply_.scope, to_apply_.keys.database(), writer);
-      if (database) to_apply_.keys.select(*database);
+      const auto database = answer_select(args, user_, script_command_.scope,
+                                          script_command_.keys.database(), writer);
+      if (database) script_command_.keys.select(*database);
       return true;
     }
     if (is_publish(args)) {
       publish(args, writer);
       return is_within_memory_limit();
     }
-    std::string refusal = refusal_of(command, args, is_read_only_, user_, to_apply_.scope);
-    if (refusal.empty()) refusal = kv::size_error(*command, args, to_apply_);
+    std::string refusal = call_error(command, args, is_read_only_, user_, script_command_.scope);
+    if (refusal.empty()) refusal = kv::size_error(*command, args, script_command_);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
     }
     if (!command->accesses_keys()) {
-      answer_without_keys(known_commands_, *command, args, to_apply_.keys.now_ms(), writer);
+      answer_without_keys(known_commands_, *command, args, script_command_.keys.now_ms(), writer);
       return true;
     }
     if (command->is_write()) {
       WriteCall check{nullptr, command->name,
-                      args,    to_apply_.max_value_size_bytes,
-                      writer,  to_apply_.keys.database()};
-      check.entry = &to_apply_;
+                      args,    script_command_.max_value_size_bytes,
+                      writer,  script_command_.keys.database()};
+      check.entry = &script_command_;
       command->write(check);
       if (!reply.empty()) return true;
     }
     if (command->has(kDenyOom) &&
-        to_apply_.disk_state >= (may_use_disk_reserve_ ? DiskState::kFull : DiskState::kLow)) {
-      to_apply_.keys.exceed_budget(Outcome::kOutOfDisk);
+        script_command_.disk_state >=
+            (may_use_disk_reserve_ ? DiskState::kFull : DiskState::kLow)) {
+      script_command_.keys.exceed_budget(Outcome::kOutOfDisk);
       return false;
     }
     may_use_disk_reserve_ = may_use_disk_reserve_ || command->is_write();
-    const Keyspace& keys = to_apply_.keys;
-    (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply, &budget_,
-                             true, to_apply_.max_key_size_bytes, protocol});
+    const Keyspace& keys = script_command_.keys;
+    (void)kv::apply_command({script_command_.keys, args, script_command_.max_value_size_bytes,
+                             reply, &budget_, true, script_command_.max_key_size_bytes, protocol});
     return !keys.failed() && !keys.is_too_large() && is_within_memory_limit();
   }
-  [[nodiscard]] std::uint32_t database() const override { return to_apply_.keys.database(); }
+  [[nodiscard]] std::uint32_t database() const override { return script_command_.keys.database(); }
   [[nodiscard]] bool is_within_memory_limit() const {
-    return to_apply_.keys.cost_bytes() <= budget_.memory_bytes;
+    return script_command_.keys.cost_bytes() <= budget_.memory_bytes;
   }
   // Publishes a message and always replies 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
     const std::string_view refusal = publish_error(args, is_read_only_, user_);
     if (!refusal.empty()) return reply.error(refusal);
-    to_apply_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+    script_command_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
     reply.integer(0);
   }
 
-  const CommandToApply& to_apply_;
+  const CommandToApply& script_command_;
   const Budget budget_;  // the limits for each command
   const bool is_read_only_;
   bool may_use_disk_reserve_;
@@ -426,7 +429,7 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
     keys.fail();
     return false;
   }
-  CommandsOfEntry entry_commands(to_apply, flags);
+  LogEntryCallHandler entry_commands(to_apply, flags);
   script::Limits limits;
   limits.steps = entry_commands.steps_left();
   limits.is_urgent = keys.rows().budget().is_urgent;
@@ -460,15 +463,15 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
 // script runs again on a snapshot.
 class RecordingMap final : public OrderedMap {
  public:
-  explicit RecordingMap(const ReadCall& call) : map_(call.map), is_frozen_(call.is_frozen) {}
+  explicit RecordingMap(const ReadCall& call) : map_(call.map), is_snapshot_(call.reads_snapshot) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    if (is_frozen_) return map_.get(key, value);
+    if (is_snapshot_) return map_.get(key, value);
     auto row = rows_.find(key);
     if (row != rows_.end()) {
-      constexpr std::size_t kCopiesPerRead = 16;  // a repeated read is charged 1/16 of its size
+      constexpr std::size_t kRereadCostDivisor = 16;  // a repeated read is charged 1/16 of its size
       const std::size_t size_bytes = row->second ? row->second->size() : 0;
-      if (!count_work(size_bytes / kCopiesPerRead)) return Lookup::kNotInMemory;
+      if (!count_work(size_bytes / kRereadCostDivisor)) return Lookup::kNotInMemory;
     } else {
       const Lookup lookup = map_.get(key, value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -484,7 +487,7 @@ class RecordingMap final : public OrderedMap {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return is_frozen_ ? map_.scan_with_skips(from, to, visit) : Lookup::kNotInMemory;
+    return is_snapshot_ ? map_.scan_with_skips(from, to, visit) : Lookup::kNotInMemory;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const override {
     return map_.count_work(bytes);
@@ -510,17 +513,17 @@ class RecordingMap final : public OrderedMap {
   static constexpr std::size_t kMaxRecordedBytes = 16 << 20;
 
   const OrderedMap& map_;
-  const bool is_frozen_;
+  const bool is_snapshot_;
   mutable std::map<std::string, std::optional<std::string>, std::less<>> rows_;
   mutable std::size_t recorded_bytes_ = 0;
 };
 
 // Executes redis.call() for a script that runs as a read.
-class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
+class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
  public:
-  CommandsOfRead(const ReadCall& read, const LimitedMap& map, bool is_read_only)
-      : CommandsWithLimit(map, read.permissions, read.called, read.cluster_version),
-        read_(read),
+  ReadCallHandler(const ReadCall& read, const LimitedMap& map, bool is_read_only)
+      : BudgetedCallHandler(map, read.permissions, read.called, read.cluster_version),
+        read_call_(read),
         map_(map),
         is_read_only_(is_read_only),
         database_(read.database) {}
@@ -528,15 +531,16 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
     resp::Writer writer(reply, protocol);
-    record_scope_violation(command, args, read_.args);
+    record_scope_violation(command, args, read_call_.args);
     if (is_select(args)) {
-      database_ = answer_select(args, user_, read_.scope, database_, writer).value_or(database_);
+      database_ =
+          answer_select(args, user_, read_call_.scope, database_, writer).value_or(database_);
       return true;
     }
     const bool publishes = is_publish(args);
-    const std::string refusal = publishes
-                                    ? std::string(publish_error(args, is_read_only_, user_))
-                                    : refusal_of(command, args, is_read_only_, user_, read_.scope);
+    const std::string refusal =
+        publishes ? std::string(publish_error(args, is_read_only_, user_))
+                  : call_error(command, args, is_read_only_, user_, read_call_.scope);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
@@ -546,21 +550,21 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
       answer_without_keys(known_commands_, *command, args, times_.latest_ms(), writer);
       return true;
     }
-    const std::uint32_t number = read_.numbers->number(database_);
-    record_key_uses(read_.uses, *command, args, number);
+    const std::uint32_t number = read_call_.numbers->number(database_);
+    record_key_uses(read_call_.uses, *command, args, number);
     ReadScratch scratch;
     ReadCall call{map_, args, 0, scratch, times_};
     call.first_key = kNoKey;
     call.database = database_;
     call.number = number;
     call.is_nested = true;
-    call.budget = {read_.budget.memory_bytes, Budget::kUnlimited, read_.budget.is_urgent};
+    call.budget = {read_call_.budget.memory_bytes, Budget::kUnlimited, read_call_.budget.is_urgent};
     const Lookup lookup = command->read(call, writer);
     if (map_.is_exceeded()) return false;
     if (lookup != Lookup::kFound) return stop(lookup);
     // A command that exceeds its budget stops the script. If this is the event loop, the script
     // then runs again on another thread.
-    return !scratch.is_exceeded || (read_.budget.is_urgent && stop(Lookup::kNotInMemory));
+    return !scratch.is_exceeded || (read_call_.budget.is_urgent && stop(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
     return command_info_steps(known_commands_, args);
@@ -570,21 +574,21 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   }
   // Returns why a command has stopped the script: kAbsent if the script wants to write, otherwise
   // the result of the failed lookup. Returns kFound if no command has stopped it.
-  [[nodiscard]] Lookup stopped_by() const { return stopped_by_; }
+  [[nodiscard]] Lookup stop_reason() const { return stop_reason_; }
 
  private:
   [[nodiscard]] std::uint32_t database() const override { return database_; }
   [[nodiscard]] bool stop(Lookup why) {
-    stopped_by_ = why;
+    stop_reason_ = why;
     return false;
   }
 
-  const ReadCall& read_;
-  const ReadTimes times_ = read_.times();
+  const ReadCall& read_call_;
+  const ReadTimes times_ = read_call_.times();
   const LimitedMap& map_;
   const bool is_read_only_;
   std::uint32_t database_;
-  Lookup stopped_by_ = Lookup::kFound;
+  Lookup stop_reason_ = Lookup::kFound;
 };
 
 // Runs a script without a log entry and appends its reply. Returns kAbsent if the script wants to
@@ -598,17 +602,17 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
   limits.is_urgent = call.budget.is_urgent;
-  limits.steps = limits.is_urgent ? kUrgentSteps : static_cast<std::int64_t>(call.max_steps);
+  limits.steps = limits.is_urgent ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
   const LimitedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerStep);
-  CommandsOfRead read_commands(call, limited, is_read_only);
+  ReadCallHandler read_commands(call, limited, is_read_only);
   limits.max_reply_bytes = call.budget.memory_bytes;
   if (call.max_memory_bytes != 0) limits.memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
   const std::size_t begin = reply.size();
   const std::uint64_t version = call.numbers->version();
   const script::Stop stopped = lua.run(script, limits, read_commands, reply);
-  if (read_commands.stopped_by() == Lookup::kAbsent) lua.note_write(script);
-  if (read_commands.stopped_by() != Lookup::kFound) return read_commands.stopped_by();
+  if (read_commands.stop_reason() == Lookup::kAbsent) lua.note_write(script);
+  if (read_commands.stop_reason() != Lookup::kFound) return read_commands.stop_reason();
   if (stopped != script::Stop::kNone) {
     if (call.budget.is_urgent) return Lookup::kNotInMemory;
     if (stopped == script::Stop::kReply)

@@ -6,7 +6,7 @@
 //   60 01                  the same for SCRIPT LOAD
 //
 // So a script is found after elections and restarts. Every EVAL remembers its script; of these,
-// only the last kMaxEvaluated are kept. Scripts of SCRIPT LOAD stay until SCRIPT FLUSH.
+// only the last kMaxEvalScripts are kept. Scripts of SCRIPT LOAD stay until SCRIPT FLUSH.
 //
 // Threads: those of the map.
 #ifndef SESHAT_KV_SCRIPT_STORE_HPP
@@ -46,8 +46,8 @@ inline constexpr char kScriptPrefix = '\x60';
 
 class ScriptStore {
  public:
-  static constexpr std::size_t kMaxEvaluated = 500;
-  static constexpr std::size_t kMaxLoaded = 10'000;
+  static constexpr std::size_t kMaxEvalScripts = 500;
+  static constexpr std::size_t kMaxLoadedScripts = 10'000;
   enum class Source : char { kEval = 0, kLoad = 1 };
 
   // Creates the view through which one log entry reads and changes the stored scripts.
@@ -57,11 +57,11 @@ class ScriptStore {
   [[nodiscard]] Lookup find(std::string_view sha1, std::string& body) {
     return record_if_failed(read_script(batch_, sha1, body));
   }
-  // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoaded scripts.
+  // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoadedScripts scripts.
   bool add(std::string_view sha1, std::string_view body, Source source);
   void erase_all() {
     for (const Source source : {Source::kEval, Source::kLoad}) {
-      const std::string list = read_list(source);
+      const std::string list = read_sha1_list(source);
       for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
         batch_.erase(kScriptPrefix + list.substr(i, kSha1Bytes));
       }
@@ -69,7 +69,7 @@ class ScriptStore {
     }
   }
   // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
-  [[nodiscard]] bool failed() const { return failed_; }
+  [[nodiscard]] bool failed() const { return has_read_failed_; }
 
  private:
   static constexpr std::size_t kSha1Bytes = 20;
@@ -78,10 +78,10 @@ class ScriptStore {
     return {kScriptPrefix, static_cast<char>(source)};
   }
   [[nodiscard]] Lookup record_if_failed(Lookup lookup) {
-    failed_ = failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
+    has_read_failed_ = has_read_failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
     return lookup;
   }
-  [[nodiscard]] std::string read_list(Source source) {
+  [[nodiscard]] std::string read_sha1_list(Source source) {
     std::string list;
     const Lookup lookup = record_if_failed(batch_.get(list_key(source), list));
     if (lookup != Lookup::kFound) list.clear();
@@ -95,26 +95,26 @@ class ScriptStore {
   }
 
   Batch& batch_;
-  bool failed_ = false;
+  bool has_read_failed_ = false;
 };
 
 inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Source source) {
   std::string known;
   const bool is_known = find(sha1, known) == Lookup::kFound;
-  if (failed_ || (is_known && source == Source::kEval)) return true;
-  std::string list = read_list(source);
+  if (has_read_failed_ || (is_known && source == Source::kEval)) return true;
+  std::string list = read_sha1_list(source);
   if (source == Source::kLoad) {
     if (position_in(list, sha1) != list.npos) return true;
-    if (list.size() >= kMaxLoaded * kSha1Bytes) return false;
+    if (list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
     // If EVAL has stored the script before, remove it from EVAL's list, so that it is never
     // evicted.
-    std::string evaluated = read_list(Source::kEval);
+    std::string evaluated = read_sha1_list(Source::kEval);
     const std::size_t position = position_in(evaluated, sha1);
     if (position != evaluated.npos) {
       evaluated.erase(position, kSha1Bytes);
       batch_.put(list_key(Source::kEval), evaluated);
     }
-  } else if (list.size() >= kMaxEvaluated * kSha1Bytes) {
+  } else if (list.size() >= kMaxEvalScripts * kSha1Bytes) {
     batch_.erase(kScriptPrefix + list.substr(0, kSha1Bytes));
     list.erase(0, kSha1Bytes);
   }

@@ -37,29 +37,29 @@ class StateDigests {
   // snapshot.
   void restart(const MachineState& state) {
     const Index applied = state.applied_index;
-    committed_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
+    committed_interval_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
     begin_batch();
     const std::lock_guard lock(mutex_);
-    published_.clear();
-    published_current_ = committed_.digest;
+    published_digests_.clear();
+    published_current_digest_ = committed_interval_.digest;
   }
   // Starts a batch of log entries. Discards the digests of entries applied after the last
   // publish().
   void begin_batch() {
-    current_ = committed_;
+    current_interval_ = committed_interval_;
     finished_intervals_.clear();
     changes_hash_ = 0;
   }
   // Sets the hash of what the current entry has written.
-  void written(std::uint64_t changes_hash) { changes_hash_ = changes_hash; }
+  void set_changes_hash(std::uint64_t changes_hash) { changes_hash_ = changes_hash; }
   // Adds the current entry to the digest. `state` is the state after the entry. The key counts are
   // included, because a key that is missing on one replica may change nothing else.
   void end_entry(const MachineState& state) {
-    StateDigest& digest = current_.digest;
-    if (state.time_ms >= current_.until_ms) {
+    StateDigest& digest = current_interval_.digest;
+    if (state.time_ms >= current_interval_.end_ms) {
       if (!is_empty(digest)) finished_intervals_.push_back(digest);
       digest = {state.applied_index, {}, 0};
-      current_.until_ms = end_of_interval_ms(state.time_ms);
+      current_interval_.end_ms = end_of_interval_ms(state.time_ms);
     }
     constexpr std::uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
     const std::uint64_t counts = state.key_count << 32 ^ state.expiring_count ^ state.time_ms << 8;
@@ -69,27 +69,28 @@ class StateDigests {
   }
   // Makes the digests of the batch visible to read(). Call it when the batch is committed.
   void publish() {
-    committed_ = current_;
+    committed_interval_ = current_interval_;
     const std::lock_guard lock(mutex_);
-    published_current_ = current_.digest;
+    published_current_digest_ = current_interval_.digest;
     if (finished_intervals_.empty()) return;
-    published_.insert(published_.end(), finished_intervals_.begin(), finished_intervals_.end());
-    while (published_.size() > kKeptIntervals) published_.pop_front();
+    published_digests_.insert(published_digests_.end(), finished_intervals_.begin(),
+                              finished_intervals_.end());
+    while (published_digests_.size() > kKeptIntervals) published_digests_.pop_front();
     finished_intervals_.clear();
   }
 
   // Returns the digests of the most recent intervals, oldest first.
   [[nodiscard]] std::vector<StateDigest> read() const {
     const std::lock_guard lock(mutex_);
-    std::vector<StateDigest> digests(published_.begin(), published_.end());
-    if (!is_empty(published_current_)) digests.push_back(published_current_);
+    std::vector<StateDigest> digests(published_digests_.begin(), published_digests_.end());
+    if (!is_empty(published_current_digest_)) digests.push_back(published_current_digest_);
     return digests;
   }
 
  private:
   struct Interval {
     StateDigest digest;
-    std::uint64_t until_ms = 0;
+    std::uint64_t end_ms = 0;
   };
 
   [[nodiscard]] static std::uint64_t end_of_interval_ms(std::uint64_t time_ms) {
@@ -99,15 +100,15 @@ class StateDigests {
     return digest.last < digest.first;
   }
 
-  Interval committed_{{Index{1}, Index{}, 0}};
+  Interval committed_interval_{{Index{1}, Index{}, 0}};
   // The state of the batch that is being applied
-  Interval current_;
+  Interval current_interval_;
   std::vector<StateDigest> finished_intervals_;
   std::uint64_t changes_hash_ = 0;
 
   mutable std::mutex mutex_;  // guards the members below
-  std::deque<StateDigest> published_;
-  StateDigest published_current_{Index{1}, Index{}, 0};
+  std::deque<StateDigest> published_digests_;
+  StateDigest published_current_digest_{Index{1}, Index{}, 0};
 };
 
 }  // namespace seshat

@@ -53,7 +53,7 @@ namespace seshat {
 
 // The memory and work that the entries of a batch have used so far.
 struct BatchCost {
-  bool is_first = true;  // no entry of the batch was applied yet
+  bool is_first = true;          // no entry of the batch was applied yet
   std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
   std::uint64_t work_bytes = 0;
   bool is_full = false;  // the batch must end after the current entry
@@ -72,9 +72,9 @@ class KeyValueMachine final : public StateMachine {
     recorder_.publish();
     guard_.publish();
     digests_.publish();
-    gains_.publish(state_.applied_index);
-    changes_.publish(state_.applied_index);
-    users_.publish();
+    gain_reports_.publish(state_.applied_index);
+    change_reports_.publish(state_.applied_index);
+    user_changes_.publish();
     if (!events_.empty() && on_events_) on_events_(events_.take());
   }
   [[nodiscard]] std::vector<std::string> rows_to_read(
@@ -84,12 +84,12 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] const SharedGuard& guard() const { return guard_.shared(); }
   [[nodiscard]] ChangeRecorder& recorder() { return recorder_; }
   // Returns the reports of keys that have gained elements, which wake blocked clients.
-  [[nodiscard]] GainReports& gains() { return gains_; }
+  [[nodiscard]] GainReports& gains() { return gain_reports_; }
   // Returns the reports of changed keys, which invalidate client-side caches.
-  [[nodiscard]] ChangeReports& changes() { return changes_; }
-  [[nodiscard]] UserChanges& users() { return users_; }
+  [[nodiscard]] ChangeReports& changes() { return change_reports_; }
+  [[nodiscard]] UserChanges& users() { return user_changes_; }
   // Returns the access times of keys, for OBJECT IDLETIME. Any thread may call it.
-  [[nodiscard]] KeyUses& uses() { return uses_; }
+  [[nodiscard]] KeyUses& uses() { return key_uses_; }
   // Sets the callback for keyspace notifications. It runs on the thread that applies entries, once
   // the changes are visible. Set it before the first entry is applied.
   void set_on_events(std::function<void(std::vector<KeyEvent>)> on_events) {
@@ -101,7 +101,7 @@ class KeyValueMachine final : public StateMachine {
   // Return the time of the last committed state, and whether it has keys that may expire. Both are
   // updated after the rows, so that no reader sees a live key as expired. Any thread may call them.
   [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
-  [[nodiscard]] bool may_expire() const { return may_expire_; }
+  [[nodiscard]] bool may_expire() const { return may_keys_expire_; }
   // Returns whether the replica was moved to another node. Call it only before entries are applied.
   [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
   // Returns the internal number of each database, as last committed. Any thread may call it.
@@ -110,7 +110,7 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
   }
-  [[nodiscard]] std::uint64_t take_new_expiries() { return new_expiries_.exchange(0); }
+  [[nodiscard]] std::uint64_t take_new_expiry_count() { return new_expiry_count_.exchange(0); }
   // Returns and resets the largest number of bytes that one entry wrote. Any thread may call it.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
     return largest_change_bytes_.exchange(0);
@@ -125,12 +125,12 @@ class KeyValueMachine final : public StateMachine {
     const Operation& operation;
     Keyspace& keys;
     const ApplyOptions& options;
-    bool is_awaited;  // a client waits for the entry's reply
+    bool is_awaited;       // a client waits for the entry's reply
     bool is_first = true;  // the entry is the first of its batch
   };
   // Applies one entry, and adds its memory and work to `cost`.
-  [[nodiscard]] Result<Outcome> apply_one(Batch& batch, const raft::Entry& entry,
-                                          const ApplyOptions& options, BatchCost& cost);
+  [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
+                                            const ApplyOptions& options, BatchCost& cost);
   // Returns the limits of an operation for memory and work.
   [[nodiscard]] static Budget budget_of(const Operation& operation, std::size_t entry_bytes,
                                         bool is_urgent, bool is_first);
@@ -150,26 +150,26 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& work);
   [[nodiscard]] Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
-  void undo_guard() {
+  void undo_sharding_state() {
     guard_.undo();
     recorder_.undo();
   }
   void publish();
-  void release_excess();
+  void free_large_buffers();
 
-  static constexpr std::size_t kKeptArguments = 1024;
+  static constexpr std::size_t kMaxRetainedArguments = 1024;
   // The memory that an entry may use while it is applied, in addition to a few copies of its
   // arguments. The limit must be the same on every replica.
   static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
   static constexpr std::uint64_t kChangeOverheadBytes = 100;
-  static constexpr std::uint64_t kUrgentMemoryBytes = 4ULL << 20;
+  static constexpr std::uint64_t kEventLoopMemoryBytes = 4ULL << 20;
   // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. So only the first
-  // entry may exceed kSlowWorkBytes, and an entry above kLongWorkBytes ends the batch.
+  // entry may exceed kSlowWorkBytes, and an entry above kEndsBatchWorkBytes ends the batch.
   static constexpr std::uint64_t kSlowWorkBytes = 8ULL << 20;
-  static constexpr std::uint64_t kLongWorkBytes = 2ULL << 20;
+  static constexpr std::uint64_t kEndsBatchWorkBytes = 2ULL << 20;
   static constexpr std::uint64_t kBatchWorkBytes = 32ULL << 20;
-  static constexpr std::uint64_t kUrgentWorkBytes = 4ULL << 20;
-  static constexpr std::uint64_t kUrgentBatchWorkBytes = 16ULL << 20;
+  static constexpr std::uint64_t kEventLoopWorkBytes = 4ULL << 20;
+  static constexpr std::uint64_t kEventLoopBatchWorkBytes = 16ULL << 20;
   // The work charged for each value in a transaction's replies. It covers parsing them again later.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
@@ -185,18 +185,18 @@ class KeyValueMachine final : public StateMachine {
   std::function<void(std::vector<KeyEvent>)> on_events_;
   std::atomic<std::uint64_t> work_bytes_{0};
   std::atomic<std::uint64_t> time_ms_{0};
-  std::atomic<bool> may_expire_{false};
+  std::atomic<bool> may_keys_expire_{false};
   DatabaseNumbers databases_;
   StateDigests digests_;
-  GainReports gains_;
-  ChangeReports changes_;
-  KeyUses uses_;
-  UserChanges users_;
+  GainReports gain_reports_;
+  ChangeReports change_reports_;
+  KeyUses key_uses_;
+  UserChanges user_changes_;
   GuardWriter guard_;
   ChangeRecorder recorder_;
-  std::uint64_t batch_expiry_ms_ = Keyspace::kNever;  // earliest expiry time set by this batch
+  std::uint64_t batch_min_expiry_ms_ = Keyspace::kNever;  // earliest expiry time set by this batch
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
-  std::atomic<std::uint64_t> new_expiries_{0};
+  std::atomic<std::uint64_t> new_expiry_count_{0};
   std::atomic<std::uint64_t> largest_change_bytes_{0};
 };
 
@@ -219,7 +219,7 @@ class SystemMachine final : public StateMachine {
   }
 
  private:
-  [[nodiscard]] Result<Outcome> apply_one(Batch& batch, const raft::Entry& entry);
+  [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry);
   [[nodiscard]] Result<Outcome> set_membership(Batch& batch, std::string_view record);
   [[nodiscard]] Result<Outcome> set_shard_map(Batch& batch, std::string_view record);
 
@@ -241,7 +241,7 @@ inline std::string_view payload(const raft::Entry& entry) {
 
 inline Error too_slow_error() { return Error{"it would take too long on this thread"}; }
 
-inline Result<Outcome> configure(const raft::Entry& entry, MachineState& state) {
+inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineState& state) {
   if (entry.configuration == nullptr)
     return Error{"it is a configuration change without a configuration"};
   state.configuration_index = entry.index;
@@ -250,13 +250,13 @@ inline Result<Outcome> configure(const raft::Entry& entry, MachineState& state) 
 }
 
 // Applies a batch of entries, for both state machines. It checks their order, skips no-ops, records
-// changes of the Raft configuration, and writes the state into the same batch. `apply_one` applies
+// changes of the Raft configuration, and writes the state into the same batch. `apply_entry` applies
 // a normal entry and adds to the cost of the batch.
 template <class ApplyOne>
 Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry> entries,
                                        MachineState& state, StateDigests& digests,
                                        std::string_view state_key, const ApplyOptions& options,
-                                       ApplyOne apply_one) {
+                                       ApplyOne apply_entry) {
   digests.begin_batch();
   MachineState before = state;
   BatchCost cost;
@@ -269,8 +269,8 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
                    std::to_string(at.applied_index.value) + " was applied: out of order"};
     }
     Result<Outcome> outcome =
-        entry.type == raft::EntryType::kNormal ? apply_one(entry, cost) : Outcome{};
-    if (entry.type == raft::EntryType::kConfigChange) outcome = configure(entry, state);
+        entry.type == raft::EntryType::kNormal ? apply_entry(entry, cost) : Outcome{};
+    if (entry.type == raft::EntryType::kConfigChange) outcome = apply_config_change(entry, state);
     if (!outcome) {
       state = std::move(before);
       return Error{"log entry " + std::to_string(entry.index.value) +
@@ -283,7 +283,7 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
       // The undo discarded the earlier entries too, so apply them again without this entry.
       if (!outcomes.empty()) {
         return apply_all(batch, entries.first(outcomes.size()), state, digests, state_key, options,
-                         apply_one);
+                         apply_entry);
       }
     }
     outcomes.push_back(*std::move(outcome));
@@ -304,26 +304,26 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
 inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
   Result<MachineState> state = detail::read_state(map, kDataStateKey);
   if (!state) return state;
-  if (Result<void> read = restore_users(map, users_); !read) return read.error();
+  if (Result<void> read = restore_users(map, user_changes_); !read) return read.error();
   if (Result<void> read = guard_.restore(map); !read) return read.error();
   recorder_.record(0);
-  users_.publish();
+  user_changes_.publish();
   state_ = *state;
   digests_.restart(state_);
-  batch_expiry_ms_ = Keyspace::kNever;
-  databases_.begin_change(state_.databases);
-  gains_.begin_batch();
-  gains_.changed_all();
-  changes_.begin_batch();
-  changes_.batch().add_all();
+  batch_min_expiry_ms_ = Keyspace::kNever;
+  databases_.begin_renumbering(state_.databases);
+  gain_reports_.begin_batch();
+  gain_reports_.mark_all_changed();
+  change_reports_.begin_batch();
+  change_reports_.batch().add_all();
   return state;
 }
 
 inline void KeyValueMachine::publish() {
   databases_.publish(state_.databases);
   time_ms_ = state_.time_ms;
-  may_expire_ = state_.key_count != 0 && !state_.imports_all();
-  const std::uint64_t next_ms = std::exchange(batch_expiry_ms_, Keyspace::kNever);
+  may_keys_expire_ = state_.key_count != 0 && !state_.imports_all();
+  const std::uint64_t next_ms = std::exchange(batch_min_expiry_ms_, Keyspace::kNever);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&
          !earliest_new_expiry_ms_.compare_exchange_weak(soonest_ms, next_ms)) {
@@ -336,19 +336,19 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
   std::uint64_t work_bytes = 0;
   const auto apply = [&](const raft::Entry& entry, BatchCost& cost) {
     const std::uint64_t before_bytes = cost.work_bytes;
-    Result<Outcome> outcome = apply_one(batch, entry, options, cost);
+    Result<Outcome> outcome = apply_entry(batch, entry, options, cost);
     work_bytes += cost.work_bytes - before_bytes;
     return outcome;
   };
-  gains_.begin_batch();
-  changes_.begin_batch();
-  users_.begin_batch();
+  gain_reports_.begin_batch();
+  change_reports_.begin_batch();
+  user_changes_.begin_batch();
   guard_.begin_batch();
   auto outcomes =
       detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
-  outcomes ? databases_.begin_change(state_.databases) : undo_guard();
+  outcomes ? databases_.begin_renumbering(state_.databases) : undo_sharding_state();
   work_bytes_ += work_bytes;
-  release_excess();
+  free_large_buffers();
   return outcomes;
 }
 
@@ -383,17 +383,17 @@ inline std::vector<std::string> KeyValueMachine::rows_to_read(
 }
 
 // Frees the reusable buffers if a large operation has made them grow.
-inline void KeyValueMachine::release_excess() {
-  if (operation_.arguments.capacity() > kKeptArguments) {
+inline void KeyValueMachine::free_large_buffers() {
+  if (operation_.arguments.capacity() > kMaxRetainedArguments) {
     std::vector<std::string_view>().swap(operation_.arguments);
   }
-  if (unused_reply_.capacity() > Keyspace::Scratch::kKeptSizeBytes)
+  if (unused_reply_.capacity() > Keyspace::Scratch::kMaxRetainedBytes)
     std::string().swap(unused_reply_);
-  scratch_.release_excess();
+  scratch_.free_large_buffers();
 }
 
-inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entry& entry,
-                                                  const ApplyOptions& options, BatchCost& cost) {
+inline Result<Outcome> KeyValueMachine::apply_entry(Batch& batch, const raft::Entry& entry,
+                                                    const ApplyOptions& options, BatchCost& cost) {
   const auto decoded = codec::decode_operation_into(operation_, detail::payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
@@ -408,10 +408,10 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   Keyspace keys(is_recorded ? recorder_ : batch, state_, entry.index, scratch_,
                 budget_of(operation_, bytes.size(), options.is_urgent, cost.is_first));
   if (is_recorded) keys.report_to(recorder_);
-  if (is_guarded) keys.tag_collections(guard_->ownership->id_tag);
-  keys.report_to(gains_);
-  keys.report_to(changes_);
-  keys.report_to(uses_);
+  if (is_guarded) keys.set_collection_id_tag(guard_->ownership->id_tag);
+  keys.report_to(gain_reports_);
+  keys.report_to(change_reports_);
+  keys.report_to(key_uses_);
   events_.begin_entry(entry.index, operation_.after_message);
   keys.report_to(events_);
   const bool is_awaited = options.awaited.includes(entry.index);
@@ -431,19 +431,19 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   if (outcome->kind == Outcome::Kind::kTooLarge) {
     if (keys.rows().work_left_bytes() == 0) outcome->detail = Outcome::kOutOfSteps;
     // Undo the side effects of the batch. apply_all() then applies its earlier entries again.
-    events_.drop_from(entry.index);
-    gains_.undo();
-    changes_.undo();
-    undo_guard();
-    users_.begin_batch();
+    events_.drop_events_from(entry.index);
+    gain_reports_.undo();
+    change_reports_.undo();
+    undo_sharding_state();
+    user_changes_.begin_batch();
   } else {
-    digests_.written(keys.changes_hash());
+    digests_.set_changes_hash(keys.changes_hash());
     if (keys.written_bytes() > largest_change_bytes_) largest_change_bytes_ = keys.written_bytes();
   }
   add_cost(keys, *outcome, options, cost);
   if (options.is_urgent && cost.is_full) return detail::too_slow_error();
-  batch_expiry_ms_ = std::min(batch_expiry_ms_, keys.earliest_new_expiry_ms());
-  if (keys.new_expiries() != 0) new_expiries_ += keys.new_expiries();
+  batch_min_expiry_ms_ = std::min(batch_min_expiry_ms_, keys.earliest_new_expiry_ms());
+  if (keys.new_expiry_count() != 0) new_expiry_count_ += keys.new_expiry_count();
   return outcome;
 }
 
@@ -456,8 +456,8 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
   cost.size_bytes += outcome.reply.size() + outcome.called.size() + keys.cost_bytes();
   cost.work_bytes += work_bytes;
   const bool is_long = options.is_urgent
-                           ? cost.work_bytes > kUrgentBatchWorkBytes
-                           : cost.work_bytes > kBatchWorkBytes || work_bytes > kLongWorkBytes;
+                           ? cost.work_bytes > kEventLoopBatchWorkBytes
+                           : cost.work_bytes > kBatchWorkBytes || work_bytes > kEndsBatchWorkBytes;
   cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
@@ -465,7 +465,7 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
 // A later entry that exceeds its limits is applied again as the first entry of the next batch.
 inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
                                          bool is_urgent, bool is_first) {
-  if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
+  if (is_urgent) return {kEventLoopMemoryBytes, kEventLoopWorkBytes, true};
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // SET and DEL are small and remove_expired() limits itself, so they need no work limit.
   const bool has_limit =
@@ -602,7 +602,7 @@ inline Result<Outcome> KeyValueMachine::run_commands(const EntryContext& work,
     std::string& reply = work.is_awaited ? replies.reply : unused_reply_;
     const std::size_t begin = reply.size();
     const std::uint64_t left_bytes = max_bytes - reply_bytes;
-    const Budget budget{left_bytes, left_bytes * Keyspace::kCopiesPerByte};
+    const Budget budget{left_bytes, left_bytes * Keyspace::kCopyCostDivisor};
     const Result<void> done = run(work, args, reply, &budget);
     if (!done) return done.error();
     const std::string_view new_reply = std::string_view(reply).substr(begin);
@@ -648,7 +648,7 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const EntryContext& work) {
   };
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
-  const Budget budget{max_bytes, max_bytes * Keyspace::kCopiesPerByte};  // limits for scripts
+  const Budget budget{max_bytes, max_bytes * Keyspace::kCopyCostDivisor};  // limits for scripts
   for (const auto& [id, database, args] : record->rows) {
     outbox::Mark& mark =
         mark_at(outbox::mark_key(outbox::unit_of_row(database, args), record->source));
@@ -674,7 +674,7 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const EntryContext& work) {
   Outcome errors{Outcome::Kind::kReply};
   for (const auto& [key, mark] : marks) {
     work.keys.rows().put(key, mark.row());
-    errors.reply += mark.errors_of(record->batch);
+    errors.reply += mark.errors_of_batch(record->batch);
   }
   return errors;
 }
@@ -707,7 +707,7 @@ inline Result<Outcome> KeyValueMachine::change_users(const Operation& operation,
   if (!are_valid_user_arguments(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
-  if (apply_users(keys.rows(), operation.arguments, users_, reply, keys.cluster_version()))
+  if (apply_users(keys.rows(), operation.arguments, user_changes_, reply, keys.cluster_version()))
     return outcome;
   return Error{"the users can't be read"};
 }
@@ -733,14 +733,14 @@ inline Result<std::vector<Outcome>> SystemMachine::apply(Batch& batch,
                                                          const ApplyOptions& options) {
   const auto apply = [&](const raft::Entry& entry, BatchCost&) {
     HashedBatch hashed(batch);
-    Result<Outcome> outcome = apply_one(hashed, entry);
-    digests_.written(hashed.changes_hash());
+    Result<Outcome> outcome = apply_entry(hashed, entry);
+    digests_.set_changes_hash(hashed.changes_hash());
     return outcome;
   };
   return detail::apply_all(batch, entries, state_, digests_, kSystemStateKey, options, apply);
 }
 
-inline Result<Outcome> SystemMachine::apply_one(Batch& batch, const raft::Entry& entry) {
+inline Result<Outcome> SystemMachine::apply_entry(Batch& batch, const raft::Entry& entry) {
   Result<Operation> operation = codec::decode_operation(detail::payload(entry));
   if (!operation) return operation.error();
   if (operation->arguments.size() != 1) return Error{"a system operation has one argument"};

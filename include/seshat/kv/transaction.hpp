@@ -48,15 +48,15 @@ class TransactionQueue {
     const Command* command;
     Words words;
   };
-  static constexpr std::size_t kMaxWatched = 4096;
+  static constexpr std::size_t kMaxWatchedKeys = 4096;
 
   // Returns whether MULTI has begun a transaction that has not ended yet.
-  [[nodiscard]] bool active() const { return active_; }
+  [[nodiscard]] bool active() const { return is_in_multi_; }
   // Returns whether a command could not be queued, so that EXEC will refuse the transaction.
-  [[nodiscard]] bool broken() const { return broken_; }
+  [[nodiscard]] bool broken() const { return must_abort_; }
   // Returns whether EXEC has commands to execute or watched keys to check.
   [[nodiscard]] bool has_work() const {
-    return active_ && !broken_ && (!commands_.empty() || !watched_.empty());
+    return is_in_multi_ && !must_abort_ && (!commands_.empty() || !watched_keys_.empty());
   }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   // Returns the memory that the queue uses, including watched keys.
@@ -65,15 +65,15 @@ class TransactionQueue {
   }
   [[nodiscard]] const std::vector<Queued>& commands() const { return commands_; }
   [[nodiscard]] std::vector<Queued> take_commands() { return std::exchange(commands_, {}); }
-  [[nodiscard]] const std::vector<WatchedKey>& watched() const { return watched_; }
+  [[nodiscard]] const std::vector<WatchedKey>& watched() const { return watched_keys_; }
 
   // Starts queuing commands, for MULTI. If a WATCH has failed, EXEC must refuse the transaction.
   void begin() {
-    active_ = true;
-    broken_ = watch_failed_;
+    is_in_multi_ = true;
+    must_abort_ = watch_failed_;
   }
   // Makes EXEC refuse the current transaction. Does nothing outside MULTI.
-  void mark_broken() { broken_ = active_; }
+  void mark_broken() { must_abort_ = is_in_multi_; }
   // Returns the memory that a command with these arguments uses in the queue.
   [[nodiscard]] static std::size_t size_of(std::span<const std::string_view> args) {
     std::size_t size_bytes = 0;
@@ -85,7 +85,7 @@ class TransactionQueue {
     size_bytes_ += size_of(args);
   }
   [[nodiscard]] bool may_watch(std::size_t keys) const {
-    return watched_.size() + keys <= kMaxWatched;
+    return watched_keys_.size() + keys <= kMaxWatchedKeys;
   }
   // Records that a WATCH has failed, so that the next EXEC refuses its transaction.
   void fail_watch() {
@@ -95,14 +95,14 @@ class TransactionQueue {
   // Adds a key to the watched keys. A key that is already watched keeps the token (the key's
   // version) from its first WATCH.
   void watch(WatchedKey watched) {
-    for (const WatchedKey& known : watched_) {
+    for (const WatchedKey& known : watched_keys_) {
       if (known.key == watched.key && known.token.database == watched.token.database) return;
     }
     watched_bytes_ += watched.key.size() + sizeof(WatchedKey);
-    watched_.push_back(std::move(watched));
+    watched_keys_.push_back(std::move(watched));
   }
   void unwatch() {
-    watched_.clear();
+    watched_keys_.clear();
     watched_bytes_ = 0;
     watch_failed_ = false;
   }
@@ -110,12 +110,12 @@ class TransactionQueue {
   void end() { *this = TransactionQueue(); }
 
  private:
-  bool active_ = false;
-  bool broken_ = false;
+  bool is_in_multi_ = false;
+  bool must_abort_ = false;
   bool watch_failed_ = false;
   std::size_t size_bytes_ = 0;  // total size of the queued commands
   std::vector<Queued> commands_;
-  std::vector<WatchedKey> watched_;
+  std::vector<WatchedKey> watched_keys_;
   std::size_t watched_bytes_ = 0;
 };
 
@@ -142,17 +142,18 @@ struct TransactionRecord {
 // Reads the arguments of a log entry in order. After an error, failed() stays true.
 class ArgumentReader {
  public:
-  explicit ArgumentReader(std::span<const std::string_view> arguments) : remaining_(arguments) {}
+  explicit ArgumentReader(std::span<const std::string_view> arguments)
+      : unread_arguments_(arguments) {}
   [[nodiscard]] bool failed() const { return failed_; }
-  [[nodiscard]] bool at_end() const { return remaining_.empty(); }
+  [[nodiscard]] bool at_end() const { return unread_arguments_.empty(); }
 
   [[nodiscard]] std::span<const std::string_view> take(std::uint64_t count) {
-    if (failed_ || count > remaining_.size()) {
+    if (failed_ || count > unread_arguments_.size()) {
       failed_ = true;
       return {};
     }
-    const auto taken = remaining_.first(static_cast<std::size_t>(count));
-    remaining_ = remaining_.subspan(taken.size());
+    const auto taken = unread_arguments_.first(static_cast<std::size_t>(count));
+    unread_arguments_ = unread_arguments_.subspan(taken.size());
     return taken;
   }
   // Reads the next argument as a decimal number. If it is not one, sets failed() and returns 0.
@@ -170,7 +171,7 @@ class ArgumentReader {
   }
 
  private:
-  std::span<const std::string_view> remaining_;
+  std::span<const std::string_view> unread_arguments_;
   bool failed_ = false;
 };
 
@@ -192,7 +193,7 @@ class ArgumentReader {
     arguments.push_back(key.key);
     add(key.token.mod_index.value);
     add(key.token.is_present ? 1 : 0);
-    add(key.token.seen_at.value);
+    add(key.token.watch_index.value);
     add(key.token.database);
     add(key.token.number);
   }
@@ -215,7 +216,7 @@ class ArgumentReader {
     WatchToken token;
     token.mod_index.value = in.number();
     token.is_present = in.number() != 0;
-    token.seen_at.value = in.number();
+    token.watch_index.value = in.number();
     token.database = in.database();
     token.number = in.number<std::uint32_t>();
     if (!in.failed()) record.watched.emplace_back(key[0], token);
@@ -235,7 +236,7 @@ class ArgumentReader {
 [[nodiscard]] inline std::vector<WatchedKey> watched_keys(const std::vector<std::string>& args,
                                                           std::string_view reply,
                                                           std::uint32_t database = 0) {
-  constexpr std::size_t kNumbers = 4;
+  constexpr std::size_t kNumbersPerKey = 4;
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(reply);
   raft::require(status == resp::Status::kComplete, "the reply to WATCH contains no tokens");
@@ -243,7 +244,7 @@ class ArgumentReader {
   std::vector<WatchedKey> watched;
   for (std::size_t i = 1; i < args.size(); ++i) {
     const auto number = [&](std::size_t at) {
-      return static_cast<std::uint64_t>(numbers.at(kNumbers * (i - 1) + at).integer);
+      return static_cast<std::uint64_t>(numbers.at(kNumbersPerKey * (i - 1) + at).integer);
     };
     watched.push_back({args[i],
                        {Index{number(0)}, number(1) != 0, Index{number(2)}, database,
@@ -260,10 +261,10 @@ class ArgumentReader {
   if (replies.starts_with('$') && !replies.starts_with("$-") &&
       end_of_line != std::string_view::npos) {
     const auto value_size = resp::parse_integer(replies.substr(1, end_of_line - 1));
-    const std::size_t left = replies.size() - end_of_line;
-    raft::require(
-        value_size && *value_size >= 0 && static_cast<std::size_t>(*value_size) + 4 <= left,
-        "the reply of a transaction is incomplete");
+    const std::size_t remaining_bytes = replies.size() - end_of_line;
+    raft::require(value_size && *value_size >= 0 &&
+                      static_cast<std::size_t>(*value_size) + 4 <= remaining_bytes,
+                  "the reply of a transaction is incomplete");
     size_bytes = end_of_line + 2 + static_cast<std::size_t>(*value_size) + 2;
   } else {
     resp::ReplyParser parser(resp::Limits::none());

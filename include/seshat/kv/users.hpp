@@ -54,7 +54,7 @@ inline constexpr std::string_view kDefaultUser = "default";
 
 struct KeyPattern {
   std::string pattern;
-  bool reads = false;  // the user may read matching keys
+  bool reads = false;   // the user may read matching keys
   bool writes = false;  // the user may write matching keys
 };
 
@@ -71,12 +71,12 @@ struct Selector {
 };
 
 struct User {
-  enum class Payloads : std::uint8_t { kSkip, kCheck };
+  enum class PayloadSanitization : std::uint8_t { kSkip, kCheck };
 
   bool is_on = false;  // the user may log in
   bool has_no_password = false;
   // The sanitize-payload flag. It is only displayed: RESTORE checks every payload.
-  Payloads payloads = Payloads::kCheck;
+  PayloadSanitization payload_sanitization = PayloadSanitization::kCheck;
   std::vector<std::string> passwords;           // SHA-256 hashes, 64 hexadecimal digits each
   std::vector<Selector> selectors{Selector{}};  // never empty; the first is the root selector
 
@@ -90,7 +90,7 @@ struct User {
   }
 };
 
-inline constexpr std::string_view kUnknownName = "Unknown command or category name in ACL";
+inline constexpr std::string_view kUnknownCommandError = "Unknown command or category name in ACL";
 // A function that validates the command or category `name` (in lower case) of an ACL rule. It
 // returns an error text, or "" if the name is valid. `allows` is true if the rule begins with +. If
 // the function is empty, all names are valid.
@@ -161,10 +161,10 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
   });
   rules.push_back(sign + name);
   // Drop leading rules that only repeat the initial +@all or -@all.
-  const auto matters = [&](const std::string& rule) {
+  const auto differs_from_default = [&](const std::string& rule) {
     return (rule[0] == '+') != selector.allows_commands_by_default;
   };
-  rules.erase(rules.begin(), std::ranges::find_if(rules, matters));
+  rules.erase(rules.begin(), std::ranges::find_if(rules, differs_from_default));
 }
 
 // ---- Rules about keys and channels --------------------------------------------------------------
@@ -178,7 +178,7 @@ inline std::string_view pattern_error(std::string_view pattern, std::size_t coun
 }
 
 // Applies a rule ~pattern, %R~pattern, %W~pattern or %RW~pattern. Returns an error text, or "".
-inline std::string_view add_keys(Selector& selector, std::string_view rule) {
+inline std::string_view add_key_pattern(Selector& selector, std::string_view rule) {
   if (selector.has_all_keys) {
     return "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not "
            "have any effect. Try 'resetkeys' to start with an empty list of patterns";
@@ -206,7 +206,7 @@ inline std::string_view add_keys(Selector& selector, std::string_view rule) {
   return {};
 }
 
-inline std::string_view add_channels(Selector& selector, std::string_view pattern) {
+inline std::string_view add_channel_pattern(Selector& selector, std::string_view pattern) {
   if (selector.has_all_channels) {
     return "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does "
            "not have any effect. Try 'resetchannels' to start with an empty list of channels";
@@ -235,12 +235,12 @@ inline std::string_view add_channels(Selector& selector, std::string_view patter
   } else if (is("allcommands") || is("nocommands")) {
     detail::add_command_rule(selector, is("allcommands") ? '+' : '-', "@all");
   } else if (rule.starts_with('~') || rule.starts_with('%')) {
-    return detail::add_keys(selector, rule);
+    return detail::add_key_pattern(selector, rule);
   } else if (rule.starts_with('&')) {
-    return detail::add_channels(selector, rule.substr(1));
+    return detail::add_channel_pattern(selector, rule.substr(1));
   } else if (rule.starts_with('+') || rule.starts_with('-')) {
     const std::string name = to_lower(rule.substr(1));
-    if (name.empty() || has_spaces(name)) return kUnknownName;
+    if (name.empty() || has_spaces(name)) return kUnknownCommandError;
     const std::string_view why = check ? check(name, rule[0] == '+') : std::string_view();
     if (!why.empty()) return why;
     detail::add_command_rule(selector, rule[0], name);
@@ -298,9 +298,9 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
     user.has_no_password = is("nopass");
     user.passwords.clear();
   } else if (is("sanitize-payload")) {
-    user.payloads = User::Payloads::kCheck;
+    user.payload_sanitization = User::PayloadSanitization::kCheck;
   } else if (is("skip-sanitize-payload")) {
-    user.payloads = User::Payloads::kSkip;
+    user.payload_sanitization = User::PayloadSanitization::kSkip;
   } else if (is("clearselectors")) {
     user.selectors.resize(1);
   } else if (is("reset")) {
@@ -361,8 +361,10 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
 [[nodiscard]] inline std::vector<std::string> flags_of(const User& user) {
   std::vector<std::string> flags = {user.is_on ? "on" : "off"};
   if (user.has_no_password) flags.emplace_back("nopass");
-  if (user.payloads == User::Payloads::kSkip) flags.emplace_back("skip-sanitize-payload");
-  if (user.payloads == User::Payloads::kCheck) flags.emplace_back("sanitize-payload");
+  if (user.payload_sanitization == User::PayloadSanitization::kSkip)
+    flags.emplace_back("skip-sanitize-payload");
+  if (user.payload_sanitization == User::PayloadSanitization::kCheck)
+    flags.emplace_back("sanitize-payload");
   return flags;
 }
 
@@ -401,10 +403,10 @@ class UserChanges {
   // ---- The event loop
   // Returns and clears the user changes that publish() has made available.
   [[nodiscard]] ChangedUsers take() {
-    if (!has_published_) return {};
+    if (!has_published_changes_) return {};
     const std::lock_guard lock(mutex_);
-    has_published_ = false;
-    return std::exchange(published_, {});
+    has_published_changes_ = false;
+    return std::exchange(published_changes_, {});
   }
 
   // ---- Applying
@@ -427,20 +429,20 @@ class UserChanges {
   void publish() {
     if (batch_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (batch_.is_full_list) published_ = {};
-    published_.is_full_list = published_.is_full_list || batch_.is_full_list;
+    if (batch_.is_full_list) published_changes_ = {};
+    published_changes_.is_full_list = published_changes_.is_full_list || batch_.is_full_list;
     for (auto& [name, user] : batch_.users)
-      published_.users.insert_or_assign(name, std::move(user));
-    published_.deleted.merge(batch_.deleted);
+      published_changes_.users.insert_or_assign(name, std::move(user));
+    published_changes_.deleted.merge(batch_.deleted);
     batch_ = {};
-    has_published_ = true;
+    has_published_changes_ = true;
   }
 
  private:
   ChangedUsers batch_;
-  std::atomic<bool> has_published_{false};
-  std::mutex mutex_;  // guards `published_`
-  ChangedUsers published_;
+  std::atomic<bool> has_published_changes_{false};
+  std::mutex mutex_;  // guards `published_changes_`
+  ChangedUsers published_changes_;
 };
 
 inline constexpr std::size_t kMaxUsers = 10'000;
@@ -451,10 +453,10 @@ inline constexpr std::size_t kMaxUserNameBytes = 1024;
 namespace user_store_detail {
 
 inline constexpr char kPrefix = '\x70';
-inline constexpr std::string_view kVersion = "1\n";
+inline constexpr std::string_view kFormatVersionLine = "1\n";
 
-inline std::string names_row() { return {kPrefix, '\0'}; }
-inline std::string row_of(std::string_view name) {
+inline std::string user_list_key() { return {kPrefix, '\0'}; }
+inline std::string user_key(std::string_view name) {
   return std::string{kPrefix, '\1'} + std::string(name);
 }
 
@@ -470,9 +472,9 @@ inline std::vector<std::string> split_names(std::string_view text) {
 }
 
 // Reads and writes the rows of ACL users through a write batch, and remembers failed reads.
-class Rows {
+class UserRows {
  public:
-  explicit Rows(Batch& batch) : batch_(batch) {}
+  explicit UserRows(Batch& batch) : batch_(batch) {}
 
   [[nodiscard]] bool failed() const { return failed_; }
   [[nodiscard]] std::optional<std::string> get(const std::string& key) {
@@ -483,12 +485,12 @@ class Rows {
     return value;
   }
   [[nodiscard]] std::vector<std::string> names() {
-    return split_names(get(names_row()).value_or(""));
+    return split_names(get(user_list_key()).value_or(""));
   }
   void put_names(const std::vector<std::string>& names) {
     std::string text;
     for (const std::string& name : names) text += name + "\n";
-    batch_.put(names_row(), text);
+    batch_.put(user_list_key(), text);
   }
 
  private:
@@ -498,9 +500,9 @@ class Rows {
 
 // Parses a stored user. Returns nullopt if the row is damaged or was written by a newer release.
 inline std::optional<acl::User> parse_user(std::string_view row) {
-  if (!row.starts_with(kVersion)) return std::nullopt;
+  if (!row.starts_with(kFormatVersionLine)) return std::nullopt;
   acl::User user;
-  const std::vector<std::string_view> rules = split(row.substr(kVersion.size()), "\n");
+  const std::vector<std::string_view> rules = split(row.substr(kFormatVersionLine.size()), "\n");
   if (acl::change_user(user, rules)) return std::nullopt;
   return user;
 }
@@ -520,8 +522,8 @@ inline void drop_repeated_selectors(acl::User& user) {
 inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
                      UserChanges& changes, resp::Writer& reply, ClusterVersion version) {
   const std::string_view name = arguments[1];
-  Rows rows(batch);
-  const std::optional<std::string> row = rows.get(row_of(name));
+  UserRows rows(batch);
+  const std::optional<std::string> row = rows.get(user_key(name));
   std::vector<std::string> names = row ? std::vector<std::string>() : rows.names();
   std::optional<acl::User> user = acl::User();
   if (name == acl::kDefaultUser) user = acl::default_user();
@@ -547,7 +549,7 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
     reply.error("ERR there can be " + std::to_string(kMaxUsers) + " users");
     return true;
   }
-  batch.put(row_of(name), std::string(kVersion) + rules);
+  batch.put(user_key(name), std::string(kFormatVersionLine) + rules);
   if (!row) {
     names.emplace_back(name);
     rows.put_names(names);
@@ -559,19 +561,19 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
 
 inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
                          UserChanges& changes, resp::Writer& reply) {
-  Rows rows(batch);
-  std::vector<std::string> left = rows.names();
+  UserRows rows(batch);
+  std::vector<std::string> remaining_names = rows.names();
   if (rows.failed()) return false;
-  const std::size_t before = left.size();
+  const std::size_t before = remaining_names.size();
   for (const std::string_view name : names) {
-    const auto found = std::ranges::find(left, name);
-    if (found == left.end()) continue;
-    left.erase(found);
-    batch.erase(row_of(name));
+    const auto found = std::ranges::find(remaining_names, name);
+    if (found == remaining_names.end()) continue;
+    remaining_names.erase(found);
+    batch.erase(user_key(name));
     changes.changed(name, std::nullopt);
   }
-  if (left.size() != before) rows.put_names(left);
-  reply.integer(static_cast<std::int64_t>(before - left.size()));
+  if (remaining_names.size() != before) rows.put_names(remaining_names);
+  reply.integer(static_cast<std::int64_t>(before - remaining_names.size()));
   return true;
 }
 
@@ -601,12 +603,12 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
   namespace detail = user_store_detail;
   changes.begin_full_list();
   std::string names;
-  const Lookup lookup = map.get(detail::names_row(), names);
+  const Lookup lookup = map.get(detail::user_list_key(), names);
   if (lookup == Lookup::kAbsent) return {};
   if (lookup != Lookup::kFound) return Error{"the users can't be read: the disk failed"};
   std::string row;
   for (const std::string& name : detail::split_names(names)) {
-    if (map.get(detail::row_of(name), row) != Lookup::kFound) {
+    if (map.get(detail::user_key(name), row) != Lookup::kFound) {
       return Error{"the user '" + name + "' can't be read: the disk failed"};
     }
     std::optional<acl::User> user = detail::parse_user(row);

@@ -58,10 +58,10 @@ struct ReadScratch {
 [[nodiscard]] inline bool has_field_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
 }
-[[nodiscard]] inline collections::FieldTimes field_times(const StoredValue& value) {
-  return has_field_times(value)
-             ? collections::FieldTimes::of(value.data).value_or(collections::FieldTimes{})
-             : collections::FieldTimes{};
+[[nodiscard]] inline collections::FieldExpiryTimes field_times(const StoredValue& value) {
+  return has_field_times(value) ? collections::FieldExpiryTimes::of(value.data)
+                                      .value_or(collections::FieldExpiryTimes{})
+                                : collections::FieldExpiryTimes{};
 }
 [[nodiscard]] inline bool may_expire(const StoredValue& value) {
   return value.expires_at_ms || has_field_times(value);
@@ -71,8 +71,8 @@ struct ReadScratch {
 [[nodiscard]] inline bool has_expired(const StoredValue& value, std::uint64_t time_ms) {
   if (value.expires_at_ms && *value.expires_at_ms <= time_ms) return true;
   if (!has_field_times(value)) return false;
-  const std::uint64_t last_ms = field_times(value).last_ms;
-  return last_ms != 0 && last_ms <= time_ms;
+  const std::uint64_t last_expiry_ms = field_times(value).last_expiry_ms;
+  return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
 // How far in the past a value's time in the expiry index may be when the value is written. due_ms()
@@ -83,12 +83,14 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 // the value never expires.
 [[nodiscard]] inline std::uint64_t due_ms(const StoredValue& value) {
   if (!may_expire(value)) return 0;
-  std::uint64_t first_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
-  if (has_field_times(value)) first_ms = std::min(first_ms, field_times(value).first_ms);
-  return std::max(first_ms, value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
+  std::uint64_t first_expiry_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
+  if (has_field_times(value))
+    first_expiry_ms = std::min(first_expiry_ms, field_times(value).first_expiry_ms);
+  return std::max(first_expiry_ms,
+                  value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
 }
 
-// Checks whether a value has expired. Returns kAbsent if it has by the state machine's clock, kDue
+// Checks whether a value has expired. Returns kAbsent if it has by the state machine's clock, kExpiryPending
 // if it has only by the leader's clock, and kFound if it has not expired.
 [[nodiscard]] Lookup check_expiry(const StoredValue& value, const ReadTimes& times);
 
@@ -105,8 +107,8 @@ inline Lookup decode_value_row(std::string_view record, StoredValue& value) {
 
 namespace keyspace_detail {
 
-inline Lookup read_at(const OrderedMap& map, std::string_view map_key, std::string& storage,
-                      StoredValue& value) {
+inline Lookup read_and_decode_row(const OrderedMap& map, std::string_view map_key,
+                                  std::string& storage, StoredValue& value) {
   const Lookup lookup = map.get(map_key, storage);
   return lookup == Lookup::kFound ? decode_value_row(storage, value) : lookup;
 }
@@ -117,18 +119,18 @@ inline Lookup read_value(const OrderedMap& map, std::string_view key, std::strin
                          StoredValue& value, std::uint32_t number) {
   std::string map_key;
   value_key(number, slot_of(key), key, map_key);
-  return keyspace_detail::read_at(map, map_key, storage, value);
+  return keyspace_detail::read_and_decode_row(map, map_key, storage, value);
 }
 
 inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                          std::string_view key, ReadScratch& scratch, StoredValue& value) {
   value_key(number, slot, key, scratch.map_key);
-  return keyspace_detail::read_at(map, scratch.map_key, scratch.record, value);
+  return keyspace_detail::read_and_decode_row(map, scratch.map_key, scratch.record, value);
 }
 
 inline Lookup check_expiry(const StoredValue& value, const ReadTimes& times) {
   if (has_expired(value, times.state_ms)) return Lookup::kAbsent;
-  return has_expired(value, times.now_ms) ? Lookup::kDue : Lookup::kFound;
+  return has_expired(value, times.now_ms) ? Lookup::kExpiryPending : Lookup::kFound;
 }
 
 }  // namespace seshat

@@ -66,17 +66,17 @@ namespace seshat {
 
 // Converts a snapshot of a group's data into backup records, one chunk per read(). Only one thread
 // at a time may use the object.
-class FrozenRecords {
+class BackupRecordReader {
  public:
-  explicit FrozenRecords(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
-      : map_(std::move(map)), with_functions_(with_functions) {}
+  explicit BackupRecordReader(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
+      : map_(std::move(map)), includes_functions_(with_functions) {}
 
   // Reads the snapshot's index, term, key count and time of the last write (0 if there was none).
   [[nodiscard]] Result<backup::Info> read_info() {
     const Result<MachineState> state = detail::read_state(*map_, kDataStateKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
     if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
-    time_ms_ = state->time_ms;
+    last_write_time_ms_ = state->time_ms;
     databases_ = state->databases;
     if (!read_ownership(*map_, ownership_)) return Error{"ERR storage failure"};
     backup::Info info;
@@ -85,7 +85,7 @@ class FrozenRecords {
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
     databases_.for_each([&](std::uint32_t database, const DatabaseState& counts) {
-      if (database >= kDatabases && counts.key_count != 0) info.has_high_databases = true;
+      if (database >= kDatabases && counts.key_count != 0) info.has_databases_above_15 = true;
     });
     return info;
   }
@@ -96,14 +96,14 @@ class FrozenRecords {
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
     return map_->get(transaction_key(hold), row) == Lookup::kFound;
   }
-  void include_users() { with_users_ = true; }
+  void include_users() { must_load_users_ = true; }
 
   // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
   // Skips keys that had expired by the time of the snapshot's last write.
   [[nodiscard]] Result<std::string> read(std::size_t size_bytes) {
     std::string records;
     bool is_damaged = !read_users(size_bytes, records) ||
-                      (with_functions_ && !read_functions(size_bytes, records));
+                      (includes_functions_ && !read_functions(size_bytes, records));
     bool has_more = false;
     std::string_view unsupported_type;
     const std::string end(1, kNumberedValuePrefix + 1);
@@ -116,18 +116,18 @@ class FrozenRecords {
           };
           if (records.size() >= size_bytes) return stop_here();
           const Result<StoredValue> value = codec::decode_stored_value(data);
-          const std::optional<ValueKeyParts> place = parse_value_key(row);
-          is_damaged = is_damaged || !value || !place;
+          const std::optional<ValueKeyParts> key_parts = parse_value_key(row);
+          is_damaged = is_damaged || !value || !key_parts;
           if (is_damaged) return false;
-          if (has_expired(*value, time_ms_)) return true;
-          const std::optional<std::uint32_t> database = databases_.database_of(place->number);
+          if (has_expired(*value, last_write_time_ms_)) return true;
+          const std::optional<std::uint32_t> database = databases_.database_of(key_parts->number);
           if (!database) return true;  // the row's database was flushed
-          if (ownership_.absent.has(unit_of(*database, slot_of(place->key)))) return true;
+          if (ownership_.absent.has(unit_of(*database, slot_of(key_parts->key)))) return true;
           const auto type =
               has_field_times(*value) ? backup::Type::kExpiringHash : backup_type_of(value->type);
           if (!type) unsupported_type = name_of(value->type);
           if (!type) return false;
-          const backup::Record record{*database, *type, place->key, value->data,
+          const backup::Record record{*database, *type, key_parts->key, value->data,
                                       value->expires_at_ms};
           if (!backup::is_collection(*type)) {
             is_damaged = !read_string(record, value->type, records);
@@ -157,7 +157,7 @@ class FrozenRecords {
  private:
   // Appends a record per remaining ACL user, up to `size_bytes`. Returns false on a read error.
   [[nodiscard]] bool read_users(std::size_t size_bytes, std::string& records) {
-    if (std::exchange(with_users_, false)) {
+    if (std::exchange(must_load_users_, false)) {
       UserChanges all;
       if (!restore_users(*map_, all)) return false;
       all.publish();
@@ -199,7 +199,7 @@ class FrozenRecords {
   [[nodiscard]] Result<bool> read_stream_parts(backup::Record record, std::string& records) {
     collections::Stream stream(*map_, record.value);
     std::string value;
-    backup::begin_elements(next_element_, stream.length(), value);
+    backup::append_elements_header(next_element_, stream.length(), value);
     next_element_ = stream_parts::visit_parts(stream, next_element_, [&](std::string_view part) {
       backup::append_element(record.type, {part}, value);
       return value.size() < backup::kTargetRecordSizeBytes;
@@ -219,7 +219,7 @@ class FrozenRecords {
     if (record.type == backup::Type::kExpiringHash) hash.emplace(*map_, record.value, 0);
     const std::uint64_t size = collection.size();
     std::string value;
-    backup::begin_elements(next_element_, size, value);
+    backup::append_elements_header(next_element_, size, value);
     collection.visit(next_element_, size - next_element_, collections::Direction::kForward,
                      [&](const collections::Element& element) {
                        backup::append_element(
@@ -238,10 +238,10 @@ class FrozenRecords {
   }
 
   std::shared_ptr<const OrderedMap> map_;
-  const bool with_functions_;
-  bool with_users_ = false;
+  const bool includes_functions_;
+  bool must_load_users_ = false;
   ChangedUsers users_;  // users that read() has not returned yet
-  std::uint64_t time_ms_ = 0;
+  std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
   Ownership ownership_;
   std::size_t next_library_ = 0;
@@ -260,7 +260,7 @@ struct BackupStep {
   std::string problem = {};  // error text; empty on success
   std::vector<backup::ShardPosition> positions = {};
   std::uint64_t key_count = 0;
-  std::string piece = {};  // the next chunk of backup records
+  std::string piece = {};   // the next chunk of backup records
   TransactionId hold = {};  // in a kBegin request: the transaction that blocks writes
 };
 
@@ -270,7 +270,7 @@ class Backups final : public BackupSource {
   // The limit on partial backups: shard snapshots that other nodes read for their own backups.
   static constexpr std::size_t kMaxPartialBackups = 64;
   static constexpr std::uint64_t kMaxIdleMs = 60'000;
-  static constexpr std::size_t kPieceSizeBytes = 256 << 10;
+  static constexpr std::size_t kChunkSizeBytes = 256 << 10;
 
   struct Environment {
     Storage& storage;
@@ -289,14 +289,14 @@ class Backups final : public BackupSource {
     const RoutingTable& routing = shared_default<RoutingTable>();
     Coordinator* coordinator = nullptr;  // blocks writes while shard snapshots are taken
   };
-  using Begun = std::function<void(Result<BackupStart>)>;
-  using Read = std::function<void(Result<std::string>)>;
+  using StartCallback = std::function<void(Result<BackupStart>)>;
+  using ReadCallback = std::function<void(Result<std::string>)>;
 
   explicit Backups(Environment environment) : environment_(std::move(environment)) {}
   Backups(const Backups&) = delete;
   Backups& operator=(const Backups&) = delete;
 
-  void begin(const Begun& done) override {
+  void begin(const StartCallback& done) override {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.is_known())
       return done(Error{environment_.refusal_text(kFirstDataGroup, Refusal::kNotLeader)});
@@ -307,37 +307,38 @@ class Backups final : public BackupSource {
     }
     begin_full_backup(done, 1, environment_.clock.now_ms());
   }
-  void begin(const std::vector<GroupId>& groups, const Begun& done, TransactionId hold = {}) {
+  void begin(const std::vector<GroupId>& groups, const StartCallback& done,
+             TransactionId hold = {}) {
     const std::uint64_t id = ++last_id_;
-    ActiveBackup& reading = active_backups_.try_emplace(id, *this, id, done).first->second;
-    reading.hold = hold;
-    reading.has_keys_in_group_1 = environment_.routing.find(kFirstDataGroup)->has_keys();
+    ActiveBackup& job = active_backups_.try_emplace(id, *this, id, done).first->second;
+    job.hold = hold;
+    job.first_shard_has_keys = environment_.routing.find(kFirstDataGroup)->has_keys();
     std::map<NodeId, std::vector<GroupId>> remote_shards;
     for (const GroupId group : groups) {
       const std::optional<Leadership> remote = environment_.remote_leader(group);
       if (remote) remote_shards[remote->leader].push_back(group);
-      if (!remote) reading.groups.emplace_back(reading, group);
+      if (!remote) job.groups.emplace_back(job, group);
     }
     // The extra 1 keeps the count above zero until all requests are sent, even if they end at once.
-    reading.pending_steps = reading.groups.size() + remote_shards.size() + 1;
-    for (const auto& [node, shards] : remote_shards) begin_remote(node, shards, reading);
-    for (Group& group : reading.groups) environment_.catch_up(group.id, group);
-    on_caught_up(reading);
+    job.pending_steps = job.groups.size() + remote_shards.size() + 1;
+    for (const auto& [node, shards] : remote_shards) begin_remote_backup(node, shards, job);
+    for (LocalGroup& group : job.groups) environment_.catch_up(group.id, group);
+    on_caught_up(job);
   }
-  void read(std::uint64_t id, const Read& done) override {
+  void read(std::uint64_t id, const ReadCallback& done) override {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end() || found->second.is_busy || found->second.has_ended) {
       return done(
           Error{"ERR this connection has no backup under way: it was not begun, or idle for " +
                 std::to_string(kMaxIdleMs / 1000) + " s"});
     }
-    ActiveBackup& reading = found->second;
-    reading.is_busy = true;
-    run([this, &reading, done] {
-      Result<std::string> piece = read_piece(reading);
-      environment_.post([this, &reading, done, piece = std::move(piece)]() mutable {
-        if (piece && piece->empty()) return read_remote(reading, done);
-        mark_idle(reading);
+    ActiveBackup& job = found->second;
+    job.is_busy = true;
+    run_on_pool([this, &job, done] {
+      Result<std::string> piece = read_local_chunk(job);
+      environment_.post([this, &job, done, piece = std::move(piece)]() mutable {
+        if (piece && piece->empty()) return read_remote_chunk(job, done);
+        mark_idle(job);
         done(std::move(piece));
       });
     });
@@ -358,13 +359,13 @@ class Backups final : public BackupSource {
     for (const auto& repeat : std::exchange(retries_, {})) repeat();
     const std::uint64_t now_ms = environment_.clock.now_ms();
     for (auto at = active_backups_.begin(); at != active_backups_.end();) {
-      auto& [id, reading] = *at++;
-      if (now_ms - reading.keepalive_sent_ms > kMaxIdleMs / 4) {
-        reading.keepalive_sent_ms = now_ms;
-        for (const auto& [node, its_id] : reading.remote_backup_ids)
-          call(node, {Step::kKeep, its_id});
+      auto& [id, job] = *at++;
+      if (now_ms - job.keepalive_sent_ms > kMaxIdleMs / 4) {
+        job.keepalive_sent_ms = now_ms;
+        for (const auto& [node, remote_id] : job.remote_backup_ids)
+          call(node, {Step::kKeep, remote_id});
       }
-      if (!reading.is_busy && now_ms - reading.used_at_ms > kMaxIdleMs) end(id);
+      if (!job.is_busy && now_ms - job.last_used_ms > kMaxIdleMs) end(id);
     }
   }
   // Handles an encoded BackupStep from another node, and passes the reply to `waiter`.
@@ -374,34 +375,34 @@ class Backups final : public BackupSource {
   using Step = BackupStep::Kind;
   using ReplyCallback = std::function<void(BackupStep)>;
   struct ActiveBackup;
-  struct Group final : Waiter {
-    Group(ActiveBackup& of, GroupId its_id) : reading(of), id(its_id) {}
+  struct LocalGroup final : Waiter {
+    LocalGroup(ActiveBackup& of, GroupId its_id) : job(of), id(its_id) {}
     void done(const Outcome& /*outcome*/) override {}
-    void readable() override { reading.owner.on_caught_up(reading); }
+    void readable() override { job.owner.on_caught_up(job); }
     void failed(Refusal refusal) override {
-      reading.problem = reading.owner.environment_.refusal_text(id, refusal);
+      job.problem = job.owner.environment_.refusal_text(id, refusal);
       readable();
     }
 
     [[nodiscard]] bool has_keys() const {
-      return id != kFirstDataGroup || reading.has_keys_in_group_1;
+      return id != kFirstDataGroup || job.first_shard_has_keys;
     }
 
-    ActiveBackup& reading;
+    ActiveBackup& job;
     const GroupId id;
-    std::shared_ptr<FrozenRecords> records;  // the backup thread uses it during a read
+    std::shared_ptr<BackupRecordReader> records;  // the backup thread uses it during a read
     backup::Info info;
   };
   struct ActiveBackup {
-    ActiveBackup(Backups& its_owner, std::uint64_t its_id, Begun begun)
+    ActiveBackup(Backups& its_owner, std::uint64_t its_id, StartCallback begun)
         : owner(its_owner), id(its_id), on_started(std::move(begun)) {}
 
     Backups& owner;
     const std::uint64_t id;
-    Begun on_started;
+    StartCallback on_started;
     TransactionId hold;  // the transaction that blocks writes during the snapshots, if any
-    bool has_keys_in_group_1 = true;
-    std::deque<Group> groups;
+    bool first_shard_has_keys = true;
+    std::deque<LocalGroup> groups;
     std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
     std::size_t next_group = 0;
     // For each other node whose shards are still to be read, the id of the backup on that node.
@@ -409,7 +410,7 @@ class Backups final : public BackupSource {
     backup::Info remote_info;
     std::uint64_t keepalive_sent_ms = 0;
     std::string problem;  // why the backup can't begin; empty if it can
-    std::uint64_t used_at_ms = 0;
+    std::uint64_t last_used_ms = 0;
     bool is_busy = true;  // an operation in flight refers to this object
     bool has_ended = false;
   };
@@ -417,7 +418,7 @@ class Backups final : public BackupSource {
   static constexpr std::string_view kInconsistentFreezeError =
       "TRYAGAIN the shards could not be frozen at one moment";
 
-  void begin_full_backup(const Begun& done, int attempt, std::uint64_t began_ms) {
+  void begin_full_backup(const StartCallback& done, int attempt, std::uint64_t began_ms) {
     constexpr int kMaxAttempts = 8;
     // How long to retry while a shard has no leader, as happens after its replicas have moved.
     constexpr std::uint64_t kAwaitLeadersMs = 2'000;
@@ -467,61 +468,61 @@ class Backups final : public BackupSource {
   // Returns how many partial backups this node serves to other nodes. These are the backups without
   // the first data group, which every full backup includes.
   [[nodiscard]] std::size_t partial_backup_count() const {
-    return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& reading) {
-      return reading.second.groups.front().id != kFirstDataGroup;
+    return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
+      return job.second.groups.front().id != kFirstDataGroup;
     }));
   }
-  void call(NodeId node, const BackupStep& step, const ReplyCallback& answered = {}) {
-    Waiter& waiter = waiters_.add([node, answered](const Outcome* outcome) {
+  void call(NodeId node, const BackupStep& step, const ReplyCallback& on_reply = {}) {
+    Waiter& waiter = waiters_.add([node, on_reply](const Outcome* outcome) {
       BackupStep reply;
       if (outcome == nullptr || !protobuf::decode<proto::BackupStep>(outcome->reply, reply)) {
         reply.problem = "ERR node " + std::to_string(node.value) +
                         ", which has some shards of the backup, does not answer; try again";
       }
-      if (answered) answered(std::move(reply));
+      if (on_reply) on_reply(std::move(reply));
     });
     environment_.call(node, protobuf::encode<proto::BackupStep>(step), waiter);
   }
-  void begin_remote(NodeId node, const std::vector<GroupId>& shards, ActiveBackup& reading);
-  void read_remote(ActiveBackup& reading, const Read& done);
+  void begin_remote_backup(NodeId node, const std::vector<GroupId>& shards, ActiveBackup& job);
+  void read_remote_chunk(ActiveBackup& job, const ReadCallback& done);
   // Counts one local group or remote node as ready for the backup. Once all are ready, takes
-  // snapshots of the local groups. May delete `reading`.
-  void on_caught_up(ActiveBackup& reading) {
-    if (--reading.pending_steps != 0) return;
-    if (!reading.problem.empty()) return finish_begin(reading);
-    reading.pending_steps = reading.groups.size();
-    for (Group& group : reading.groups) freeze(group);
+  // snapshots of the local groups. May delete `job`.
+  void on_caught_up(ActiveBackup& job) {
+    if (--job.pending_steps != 0) return;
+    if (!job.problem.empty()) return report_backup_start(job);
+    job.pending_steps = job.groups.size();
+    for (LocalGroup& group : job.groups) freeze(group);
   }
   // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
   // first data group, because the other shards store the same libraries.
-  void freeze(Group& group) {
+  void freeze(LocalGroup& group) {
     environment_.storage.freeze(group.id, [this, &group](const auto& map) {
-      auto records = std::make_shared<FrozenRecords>(map, group.id == kFirstDataGroup);
+      auto records = std::make_shared<BackupRecordReader>(map, group.id == kFirstDataGroup);
       Result<backup::Info> info =
           map != nullptr ? records->read_info() : Error{"ERR storage failure"};
-      if (info && group.has_keys() && !records->is_consistent_with(group.reading.hold))
+      if (info && group.has_keys() && !records->is_consistent_with(group.job.hold))
         info = Error{std::string(kInconsistentFreezeError)};
       environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
         group.records = records;
         if (info) group.info = *info;
-        if (!info) group.reading.problem = info.error().text;
-        if (--group.reading.pending_steps == 0) finish_begin(group.reading);
+        if (!info) group.job.problem = info.error().text;
+        if (--group.job.pending_steps == 0) report_backup_start(group.job);
       });
     });
   }
-  void finish_begin(ActiveBackup& reading) {
-    const Begun answer = std::move(reading.on_started);
-    const std::string problem = reading.problem;
-    BackupStart start{reading.id, info_of(reading)};
-    if (!problem.empty()) reading.has_ended = true;
-    mark_idle(reading);
+  void report_backup_start(ActiveBackup& job) {
+    const StartCallback answer = std::move(job.on_started);
+    const std::string problem = job.problem;
+    BackupStart start{job.id, info_of(job)};
+    if (!problem.empty()) job.has_ended = true;
+    mark_idle(job);
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
-  [[nodiscard]] backup::Info info_of(const ActiveBackup& reading) const {
-    backup::Info info = reading.remote_info;
-    for (const Group& group : reading.groups) {
-      if (reading.hold == TransactionId{}) info = group.info;
-      if (reading.hold == TransactionId{} || !group.has_keys()) continue;
+  [[nodiscard]] backup::Info info_of(const ActiveBackup& job) const {
+    backup::Info info = job.remote_info;
+    for (const LocalGroup& group : job.groups) {
+      if (job.hold == TransactionId{}) info = group.info;
+      if (job.hold == TransactionId{} || !group.has_keys()) continue;
       info.key_count += group.info.key_count;
       info.shards.push_back({group.id.value, group.info.index, group.info.term});
     }
@@ -533,27 +534,27 @@ class Backups final : public BackupSource {
     return info;
   }
   // Returns the next chunk of records from the local groups, or "" at the end. Runs on `pool_`.
-  [[nodiscard]] static Result<std::string> read_piece(ActiveBackup& reading) {
-    for (; reading.next_group < reading.groups.size(); ++reading.next_group) {
-      Result<std::string> piece = reading.groups[reading.next_group].records->read(kPieceSizeBytes);
+  [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
+    for (; job.next_group < job.groups.size(); ++job.next_group) {
+      Result<std::string> piece = job.groups[job.next_group].records->read(kChunkSizeBytes);
       if (!piece || !piece->empty()) return piece;
     }
     return std::string();
   }
   // Marks the backup as idle, and deletes it if it has ended. Call it when no operation refers to
-  // `reading` any more.
-  void mark_idle(ActiveBackup& reading) {
-    reading.is_busy = false;
-    reading.used_at_ms = environment_.clock.now_ms();
-    if (!reading.has_ended) return;
-    for (const auto& [node, its_id] : reading.remote_backup_ids) call(node, {Step::kEnd, its_id});
+  // `job` any more.
+  void mark_idle(ActiveBackup& job) {
+    job.is_busy = false;
+    job.last_used_ms = environment_.clock.now_ms();
+    if (!job.has_ended) return;
+    for (const auto& [node, remote_id] : job.remote_backup_ids) call(node, {Step::kEnd, remote_id});
     // Release the snapshots on the backup thread, because releasing one may delete files.
-    for (Group& group : reading.groups) {
-      if (group.records != nullptr) run([records = std::move(group.records)] {});
+    for (LocalGroup& group : job.groups) {
+      if (group.records != nullptr) run_on_pool([records = std::move(group.records)] {});
     }
-    active_backups_.erase(reading.id);
+    active_backups_.erase(job.id);
   }
-  void run(std::function<void()> work) {
+  void run_on_pool(std::function<void()> work) {
     if (!std::exchange(has_thread_, true)) {
       pool_.start(1, "seshat-backup");
       pool_.post(lower_thread_priority);
@@ -577,38 +578,37 @@ class Backups final : public BackupSource {
 
 // ---- Shards on other nodes ----------------------------------------------------------------------
 
-inline void Backups::begin_remote(NodeId node, const std::vector<GroupId>& shards,
-                                  ActiveBackup& reading) {
+inline void Backups::begin_remote_backup(NodeId node, const std::vector<GroupId>& shards,
+                                         ActiveBackup& job) {
   if (node == NodeId{}) {
-    reading.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
-    return on_caught_up(reading);
+    job.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
+    return on_caught_up(job);
   }
-  call(node, {.shards = shards, .hold = reading.hold},
-       [this, node, &reading](const BackupStep& answer) {
-         if (!answer.problem.empty()) reading.problem = answer.problem;
-         if (answer.problem.empty()) reading.remote_backup_ids[node] = answer.id;
-         reading.remote_info.key_count += answer.key_count;
-         std::ranges::copy(answer.positions, std::back_inserter(reading.remote_info.shards));
-         on_caught_up(reading);
-       });
+  call(node, {.shards = shards, .hold = job.hold}, [this, node, &job](const BackupStep& answer) {
+    if (!answer.problem.empty()) job.problem = answer.problem;
+    if (answer.problem.empty()) job.remote_backup_ids[node] = answer.id;
+    job.remote_info.key_count += answer.key_count;
+    std::ranges::copy(answer.positions, std::back_inserter(job.remote_info.shards));
+    on_caught_up(job);
+  });
 }
 
 // Reads the next chunk of records from shards on another node. An error ends the backup, because a
 // retry could skip a chunk whose reply was lost.
-inline void Backups::read_remote(ActiveBackup& reading, const Read& done) {
-  if (reading.remote_backup_ids.empty()) {
-    mark_idle(reading);
+inline void Backups::read_remote_chunk(ActiveBackup& job, const ReadCallback& done) {
+  if (job.remote_backup_ids.empty()) {
+    mark_idle(job);
     return done(std::string());
   }
-  const NodeId node = reading.remote_backup_ids.begin()->first;
-  call(node, {Step::kRead, reading.remote_backup_ids.at(node)},
-       [this, node, &reading, done](BackupStep answer) {
+  const NodeId node = job.remote_backup_ids.begin()->first;
+  call(node, {Step::kRead, job.remote_backup_ids.at(node)},
+       [this, node, &job, done](BackupStep answer) {
          if (answer.problem.empty() && answer.piece.empty()) {
-           call(node, {Step::kEnd, reading.remote_backup_ids.extract(node).mapped()});
-           return read_remote(reading, done);
+           call(node, {Step::kEnd, job.remote_backup_ids.extract(node).mapped()});
+           return read_remote_chunk(job, done);
          }
-         reading.has_ended = reading.has_ended || !answer.problem.empty();
-         mark_idle(reading);
+         job.has_ended = job.has_ended || !answer.problem.empty();
+         mark_idle(job);
          answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
        });
 }
@@ -645,7 +645,7 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
     });
   }
   const auto found = active_backups_.find(step.id);
-  if (found != active_backups_.end()) found->second.used_at_ms = environment_.clock.now_ms();
+  if (found != active_backups_.end()) found->second.last_used_ms = environment_.clock.now_ms();
   if (step.kind == Step::kEnd) end(step.id);
   reply({});
 }
@@ -684,7 +684,7 @@ class BackgroundSave {
     status_.began_ms = environment_.clock.now_ms();
     backups_.begin([this](const Result<BackupStart>& start) {
       if (!start) return end(start.error());
-      start_ = *start;
+      backup_ = *start;
       read_next();
     });
   }
@@ -692,7 +692,7 @@ class BackgroundSave {
 
  private:
   void read_next() {
-    backups_.read(start_.id, [this](const Result<std::string>& piece) {
+    backups_.read(backup_.id, [this](const Result<std::string>& piece) {
       if (!piece) return end(piece.error());
       if (!std::exchange(has_thread_, true)) {
         pool_.start(1, "seshat-save");
@@ -714,7 +714,7 @@ class BackgroundSave {
       if (!created) return created.error();
       file_.emplace(*std::move(created));
       writer_ = std::make_unique<backup::RdbWriter>(
-          start_.info, [this](std::string_view bytes) { return file_->write(bytes); });
+          backup_.info, [this](std::string_view bytes) { return file_->write(bytes); });
     }
     const bool is_last = records.empty();
     for (backup::Record record; !records.empty();) {
@@ -739,7 +739,7 @@ class BackgroundSave {
                  " MB). Free some space, or use `seshat backup` with a file on another disk"};
   }
   void end(const Result<void>& result) {
-    if (start_.id != 0) backups_.end(std::exchange(start_.id, 0));
+    if (backup_.id != 0) backups_.end(std::exchange(backup_.id, 0));
     writer_.reset();
     file_.reset();
     status_.is_running = false;
@@ -756,7 +756,7 @@ class BackgroundSave {
   Backups& backups_;
   const Environment environment_;
   SaveStatus status_;
-  BackupStart start_;
+  BackupStart backup_;
   // The output file and its writer. The thread of `pool_` uses them during write().
   std::optional<backup::NewFile> file_;
   std::unique_ptr<backup::RdbWriter> writer_;

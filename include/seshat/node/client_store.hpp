@@ -24,13 +24,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   struct Environment {
     const Config& config;
     const NodeClock& clock;
-    const NodeLifecycle& life;
+    const NodeLifecycle& lifecycle;
     const WriteLimits& limits;
     const Groups& groups;
     const Publishing& publishing;
     Storage& storage;
     ClusterMember& cluster;
-    SnapshotExchange& exchange;
+    SnapshotExchange& snapshot_exchange;
     KeyReports& reports;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
@@ -49,13 +49,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
 
   [[nodiscard]] Forwarding& forwarding() { return forwarding_; }
   // Returns whether some shard has no reachable leader now, but should elect one soon.
-  [[nodiscard]] bool await_leader() {
-    return elections_.update(node_.groups, node_.life.is_serving());
+  [[nodiscard]] bool check_pending_elections() {
+    return elections_.update(node_.groups, node_.lifecycle.is_serving());
   }
   // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
   void close() { backups_.reset(); }
   // Returns the number of reads by this node's clients.
-  [[nodiscard]] std::uint64_t reads() const { return reads_; }
+  [[nodiscard]] std::uint64_t reads() const { return read_count_; }
   [[nodiscard]] bool is_idle() const { return change_waiters_.empty() && coordinator_.is_idle(); }
   void tick() {
     std::vector<Coordinator::LocalShard> shards;
@@ -75,19 +75,20 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   void wake(bool is_tick) {
     if (change_waiters_.empty()) return;
     std::erase_if(change_waiters_, [&](ChangeWaiter& each) {
-      if (!is_tick && each.version == version_of(each.group)) return false;
+      if (!is_tick && each.watched_state == watched_state_of(each.group)) return false;
       post(std::move(each.work));
       return true;
     });
   }
   // Remembers which slots have moved away from this node's shards. Call it with each new shard map.
   void on_map_changed() {
-    for (const GroupInfo& before : std::exchange(
-             shards_, routing().is_known() ? routing().map().shards : std::vector<GroupInfo>())) {
+    for (const GroupInfo& before :
+         std::exchange(previous_shards_,
+                       routing().is_known() ? routing().map().shards : std::vector<GroupInfo>())) {
       const GroupInfo* now = routing().find(before.id);
       if (now == nullptr || now->slots == before.slots || !was_master(before.id, 0)) continue;
       former_slots_ = former_slots() | (KeySet{before.slots} - now->keys()).units();
-      former_slots_until_ms_ = node_.clock.now_ms() + Shard::kLongestScanMs;
+      former_slots_expiry_ms_ = node_.clock.now_ms() + Shard::kLongestScanMs;
     }
   }
 
@@ -95,10 +96,10 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // users as complete, unless it was still joining the cluster.
   void start() {
     const ClusterMember& cluster = node_.cluster;
-    awaits_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
-    knows_users_ = node_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
-                   !cluster.is_joining() &&
-                   cluster.membership().state(cluster.id()) != MemberState::kJoining;
+    awaits_cluster_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
+    knows_all_users_ = node_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
+                       !cluster.is_joining() &&
+                       cluster.membership().state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
   // Ends each pause of client requests whose cause is gone, such as a full log or an election.
@@ -108,9 +109,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
     for (const auto& shard : node_.groups.shards())
       may_continue = shard->end_write_pause() || may_continue;
-    if (version_deadline_ms_ != 0 && !pause_for_version())
-      may_continue = std::exchange(awaits_version_, false) || may_continue;
-    return elections_.take_wait_ended() || may_continue;
+    if (version_wait_deadline_ms_ != 0 && !pause_for_version())
+      may_continue = std::exchange(awaits_cluster_version_, false) || may_continue;
+    return elections_.take_leader_wait_ended() || may_continue;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
   // read(), this does not depend on client.follower_reads.
@@ -137,7 +138,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return placement().replica_number(group);
   }
   void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
-    if (!node_.life.is_serving() || !forwards(waiter)) return waiter.failed(Refusal::kNotLeader);
+    if (!node_.lifecycle.is_serving() || !forwards(waiter))
+      return waiter.failed(Refusal::kNotLeader);
     forwarding_.read_remotely(group, after.forwarded_id, std::move(body), waiter);
   }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
@@ -145,7 +147,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   // Appends the operation to the group's log, or forwards it to the leader. Internal operations on
   // behalf of a read, such as advancing the expiry clock, are forwarded even if the client's own
-  // writes would be redirected (Executor::wait_for_time).
+  // writes would be redirected (Executor::advance_time_and_retry).
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = node_.publishing.last_sent();
@@ -155,12 +157,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
     const bool is_for_read =
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
-    if ((!node_.life.is_stopping || ends_transaction(operation)) && may_forward(group) &&
+    if ((!node_.lifecycle.is_stopping || ends_transaction(operation)) && may_forward(group) &&
         (is_for_read || forwards(waiter))) {
       return {{}, forwarding_.propose(group, codec::encode(operation), waiter, operation.type)};
     }
     if (!placement().has_replica(group)) {
-      waiter.failed(remote_refusal(group));
+      waiter.failed(refusal_without_replica(group));
       return {};
     }
     return {append(group, std::move(operation), waiter)};
@@ -177,27 +179,27 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     coordinator_.commit(limited, waited_ms, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
-    return coordinator_.last_step(group);
+    return coordinator_.last_proposal(group);
   }
   [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
     return node_.groups[group].guard();
   }
   void await_change(GroupId group, std::function<void()> work) override {
-    change_waiters_.push_back({group, version_of(group), std::move(work)});
+    change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
   [[nodiscard]] KeyUnits former_slots() const override {
-    return node_.clock.now_ms() < former_slots_until_ms_ ? former_slots_ : KeyUnits{};
+    return node_.clock.now_ms() < former_slots_expiry_ms_ ? former_slots_ : KeyUnits{};
   }
   [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
-    ++reads_;
+    ++read_count_;
     return node_.groups[group].replica().readable(after.index) ||
-           (read_only && serves_stale(group, after));
+           (read_only && may_serve_stale_read(group, after));
   }
   void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
-    if (!placement().has_replica(group)) return waiter.failed(remote_refusal(group));
+    if (!placement().has_replica(group)) return waiter.failed(refusal_without_replica(group));
     const bool reads_here =
         read_only && node_.config.client.follower_reads != Config::FollowerReads::kOff;
-    if (!node_.life.is_stopping && may_forward(group) && (reads_here || forwards(waiter))) {
+    if (!node_.lifecycle.is_stopping && may_forward(group) && (reads_here || forwards(waiter))) {
       return forwarding_.read(group, after.forwarded_id, waiter);
     }
     node_.groups.replica(group).read(after.index, waiter);
@@ -220,11 +222,11 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // Returns whether this node knows all ACL users of the cluster. A new node must first learn a
   // current commit index from the leader, and apply its log up to that index.
   [[nodiscard]] bool has_cluster_users() override {
-    if (knows_users_) return true;
+    if (knows_all_users_) return true;
     const raft::Raft& raft = node_.groups.replica(kFirstDataGroup).raft();
-    if (!users_complete_at_ && raft.is_current()) users_complete_at_ = raft.commit_index();
-    knows_users_ = users_complete_at_ && raft.last_applied() >= *users_complete_at_;
-    return knows_users_;
+    if (!all_users_known_index_ && raft.is_current()) all_users_known_index_ = raft.commit_index();
+    knows_all_users_ = all_users_known_index_ && raft.last_applied() >= *all_users_known_index_;
+    return knows_all_users_;
   }
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
     return node_.storage.cached(group);
@@ -240,7 +242,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const Shard& data = node_.groups[group];
     const std::uint64_t state_ms = data.state_time_ms();
     if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
-    const bool stale = read_only && reads_stale();
+    const bool stale = read_only && allows_stale_reads();
     return {state_ms, stale ? state_ms : forwarding_.last_leader_time_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
@@ -253,11 +255,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                                          bool by_tls) const override {
     return refusals::error_text(
         {node_.cluster, node_.groups.replica(group), node_.config.client.moved,
-         node_.exchange.is_restoring(group), node_.life.failure.has_value()},
+         node_.snapshot_exchange.is_restoring(group), node_.lifecycle.failure.has_value()},
         slot, refusal, by_tls);
   }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
-    if (request.action == AdminAction::kSnapshot) return node_.exchange.snapshot_all_groups(done);
+    if (request.action == AdminAction::kSnapshot)
+      return node_.snapshot_exchange.snapshot_all_groups(done);
     if (request.action == AdminAction::kCompact) return compact(done);
     node_.cluster.administer(request, std::move(done));
   }
@@ -296,13 +299,14 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // be down or run an older release.
   [[nodiscard]] bool pause_for_version() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
-    if (!awaits_version_ || cluster_version() == ClusterVersion::kNewest) return false;
-    if (version_deadline_ms_ == 0) version_deadline_ms_ = node_.clock.now_ms() + kMaxWaitMs;
-    return node_.clock.now_ms() < version_deadline_ms_;
+    if (!awaits_cluster_version_ || cluster_version() == ClusterVersion::kNewest) return false;
+    if (version_wait_deadline_ms_ == 0)
+      version_wait_deadline_ms_ = node_.clock.now_ms() + kMaxWaitMs;
+    return node_.clock.now_ms() < version_wait_deadline_ms_;
   }
 
  private:
-  static constexpr std::size_t kAnySize = WriteLimits::kAnySize;
+  static constexpr std::size_t kUnlimitedSize = WriteLimits::kUnlimitedSize;
 
   [[nodiscard]] const Placement& placement() const { return node_.cluster.placement(); }
   [[nodiscard]] std::unique_ptr<Backups> make_backups() {
@@ -316,12 +320,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         [this] { return node_.cluster.membership().cluster_id(); },
         [this](GroupId group) { return node_.cluster.placement().remote_leader(group); },
         [this](NodeId node, const std::string& step, Waiter& waiter) {
-          forwarding_.call_backup(node, step, Backups::kMaxIdleMs, waiter);
+          forwarding_.send_backup_request(node, step, Backups::kMaxIdleMs, waiter);
         },
         node_.cluster.routing(), &coordinator_});
   }
   void compact(const std::function<void(CallReply)>& done) {
-    node_.exchange.release_unused();
+    node_.snapshot_exchange.release_unused_snapshots();
     node_.storage.compact([this, done](const Result<void>& result) {
       CallReply reply{CallStatus::kAccepted};
       if (!result)
@@ -332,27 +336,28 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
 
   // What await_change() watches: the routing epoch, the version of the group's locks and key
   // ownership, the group's leader, and whether requests wait for an election.
-  using Version = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
+  using WatchedState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   struct ChangeWaiter {
     GroupId group;
-    Version version;
+    WatchedState watched_state;
     std::function<void()> work;
   };
-  [[nodiscard]] Version version_of(GroupId group) const {
+  [[nodiscard]] WatchedState watched_state_of(GroupId group) const {
     return {routing().routing_epoch(), guard(group).current()->version, placement().leader(group),
             awaits_leader(group)};
   }
 
   // ---- Forwarding::Host
-  Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
+  Forwarding::SendResult send_forwarded(NodeId to, Forwarded forwarded) override {
     if (node_.cluster.network() == nullptr || !node_.cluster.membership().peer(to))
-      return Forwarding::Sent::kNo;
+      return Forwarding::SendResult::kNo;
     return to_send_result(node_.cluster.network()->forward(to, std::move(forwarded)));
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
-    const kv::Limits limits{kAnySize, kAnySize, kAnySize, kAnySize, routing().databases()};
+    const kv::Limits limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
+                            routing().databases()};
     const bool is_served = operation && (!has_scripts(operation->type) || all_have_lua()) &&
                            kv::is_proposable(*operation, limits);
     if (!is_served) {
@@ -364,11 +369,11 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
     return times(group, false).latest_ms();
   }
-  [[nodiscard]] bool serves_forwarded() const override { return node_.life.is_serving(); }
+  [[nodiscard]] bool serves_forwarded() const override { return node_.lifecycle.is_serving(); }
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const override {
     return placement().remote_leader(group);
   }
-  Forwarding::Sent send_rpc(NodeId to, EncodedMessage&& message) override {
+  Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
     return to_send_result(node_.cluster.send(to, std::move(message)));
   }
   void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
@@ -381,10 +386,10 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return node_.cluster.network()->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
   }
 
-  [[nodiscard]] static Forwarding::Sent to_send_result(PeerLink::PushResult pushed) {
-    if (pushed == PeerLink::PushResult::kQueued) return Forwarding::Sent::kYes;
-    return pushed == PeerLink::PushResult::kTooLarge ? Forwarding::Sent::kTooLarge
-                                                     : Forwarding::Sent::kNo;
+  [[nodiscard]] static Forwarding::SendResult to_send_result(PeerLink::PushResult pushed) {
+    if (pushed == PeerLink::PushResult::kQueued) return Forwarding::SendResult::kYes;
+    return pushed == PeerLink::PushResult::kTooLarge ? Forwarding::SendResult::kTooLarge
+                                                     : Forwarding::SendResult::kNo;
   }
   Index append(GroupId group, Operation&& operation, Waiter& waiter) {
     node_.limits.stamp(operation);
@@ -404,23 +409,24 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskState::kLow
                                                                  : DiskState::kFull;
   }
-  [[nodiscard]] bool reads_stale() const {
+  [[nodiscard]] bool allows_stale_reads() const {
     return node_.config.client.follower_reads == Config::FollowerReads::kStale;
   }
   // Returns whether this follower may serve a read from its own data under follower_reads =
   // "stale". The data must include `after`, the last write of the same connection.
-  [[nodiscard]] bool serves_stale(GroupId group, WriteMark after) const {
-    if (!reads_stale()) return false;
+  [[nodiscard]] bool may_serve_stale_read(GroupId group, WriteMark after) const {
+    if (!allows_stale_reads()) return false;
     // Refuse if this replica has not applied the latest move of keys between shards, because it may
     // lack writes to the moved keys.
     if (guard(group).current()->ownership->changed_in < routing().find(group)->changed_in)
       return false;
     const raft::Raft& raft = node_.groups.replica(group).raft();
-    const bool has_state = !node_.life.failure && !node_.cluster.is_joining() &&
-                           !node_.exchange.is_restoring(group) && placement().has_replica(group);
+    const bool has_state = !node_.lifecycle.failure && !node_.cluster.is_joining() &&
+                           !node_.snapshot_exchange.is_restoring(group) &&
+                           placement().has_replica(group);
     const bool forwarded = after.forwarded_id != 0;
     const Index written =
-        std::max(after.index, forwarded ? forwarding_.answered_index(group) : Index{});
+        std::max(after.index, forwarded ? forwarding_.last_answered_write_index(group) : Index{});
     return has_state && !raft.is_leader() && raft.last_applied() >= written &&
            !(forwarded && forwarding_.has_write_in_flight(after.forwarded_id));
   }
@@ -431,9 +437,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // lead, and this node has had no fatal error.
   [[nodiscard]] bool may_forward(GroupId group) const {
     return !node_.groups[group].raft().is_leader() && placement().leader(group) != NodeId{} &&
-           !node_.life.failure;
+           !node_.lifecycle.failure;
   }
-  [[nodiscard]] Refusal remote_refusal(GroupId group) const {
+  [[nodiscard]] Refusal refusal_without_replica(GroupId group) const {
     return placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
                                                           : Refusal::kNotLeader;
   }
@@ -444,16 +450,16 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   Elections elections_{node_.config, node_.clock, node_.cluster};
   std::unique_ptr<Backups> backups_ = make_backups();
   std::vector<ChangeWaiter> change_waiters_;
-  std::uint64_t reads_ = 0;
-  std::vector<GroupInfo> shards_;  // the shards at the last call of on_map_changed()
+  std::uint64_t read_count_ = 0;
+  std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_map_changed()
   KeyUnits former_slots_;  // slots that have recently moved away from this node's shards
-  std::uint64_t former_slots_until_ms_ = 0;
+  std::uint64_t former_slots_expiry_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
-  bool knows_users_ = false;
-  bool awaits_version_ = false;
-  std::uint64_t version_deadline_ms_ = 0;   // deadline of pause_for_version(); 0: not set yet
-  std::optional<Index> users_complete_at_;  // log index at which all ACL users are known
-  std::set<GroupId> paused_groups_;         // groups with too many forwarded writes in flight
+  bool knows_all_users_ = false;
+  bool awaits_cluster_version_ = false;
+  std::uint64_t version_wait_deadline_ms_ = 0;  // deadline of pause_for_version(); 0: not set yet
+  std::optional<Index> all_users_known_index_;  // log index at which all ACL users are known
+  std::set<GroupId> paused_groups_;             // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

@@ -82,7 +82,7 @@ class ClusterMember final : public Group,
   // Sets the peer network, which is null if the node has no peer port.
   void connect(Network* network) { network_ = network; }
   [[nodiscard]] Network* network() const { return network_; }
-  void start(Start with) override;
+  void start(StartOptions options) override;
   // Registers the local replica of a group. Call it for each group that has started.
   void add(Replica& replica);
   // Opens and starts the groups in the current shard map. Blocks on the disk.
@@ -102,7 +102,7 @@ class ClusterMember final : public Group,
   void log_lost_entries() { lost_entries_logger_.log(replicas_); }
 
   // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
-  void greet(const Hello& hello, const std::function<void(HelloReply)>& answer);
+  void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& answer);
   void peer_up(NodeId peer, const Hello& hello);
   void peer_refused(NodeId peer, const HelloReply& refusal);
   void handle(const CallRequest& request, std::function<void(CallReply)> answer);
@@ -111,7 +111,7 @@ class ClusterMember final : public Group,
     peer_statuses_.heard(peer, std::move(status), environment_.clock.now_ms());
   }
   void administer(const AdminRequest& request, std::function<void(CallReply)> done) {
-    changes_->administer(request, std::move(done));
+    cluster_changes_->administer(request, std::move(done));
   }
 
   // ---- state
@@ -130,10 +130,10 @@ class ClusterMember final : public Group,
   // After a network failure, a connection takes seconds to break, but status reports stop at once.
   [[nodiscard]] bool reaches(NodeId node) const {
     if (node == id()) return true;
-    const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(node);
+    const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
     const std::uint64_t now_ms = environment_.clock.now_ms();
     return is_connected(node) &&
-           (heard == nullptr || now_ms - heard->at_ms <= 2 * kStatusIntervalMs);
+           (report == nullptr || now_ms - report->at_ms <= 2 * kStatusIntervalMs);
   }
   // Returns whether `node` is known to have lost log entries that it had acknowledged in this
   // group, and has not caught up yet.
@@ -143,27 +143,28 @@ class ClusterMember final : public Group,
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
   // Returns whether this node's connections show reliably which nodes are alive. Returns false just
   // after startup, and once this node is leaving the cluster, because peers then disconnect it.
-  [[nodiscard]] bool can_judge_majority() const {
-    constexpr std::uint64_t kDialingMs = 2'000;
+  [[nodiscard]] bool knows_peer_liveness() const {
+    constexpr std::uint64_t kConnectGraceMs = 2'000;
     const MemberState state = membership_.state(id()).value_or(MemberState::kActive);
     if (was_removed_ || state == MemberState::kLeaving || state == MemberState::kRemoved)
       return false;
     return has_reached_majority_ ||
-           (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kDialingMs);
+           (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kConnectGraceMs);
   }
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
   [[nodiscard]] const Joining* joining() const { return joining_.get(); }
-  [[nodiscard]] bool is_reading_records() const { return is_reading_; }
+  [[nodiscard]] bool is_reading_records() const { return is_reading_records_; }
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
   [[nodiscard]] bool may_vote() const { return may_vote_; }
   // Returns the address to dial for `member`. cluster.dial overrides the advertised address.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
-    const auto override_addr = dial_.find(member.value);
-    return override_addr == dial_.end() ? membership_.addr(member) : override_addr->second;
+    const auto override_addr = dial_overrides_.find(member.value);
+    return override_addr == dial_overrides_.end() ? membership_.addr(member)
+                                                  : override_addr->second;
   }
-  void set_dial(const config::Dial& dial) {
-    dial_ = dial;
+  void set_dial(const config::DialOverrides& dial) {
+    dial_overrides_ = dial;
     refresh_peers();
   }
   // Returns the address to dial for each other member.
@@ -185,18 +186,19 @@ class ClusterMember final : public Group,
   [[nodiscard]] const Placement& placement() const { return placement_; }
 
  private:
-  static constexpr std::string_view kCouldNotJoin = "stopping: this node can't join the cluster";
+  static constexpr std::string_view kJoinFailedMessage =
+      "stopping: this node can't join the cluster";
   // Timeout for RPCs to other nodes: the timeout of ClusterChanges plus a margin for the network.
   static constexpr std::uint64_t kCallTimeoutMs = 45'000;
 
   // What this node's handshake (Hello) says about its Raft logs and votes, over all groups.
-  struct History {
+  struct RaftHistory {
     bool log_is_empty = true;
     bool voted_for_another = false;
-    friend bool operator==(const History&, const History&) = default;
+    friend bool operator==(const RaftHistory&, const RaftHistory&) = default;
   };
   struct HelloState {
-    History history;
+    RaftHistory raft_history;
     std::uint64_t membership_version = 0;
     bool knows_cluster = false;
     bool knows_map = false;
@@ -220,8 +222,8 @@ class ClusterMember final : public Group,
     network_->call(dial_addr(node), request, kCallTimeoutMs, on_reply);
   }
 
-  [[nodiscard]] History history() const {
-    History history;
+  [[nodiscard]] RaftHistory raft_history() const {
+    RaftHistory history;
     for (const auto& [group, replica] : replicas_) {
       const raft::Raft& raft = replica->raft();
       history.log_is_empty = history.log_is_empty && raft.log().last_index() == Index{};
@@ -231,11 +233,11 @@ class ClusterMember final : public Group,
     return history;
   }
   [[nodiscard]] Hello own_hello() const {
-    const History now = history();
+    const RaftHistory now = raft_history();
     return membership_.hello(now.log_is_empty, now.voted_for_another);
   }
   // Returns the groups in `map`, without the SQL group if SQL is disabled. Any thread may call it.
-  [[nodiscard]] std::vector<GroupInfo> own_groups(const ShardMap& map) const {
+  [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& map) const {
     std::vector<GroupInfo> groups = groups_of(map);
     std::erase_if(groups, [this](const GroupInfo& group) {
       return group.kind == GroupKind::kSql && !environment_.config.sql.enabled;
@@ -256,7 +258,7 @@ class ClusterMember final : public Group,
   void set_records(const Result<std::optional<ClusterMembership>>& membership,
                    const Result<std::optional<ShardMap>>& shard_map);
   // Disconnects peers that were accepted earlier, but that the new membership record refuses.
-  void disconnect_refused() {
+  void disconnect_refused_peers() {
     for (const auto& [peer, addr] : peer_statuses_.dialed()) {
       const auto seen = membership_.peer(peer);
       if (!seen) continue;
@@ -276,8 +278,8 @@ class ClusterMember final : public Group,
     if (!own_hello().empty) return;
     const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusIntervalMs;
     membership_.forget_silent_peers([this, since_ms](NodeId peer) {
-      const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(peer);
-      return is_connected(peer) || (heard != nullptr && heard->at_ms > since_ms);
+      const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(peer);
+      return is_connected(peer) || (report != nullptr && report->at_ms > since_ms);
     });
   }
   void log_refusal(const Hello& peer, const std::string& problem) {
@@ -296,14 +298,14 @@ class ClusterMember final : public Group,
   void continue_joining() {
     if (!joining_) return;
     joining_->tick(environment_.clock.now_ms(), own_hello());
-    if (joining_->failure()) return environment_.fail(*joining_->failure(), kCouldNotJoin);
+    if (joining_->failure()) return environment_.fail(*joining_->failure(), kJoinFailedMessage);
     if (const AutoFounding* founding = joining_->founding();
         founding != nullptr && founding->origin())
       return become_founder(*founding->origin());
     if (!joining_->membership()) return;
     if (Result<void> opened = adopt_map(joining_->map()); !opened)
-      return environment_.fail(opened.error().text, kCouldNotJoin);
-    membership_.set_joined(*joining_->membership());
+      return environment_.fail(opened.error().text, kJoinFailedMessage);
+    membership_.on_join_accepted(*joining_->membership());
     environment_.storage.set_cluster_id(membership_.cluster_id());
     logger_.info("joined the cluster, as a learner until it has caught up",
                  {{"cluster", membership_.cluster_id()}});
@@ -313,11 +315,11 @@ class ClusterMember final : public Group,
     joining_.reset();
     refresh_hello_and_voting();  // update the handshake before dialing the new peers
     refresh_peers();
-    for (const auto& [node, greet] : std::exchange(early_hellos_, {})) greet();
+    for (const auto& [node, answer_hello] : std::exchange(deferred_handshakes_, {})) answer_hello();
   }
 
   Environment environment_;
-  config::Dial dial_ = environment_.config.cluster.dial;
+  config::DialOverrides dial_overrides_ = environment_.config.cluster.dial;
   Logger logger_;
   Membership membership_;
   SystemMachine machine_;
@@ -326,16 +328,17 @@ class ClusterMember final : public Group,
   const std::uint64_t started_ms_ = environment_.clock.now_ms();
   // Time of the first tick. It may be seconds after `started_ms_`, because opening groups is slow.
   std::optional<std::uint64_t> first_tick_ms_;
-  std::unique_ptr<ClusterChanges> changes_;
+  std::unique_ptr<ClusterChanges> cluster_changes_;
   Network* network_ = nullptr;
 
-  std::unique_ptr<Joining> joining_;                      // null unless this node is joining
-  std::map<NodeId, std::function<void()>> early_hellos_;  // handshakes to answer after joining
+  std::unique_ptr<Joining> joining_;  // null unless this node is joining
+  std::map<NodeId, std::function<void()>>
+      deferred_handshakes_;  // handshakes to answer after joining
 
-  std::string fresh_cluster_id_;  // random id to use if this node creates the cluster
+  std::string new_cluster_id_;  // random id to use if this node creates the cluster
   std::optional<RecordWriter> record_writer_;
-  bool is_reading_ = false;       // the membership and shard map are being read from disk
-  bool must_read_again_ = false;  // the membership or shard map changed during the read
+  bool is_reading_records_ = false;   // the membership and shard map are being read from disk
+  bool must_reread_records_ = false;  // the membership or shard map changed during the read
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
@@ -360,7 +363,7 @@ class ClusterMember final : public Group,
 
 inline ClusterMember::ClusterMember(Environment environment, const Logger& logger)
     : environment_(std::move(environment)),
-      logger_(logger.of(LogPart::kCluster)),
+      logger_(logger.of(LogComponent::kCluster)),
       membership_({{.cluster_id = environment_.storage.identity().cluster_id,
                     .node_id = NodeId{environment_.config.node.id},
                     .incarnation = environment_.storage.identity().incarnation,
@@ -375,8 +378,8 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .holds_version = !environment_.config.cluster.auto_upgrade},
                    environment_.storage.is_new()},
                   {}),
-      fresh_cluster_id_(hex_16(environment_.random())) {
-  fresh_cluster_id_ += hex_16(environment_.random());  // a cluster id has 32 hex digits
+      new_cluster_id_(hex_16(environment_.random())) {
+  new_cluster_id_ += hex_16(environment_.random());  // a cluster id has 32 hex digits
 }
 
 inline Result<raft::Restored> ClusterMember::restore() {
@@ -417,27 +420,28 @@ inline Result<void> ClusterMember::resolve_origin() {
   return {};
 }
 
-inline void ClusterMember::start(Start with) {
-  Group::start(std::move(with));
+inline void ClusterMember::start(StartOptions options) {
+  Group::start(std::move(options));
   ClusterChanges::OtherNodes& other_nodes = *this;
-  changes_ = std::make_unique<ClusterChanges>(
+  cluster_changes_ = std::make_unique<ClusterChanges>(
       ClusterChanges::Options{.auto_promote = environment_.config.cluster.auto_promote},
       membership_, replicas_, environment_.clock, other_nodes, &placement_);
-  record_writer_.emplace(RecordWriter::Environment{
-      environment_.config, environment_.clock, membership_, placement_, other_nodes, *changes_,
-      *replica_, [this](NodeId node) { return reaches(node); }, fresh_cluster_id_});
+  record_writer_.emplace(
+      RecordWriter::Environment{environment_.config, environment_.clock, membership_, placement_,
+                                other_nodes, *cluster_changes_, *replica_,
+                                [this](NodeId node) { return reaches(node); }, new_cluster_id_});
   peer_statuses_.set(dialed());
 }
 
 inline void ClusterMember::add(Replica& replica) {
   replicas_[replica.group()] = &replica;
   if (replica.kind() == GroupKind::kSql) record_writer_->set_sql(replica);
-  changes_->add(replica);
+  cluster_changes_->add(replica);
   placement_.add(replica);
 }
 
 inline Result<void> ClusterMember::open_groups() {
-  const std::vector<GroupInfo> groups = own_groups(routing_.map());
+  const std::vector<GroupInfo> groups = enabled_groups(routing_.map());
   if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
   if (Result<void> started = environment_.start_groups(groups); !started) return started;
   if (routing_.is_known()) membership_.set_map(routing_.map());
@@ -457,12 +461,12 @@ inline Result<void> ClusterMember::check_peer_port() const {
   }
   others.erase(id());
   if (others.empty() && !environment_.storage.identity().origin.joins()) return {};
-  std::string with;
+  std::string peer_list;
   for (const NodeId other : others) {
-    with += (with.empty() ? " with node " : ", ") + std::to_string(other.value);
+    peer_list += (peer_list.empty() ? " with node " : ", ") + std::to_string(other.value);
   }
   const std::string addr = membership_.addr(id());
-  return Error{"this node is in a cluster" + with + ", but has no port for other nodes: set " +
+  return Error{"this node is in a cluster" + peer_list + ", but has no port for other nodes: set " +
                "node.internal_addr (--internal-addr)" +
                (addr.empty() ? "" : "; the other nodes connect to " + addr) +
                ". To run it alone again, start the cluster and remove the others (seshat leave), "
@@ -474,8 +478,8 @@ inline void ClusterMember::join() {
   if (membership_.record()) return check_join_addr();
   const Origin& origin = environment_.storage.identity().origin;
   if (!origin.joins()) return;
-  const Joining::SendRpc ask = [this](const std::string& addr, const CallRequest& request,
-                                      std::function<void(Result<CallReply>)> answer) {
+  const Joining::SendRpc send_rpc = [this](const std::string& addr, const CallRequest& request,
+                                           std::function<void(Result<CallReply>)> answer) {
     network_->call(addr, request, kCallTimeoutMs,
                    [this, answer = std::move(answer)](Result<CallReply> reply) {
                      environment_.post([this, answer, reply = std::move(reply)] {
@@ -486,14 +490,14 @@ inline void ClusterMember::join() {
   };
   const FoundingSettings settings = founding_settings(environment_.config);
   if (!settings.auto_join) {
-    joining_ = std::make_unique<Joining>(origin.join_addr, ask);
+    joining_ = std::make_unique<Joining>(origin.join_addr, send_rpc);
     return logger_.info("joining the cluster", {{"at", origin.join_addr}});
   }
   joining_ =
-      std::make_unique<Joining>(AutoFounding(settings, environment_.storage.identity()), ask);
+      std::make_unique<Joining>(AutoFounding(settings, environment_.storage.identity()), send_rpc);
   for (const auto& [founder, addr] : settings.initial_members) {
     if (founder != id())
-      joining_->add_address(dial_.contains(founder.value) ? dial_addr(founder) : addr);
+      joining_->add_address(dial_overrides_.contains(founder.value) ? dial_addr(founder) : addr);
   }
 }
 
@@ -505,7 +509,7 @@ inline void ClusterMember::become_founder(const Origin& origin) {
   for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
   if (Result<void> opened = adopt_map(founding_map(shards)); !opened)
-    return environment_.fail(opened.error().text, kCouldNotJoin);
+    return environment_.fail(opened.error().text, kJoinFailedMessage);
   logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
   end_joining();
 }
@@ -526,7 +530,7 @@ inline void ClusterMember::check_join_addr() {
                              " belongs to another cluster than the data of this node (" +
                              membership_.cluster_id() + "): start this node with an empty " +
                              "node.data_dir, or correct cluster.join_addr",
-                         kCouldNotJoin);
+                         kJoinFailedMessage);
                    });
                  });
 }
@@ -537,8 +541,9 @@ inline void ClusterMember::tick() {
   if (!first_tick_ms_) first_tick_ms_ = environment_.clock.now_ms();
   continue_joining();
   // Make no changes while a newer membership or shard map is being read: they could undo it.
-  if (!is_reading_) changes_->tick();
-  if (raft().is_leader() && !is_reading_ && !is_stopping_) record_writer_->propose_next();
+  if (!is_reading_records_) cluster_changes_->tick();
+  if (raft().is_leader() && !is_reading_records_ && !is_stopping_)
+    record_writer_->propose_next_change();
   record_writer_->bootstrap_sql();
   recover_shards();
   const std::uint64_t now_ms = environment_.clock.now_ms();
@@ -580,7 +585,7 @@ inline void ClusterMember::refresh_hello_and_voting() {
     replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_removed(group));
   }
   if (network_ == nullptr) return;
-  const HelloState now{history(),
+  const HelloState now{raft_history(),
                        membership_.record() ? membership_.record()->membership_version : 0,
                        !membership_.cluster_id().empty(), routing_.is_known()};
   if (now == hello_state_) return;
@@ -592,8 +597,8 @@ inline void ClusterMember::refresh_hello_and_voting() {
 // first, because a leader learns of the loss before the next status report from `node` arrives.
 inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
-  const PeerStatuses::StatusReport* heard = peer_statuses_.last_status_report(node);
-  return heard != nullptr && std::ranges::any_of(heard->status.groups, [&](const auto& status) {
+  const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
+  return report != nullptr && std::ranges::any_of(report->status.groups, [&](const auto& status) {
            return status.group == replica.group() && status.has_forgotten;
          });
 }
@@ -625,19 +630,20 @@ inline void ClusterMember::handle(const CallRequest& request,
       membership_.answer_join(request.join->hello).status == CallStatus::kDuplicateId &&
       membership_.addr(request.from) == request.join->hello.addr;
   if (has_lost_disk) return replace_member(request.from, send);
-  changes_->handle(request, send);
+  cluster_changes_->handle(request, send);
 }
 
 // Removes a member that has lost its disk. That node then repeats its join request and is added.
 inline void ClusterMember::replace_member(NodeId node,
                                           const std::function<void(CallReply)>& answer) {
-  const bool is_current =
-      raft().is_current() && !is_reading_ && raft().last_applied() == raft().log().last_index();
+  const bool is_current = raft().is_current() && !is_reading_records_ &&
+                          raft().last_applied() == raft().log().last_index();
   if (!is_current) return answer({CallStatus::kNotReady, "the leader is busy with another change"});
   const auto connected = [this](NodeId each) { return each == id() || is_connected(each); };
   if (const auto why = why_not_replace(node, connected, placement_))
     return answer({CallStatus::kNotReady, *why});
-  changes_->administer({AdminAction::kLeave, node}, [this, node, answer](const CallReply& reply) {
+  cluster_changes_->administer({AdminAction::kLeave, node}, [this, node,
+                                                             answer](const CallReply& reply) {
     if (reply.status == CallStatus::kAccepted)
       logger_.warn("removed a member that has lost its disk; it will join again", {{"peer", node}});
     answer({CallStatus::kNotReady, "it first removes the former node " +
@@ -646,8 +652,8 @@ inline void ClusterMember::replace_member(NodeId node,
   });
 }
 
-inline void ClusterMember::greet(const Hello& hello,
-                                 const std::function<void(HelloReply)>& answer) {
+inline void ClusterMember::answer_hello(const Hello& hello,
+                                        const std::function<void(HelloReply)>& answer) {
   // Delay the reply until this node has joined: it can't check a peer without the cluster id. A
   // node that restarted while joining has the id, and replies at once. Its peers can then send it
   // the membership that completes the join, even if the node at cluster.join_addr is gone.
@@ -656,8 +662,8 @@ inline void ClusterMember::greet(const Hello& hello,
     // lost, and the node that got the request may have left since.
     if (hello.to == id()) joining_->add_address(hello.addr);
     if (hello.to == id() && !hello.cluster_id.empty() && joining_->founding() != nullptr)
-      joining_->founding()->note_cluster();
-    early_hellos_[hello.node_id] = [this, hello, answer] { greet(hello, answer); };
+      joining_->founding()->note_cluster_exists();
+    deferred_handshakes_[hello.node_id] = [this, hello, answer] { answer_hello(hello, answer); };
     return;
   }
   HelloReply reply;
@@ -694,7 +700,7 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
         "stopping: this node was removed from its cluster, which no longer needs its data "
         "directory",
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
-    changes_->removed();
+    cluster_changes_->removed();
   }
   if (!refusal.removed && membership_.is_unaware_of_our_join(refusal.self)) {
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
@@ -708,29 +714,30 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
 // Reads the membership record and the shard map in the background. Only one read runs at a time,
 // because the results of concurrent reads could arrive in the wrong order.
 inline void ClusterMember::read_records() {
-  if (is_reading_) {
-    must_read_again_ = true;
+  if (is_reading_records_) {
+    must_reread_records_ = true;
     return;
   }
-  is_reading_ = true;
-  environment_.storage.read_from_disk(kSystemGroup, DiskRead::kLive, [this](const OrderedMap& map) {
-    Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
-    // Open new groups on this thread, so that the event loop does not wait for the disk.
-    if (shard_map && *shard_map) {
-      *shard_map = with_missing_groups(**shard_map);
-      const Result<void> opened = environment_.storage.open_groups(own_groups(**shard_map));
-      if (!opened) shard_map = opened.error();
-    }
-    environment_.post([this, membership = read_membership(map), shard_map] {
-      set_records(membership, shard_map);
-    });
-  });
+  is_reading_records_ = true;
+  environment_.storage.read_from_disk(
+      kSystemGroup, DiskRead::kManyLookups, [this](const OrderedMap& map) {
+        Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
+        // Open new groups on this thread, so that the event loop does not wait for the disk.
+        if (shard_map && *shard_map) {
+          *shard_map = with_missing_groups(**shard_map);
+          const Result<void> opened = environment_.storage.open_groups(enabled_groups(**shard_map));
+          if (!opened) shard_map = opened.error();
+        }
+        environment_.post([this, membership = read_membership(map), shard_map] {
+          set_records(membership, shard_map);
+        });
+      });
 }
 
 inline void ClusterMember::set_records(const Result<std::optional<ClusterMembership>>& membership,
                                        const Result<std::optional<ShardMap>>& shard_map) {
-  is_reading_ = false;
-  if (std::exchange(must_read_again_, false)) read_records();
+  is_reading_records_ = false;
+  if (std::exchange(must_reread_records_, false)) read_records();
   if (!membership) return environment_.fail(membership.error().text, kDataUnsafeMessage);
   if (!shard_map) return environment_.fail(shard_map.error().text, kDataUnsafeMessage);
   if (*shard_map && *shard_map != placement_.map()) {
@@ -763,7 +770,7 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   storage.set_ends_on_damage(membership_.roles().voters.size() > 1);
   if (joining_ && membership_.is_listed()) end_joining();
   refresh_peers();
-  disconnect_refused();
+  disconnect_refused_peers();
 }
 
 // Returns whether this node reaches a majority of the group's voters. Always returns false after it

@@ -65,18 +65,18 @@ class Coordinator {
   struct LocalShard {
     GroupId id;
     std::shared_ptr<const Guard> guard;  // the shard's open transactions and their locks
-    bool leads = false;
-    bool is_current = false;  // the replica knows a leader and is not far behind it
+    bool is_leader = false;
+    bool is_caught_up = false;  // the replica knows a leader and is not far behind it
   };
 
   // Creates a coordinator. `origin` is a random number that makes its transaction ids unique.
   Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
-      : store_(store), clock_(clock), origin_(origin) {}
+      : store_(store), clock_(clock), coordinator_id_(origin) {}
 
   // Makes one attempt to commit a multi-shard operation whose request has already waited
   // `waited_ms`. Calls the waiter as Replica::propose does.
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
-    constexpr std::uint64_t kUnrankedMs = 100;
+    constexpr std::uint64_t kMaxWaitWithoutPriorityMs = 100;
     if (operation.routing_epoch != store_.routing().routing_epoch())
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     const auto attempt = std::make_shared<Attempt>(next_id(), operation, store_.routing(), waiter);
@@ -89,14 +89,16 @@ class Coordinator {
     // Give the transaction a lock priority (`rank`; see node/lock_queue.hpp). A transaction over
     // two shards locks them in order and can't deadlock, so it gets a priority only after a long
     // wait.
-    if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kUnrankedMs))
+    if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->rank = waited_ms + 1;
     prepare(attempt);
   }
 
   // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
   // to `shard`.
-  [[nodiscard]] WriteMark last_step(GroupId shard) const { return last_steps_.at(shard.value); }
+  [[nodiscard]] WriteMark last_proposal(GroupId shard) const {
+    return last_proposals_.at(shard.value);
+  }
 
   // Blocks writes to all shards until release(), or for about kTimeoutMs. Once `waiter` is notified
   // of success, no other multi-shard transaction is in flight.
@@ -110,18 +112,22 @@ class Coordinator {
   }
   // Releases the locks of transaction `id` in `shards`, without committing it.
   void release(TransactionId id, const std::vector<GroupId>& shards) {
-    for (const GroupId shard : shards) send_until_done(shard, {.kind = Kind::kFinish, .id = id});
+    for (const GroupId shard : shards)
+      propose_with_retries(shard, {.kind = Kind::kFinish, .id = id});
   }
   [[nodiscard]] TransactionId next_id() {
-    return {last_id_stamp_ = std::max(last_id_stamp_ + 1, clock_.wall_ms() << 10), origin_};
+    return {last_id_timestamp_ = std::max(last_id_timestamp_ + 1, clock_.wall_ms() << 10),
+            coordinator_id_};
   }
 
   void tick(const std::vector<LocalShard>& shards) {
-    for (auto& [home, ids] : std::exchange(finished_, {}))
-      send_until_done(home, {.kind = Kind::kForget, .forgotten = std::move(ids)});
-    complete_abandoned(shards);
+    for (auto& [home, ids] : std::exchange(finished_transactions_, {}))
+      propose_with_retries(home, {.kind = Kind::kForget, .forgotten = std::move(ids)});
+    resolve_stalled_transactions(shards);
   }
-  [[nodiscard]] bool is_idle() const { return finished_.empty() && seen_at_ms_.empty(); }
+  [[nodiscard]] bool is_idle() const {
+    return finished_transactions_.empty() && transaction_seen_at_ms_.empty();
+  }
 
  private:
   using Kind = CommitStep::Kind;
@@ -129,18 +135,19 @@ class Coordinator {
 
   // One attempt to commit a multi-shard operation.
   struct Attempt {
-    Attempt(TransactionId its_id, const Operation& whole, const RoutingTable& routing,
+    Attempt(TransactionId its_id, const Operation& original, const RoutingTable& routing,
             Waiter& its_waiter)
         : id(its_id),
-          bytes(codec::encode(whole)),
-          operation(*codec::decode_operation(bytes)),
-          split_operation(whole, routing),
+          encoded_operation(codec::encode(original)),
+          operation(*codec::decode_operation(encoded_operation)),
+          split_operation(original, routing),
           waiter(its_waiter) {
       operation.arguments.clear();
     }
 
     [[nodiscard]] bool is_prepared() {
-      return locked.size() == split_operation.parts().size() - split_operation.parts().count(home);
+      return locked_shards.size() ==
+             split_operation.parts().size() - split_operation.parts().count(home);
     }
     // Marks the attempt as ended, and returns its waiter. The caller must notify the waiter.
     [[nodiscard]] Waiter& end() {
@@ -150,14 +157,14 @@ class Coordinator {
     }
 
     const TransactionId id;
-    const std::string bytes;
+    const std::string encoded_operation;
     Operation operation;  // the original operation, without its arguments
     TransactionParts split_operation;
     Waiter& waiter;
     State state = State::kPreparing;
     GroupId home;  // the shard that stores the commit decision; 0 if the attempt only takes locks
-    std::uint64_t rank = 0;  // lock priority (node/lock_queue.hpp)
-    std::vector<GroupId> locked;  // participants that may hold locks for this attempt
+    std::uint64_t rank = 0;              // lock priority (node/lock_queue.hpp)
+    std::vector<GroupId> locked_shards;  // participants that may hold locks for this attempt
     std::size_t reply_bytes = 0;
   };
   using AttemptPtr = std::shared_ptr<Attempt>;
@@ -181,56 +188,57 @@ class Coordinator {
   }
 
   void prepare(const AttemptPtr& attempt) {
-    if (attempt->is_prepared()) return decide(attempt);
+    if (attempt->is_prepared()) return propose_commit(attempt);
     for (const auto& part : attempt->split_operation.parts()) {
       const GroupId shard = part.first;
       if (shard == attempt->home || attempt->state != State::kPreparing) continue;
       const auto done = [=, this](const Outcome& outcome) { on_prepared(attempt, shard, outcome); };
       const auto failed = [=, this](Refusal refusal) {
-        attempt->locked.push_back(shard);
+        attempt->locked_shards.push_back(shard);
         abort(*attempt, refusal);
       };
-      send_part(*attempt, shard, {.kind = Kind::kPrepare, .home = attempt->home},
-                waiters_.add(done, failed));
+      propose_shard_commands(*attempt, shard, {.kind = Kind::kPrepare, .home = attempt->home},
+                             waiters_.add(done, failed));
     }
   }
 
   void on_prepared(const AttemptPtr& attempt, GroupId shard, const Outcome& outcome) {
     raft::require(attempt->state != State::kDeciding,
                   "a participant has prepared after kCommit was sent");
-    if (outcome.kind == Outcome::Kind::kReply) attempt->locked.push_back(shard);
-    if (attempt->state == State::kEnded || !take_replies(*attempt, shard, outcome))
+    if (outcome.kind == Outcome::Kind::kReply) attempt->locked_shards.push_back(shard);
+    if (attempt->state == State::kEnded || !store_shard_replies(*attempt, shard, outcome))
       return abort(*attempt, outcome_after_abort(*attempt, outcome));
     if (attempt->split_operation.is_failure(outcome.reply)) return abort(*attempt, outcome);
     attempt->reply_bytes += outcome.reply.size();
     if (attempt->reply_bytes > attempt->operation.max_transaction_size_bytes)
       return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
-    if (attempt->is_prepared()) decide(attempt);
+    if (attempt->is_prepared()) propose_commit(attempt);
   }
 
   // ---- kDeciding
 
   // Proposes the commit to the home shard, whose log decides the transaction.
-  void decide(const AttemptPtr& attempt) {
+  void propose_commit(const AttemptPtr& attempt) {
     raft::require(attempt->state == State::kPreparing && attempt->is_prepared(),
                   "kCommit needs all participants");
     if (attempt->home == GroupId{}) return attempt->end().done({});
     attempt->state = State::kDeciding;
     const auto failed = [=, this](Refusal refusal) {
       if (!may_have_run(refusal)) return abort(*attempt, refusal);
-      resolve_from_home(attempt->id, attempt->home, attempt->locked);
+      resolve_in_doubt(attempt->id, attempt->home, attempt->locked_shards);
       attempt->end().failed(refusal);
     };
     const auto done = [=, this](const Outcome& outcome) {
       if (outcome.kind != Outcome::Kind::kReply)
         return abort(*attempt, outcome_after_abort(*attempt, outcome));
-      if (!take_replies(*attempt, attempt->home, outcome)) return failed(Refusal::kUnknown);
+      if (!store_shard_replies(*attempt, attempt->home, outcome)) return failed(Refusal::kUnknown);
       if (attempt->split_operation.is_failure(outcome.reply)) return abort(*attempt, outcome);
       on_committed(attempt);
     };
-    note_step(attempt->home,
-              send_part(*attempt, attempt->home, {.kind = Kind::kCommit, .others = attempt->locked},
-                        waiters_.add(done, failed)));
+    record_proposal(attempt->home, propose_shard_commands(
+                                       *attempt, attempt->home,
+                                       {.kind = Kind::kCommit, .others = attempt->locked_shards},
+                                       waiters_.add(done, failed)));
   }
 
   // Tells all participants that the transaction has committed, and replies to the client. A
@@ -241,18 +249,19 @@ class Coordinator {
     };
     const auto reply = [attempt](bool is_visible) {
       if (!is_visible) return attempt->end().failed(Refusal::kUnknown);
-      attempt->end().done(attempt->split_operation.merged());
+      attempt->end().done(attempt->split_operation.merged_outcome());
     };
     if (attempt->split_operation.is_broadcast())
-      return finish_all(attempt->id, attempt->home, attempt->locked, writes, reply);
-    finish_all(attempt->id, attempt->home, attempt->locked, writes);
+      return finish_participants(attempt->id, attempt->home, attempt->locked_shards, writes, reply);
+    finish_participants(attempt->id, attempt->home, attempt->locked_shards, writes);
     reply(true);
   }
 
   // ---- Both states
 
   // Proposes a prepare or commit entry to `shard`, with that shard's share of the commands.
-  WriteMark send_part(Attempt& attempt, GroupId shard, CommitStep step, Waiter& waiter) {
+  WriteMark propose_shard_commands(Attempt& attempt, GroupId shard, CommitStep step,
+                                   Waiter& waiter) {
     const TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
     step.id = attempt.id;
     step.rank = attempt.rank;
@@ -262,12 +271,12 @@ class Coordinator {
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
     std::vector<std::string> numbers;
-    const std::string head = protobuf::encode<proto::CommitStep>(step);
+    const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
     Operation operation = attempt.operation;
     operation.type =
         has_scripts(operation.type) ? OperationType::kCommitScripts : OperationType::kCommitStep;
     operation.arguments = write_transaction(part.watched, commands, numbers);
-    operation.arguments.insert(operation.arguments.begin(), head);
+    operation.arguments.insert(operation.arguments.begin(), encoded_step);
     operation.awaits_locks = operation.awaits_locks || shard == attempt.home;
     return store_.propose(shard, std::move(operation), waiter);
   }
@@ -276,7 +285,8 @@ class Coordinator {
     return is_outcome_unknown(refusal) || refusal == Refusal::kReplyTooLarge;
   }
 
-  [[nodiscard]] static bool take_replies(Attempt& attempt, GroupId shard, const Outcome& outcome) {
+  [[nodiscard]] static bool store_shard_replies(Attempt& attempt, GroupId shard,
+                                                const Outcome& outcome) {
     TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
     if (outcome.kind != Outcome::Kind::kReply ||
         !kv::is_valid_outcome(outcome, true, part.commands.size()))
@@ -291,15 +301,16 @@ class Coordinator {
     if (part_outcome.kind == Outcome::Kind::kNone)
       return attempt.split_operation.aborted_outcome(part_outcome);
     if (part_outcome.kind == Outcome::Kind::kTooLarge) return part_outcome;
-    last_id_stamp_ = std::max(
-        last_id_stamp_, static_cast<std::uint64_t>(part_outcome.get<Outcome::AbortedUntil>()));
-    return {Outcome::Kind::kRetry, 0, attempt.bytes};
+    last_id_timestamp_ =
+        std::max(last_id_timestamp_,
+                 static_cast<std::uint64_t>(part_outcome.get<Outcome::AbortedUntilStamp>()));
+    return {Outcome::Kind::kRetry, 0, attempt.encoded_operation};
   }
 
   // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter unless the
   // attempt has already ended. Runs again for each participant that replies after the abort.
   void abort(Attempt& attempt, const Outcome& outcome) {
-    release(attempt.id, std::exchange(attempt.locked, {}));
+    release(attempt.id, std::exchange(attempt.locked_shards, {}));
     if (attempt.state != State::kEnded) attempt.end().done(outcome);
   }
   // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. A refusal
@@ -307,7 +318,7 @@ class Coordinator {
   void abort(Attempt& attempt, Refusal refusal) {
     raft::require(attempt.state != State::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
-    release(attempt.id, std::exchange(attempt.locked, {}));
+    release(attempt.id, std::exchange(attempt.locked_shards, {}));
     if (attempt.state != State::kEnded)
       attempt.end().failed(may_have_run(refusal) ? Refusal::kNotLeader : refusal);
   }
@@ -316,97 +327,102 @@ class Coordinator {
 
   // Tells all participants of a committed transaction to apply it and release their locks. Calls
   // `then` with true if all participants have done so, and otherwise with false.
-  void finish_all(
+  void finish_participants(
       TransactionId id, GroupId home, const std::vector<GroupId>& participants,
       const std::function<bool(GroupId)>& writes,
       const std::function<void(bool)>& then = [](bool) {}) {
-    struct Count {
-      std::size_t left;
+    struct Progress {
+      std::size_t pending_replies;
       bool ok = true;
     };
-    const auto count = std::make_shared<Count>(Count{participants.size() + 1});
+    const auto count = std::make_shared<Progress>(Progress{participants.size() + 1});
     const auto ended = [=, this](bool ok) {
       count->ok = count->ok && ok;
-      if (--count->left != 0) return;
-      if (count->ok) finished_[home].push_back(id);
+      if (--count->pending_replies != 0) return;
+      if (count->ok) finished_transactions_[home].push_back(id);
       then(count->ok);
     };
     for (const GroupId shard : participants) {
-      send_until_done(shard, {.kind = Kind::kFinish, .id = id, .is_committed = writes(shard)},
-                      [ended](const Outcome* outcome) { ended(outcome != nullptr); });
+      propose_with_retries(shard, {.kind = Kind::kFinish, .id = id, .is_committed = writes(shard)},
+                           [ended](const Outcome* outcome) { ended(outcome != nullptr); });
     }
     ended(true);
   }
 
   // Resolves an in-doubt transaction. Asks the `home` shard, which stores the decision, to abort it
   // unless it has committed, and passes the result on to the participants.
-  void resolve_from_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
+  void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release(id, participants);
-    send_until_done(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
+    propose_with_retries(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
       if (commits == nullptr) return;
       for (const GroupId shard : participants)
-        send_until_done(shard,
-                        {.kind = Kind::kFinish, .id = id, .is_committed = commits->integer == 1});
+        propose_with_retries(
+            shard, {.kind = Kind::kFinish, .id = id, .is_committed = commits->integer == 1});
     });
   }
 
   // Proposes a two-phase commit entry to `shard`, and retries for up to kTimeoutMs. Calls `done`
   // with the outcome, or with null if no attempt has succeeded.
-  void send_until_done(
+  void propose_with_retries(
       GroupId shard, const CommitStep& step,
-      const CallbackWaiters::Callback& done = [](const Outcome*) {}, std::uint64_t until_ms = 0) {
-    if (until_ms == 0) until_ms = clock_.now_ms() + kTimeoutMs;
+      const CallbackWaiters::Callback& done = [](const Outcome*) {},
+      std::uint64_t deadline_ms = 0) {
+    if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTimeoutMs;
     if (store_.routing().find(shard) == nullptr) return done(nullptr);  // the shard map is stale
     // Report success for a shard that the cluster has given up for good. Such a shard has no locks
-    // and no commit decisions; see MoveSender::may_lose_keys().
+    // and no commit decisions; see MoveSender::may_give_up_keys().
     if (const Outcome nothing; store_.routing().find(shard)->is_abandoned) return done(&nothing);
-    Waiter& waiter = waiters_.add(
-        [done](const Outcome& outcome) { done(&outcome); },
-        [=, this](Refusal) {
-          if (clock_.now_ms() >= until_ms) return done(nullptr);
-          store_.await_change(shard, [=, this] { send_until_done(shard, step, done, until_ms); });
-        });
-    const std::string head = protobuf::encode<proto::CommitStep>(step);
-    note_step(shard, store_.propose(shard, {OperationType::kCommitStep, 0, {head}}, waiter));
+    Waiter& waiter = waiters_.add([done](const Outcome& outcome) { done(&outcome); },
+                                  [=, this](Refusal) {
+                                    if (clock_.now_ms() >= deadline_ms) return done(nullptr);
+                                    store_.await_change(shard, [=, this] {
+                                      propose_with_retries(shard, step, done, deadline_ms);
+                                    });
+                                  });
+    const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
+    record_proposal(shard,
+                    store_.propose(shard, {OperationType::kCommitStep, 0, {encoded_step}}, waiter));
   }
 
-  void note_step(GroupId shard, WriteMark mark) {
-    if (!mark.was_refused()) last_steps_.at(shard.value) = mark;
+  void record_proposal(GroupId shard, WriteMark mark) {
+    if (!mark.was_refused()) last_proposals_.at(shard.value) = mark;
   }
 
-  void complete_abandoned(const std::vector<LocalShard>& shards) {
+  void resolve_stalled_transactions(const std::vector<LocalShard>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const auto before = std::exchange(seen_at_ms_, {});
+    const auto before = std::exchange(transaction_seen_at_ms_, {});
     for (const LocalShard& shard : shards) {
       const auto is_due = [&](TransactionId id) {
         const auto known = before.find({shard.id, id});
         const std::uint64_t since_ms = known == before.end() ? now_ms : known->second;
-        const bool due = shard.leads ? now_ms >= since_ms + kTimeoutMs
-                                     : shard.is_current && now_ms >= since_ms + kTimeoutMs * 3 / 2;
-        seen_at_ms_[{shard.id, id}] = due ? now_ms : since_ms;
+        const bool due = shard.is_leader
+                             ? now_ms >= since_ms + kTimeoutMs
+                             : shard.is_caught_up && now_ms >= since_ms + kTimeoutMs * 3 / 2;
+        transaction_seen_at_ms_[{shard.id, id}] = due ? now_ms : since_ms;
         return due;
       };
       for (const auto& each : shard.guard->prepared) {
-        if (is_due(each->step.id)) resolve_from_home(each->step.id, each->step.home, {shard.id});
+        if (is_due(each->step.id)) resolve_in_doubt(each->step.id, each->step.home, {shard.id});
       }
       for (const auto& each : shard.guard->committed) {
         if (is_due(each->step.id))
-          finish_all(each->step.id, shard.id, each->step.others, [](GroupId) { return true; });
+          finish_participants(each->step.id, shard.id, each->step.others,
+                              [](GroupId) { return true; });
       }
     }
   }
 
   ReplicatedStore& store_;
   const NodeClock& clock_;
-  const std::uint64_t origin_;
-  std::uint64_t last_id_stamp_ = 0;
+  const std::uint64_t coordinator_id_;
+  std::uint64_t last_id_timestamp_ = 0;
   CallbackWaiters waiters_;
-  std::array<WriteMark, kMaxGroups> last_steps_{};
+  std::array<WriteMark, kMaxGroups> last_proposals_{};
   // Finished transactions, by the shard that stores their commit decision. The next tick() tells
   // each shard to delete these decisions.
-  std::map<GroupId, std::vector<TransactionId>> finished_;
+  std::map<GroupId, std::vector<TransactionId>> finished_transactions_;
   // When this node first saw each open transaction, or last tried to complete it.
-  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> seen_at_ms_;
+  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> transaction_seen_at_ms_;
 };
 
 }  // namespace seshat

@@ -34,17 +34,17 @@ class ApplyLag {
  public:
   static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
 
-  // Samples the log's progress; call it every tick. `committed` is the highest known commit index.
-  void note(std::uint64_t now_ms, bool has_leader, Index committed, Index applied) {
+  // Samples the log's progress; call it every tick. `commit_index` is the highest known commit index.
+  void note(std::uint64_t now_ms, bool has_leader, Index commit_index, Index applied) {
     if (!has_leader) {
       samples_.clear();
       has_caught_up_ = false;
       return;
     }
-    if (!samples_.empty() && now_ms - samples_.back().at_ms < kIntervalMs) return;
-    if (samples_.empty()) catch_up_index_ = committed;
+    if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleIntervalMs) return;
+    if (samples_.empty()) catch_up_index_ = commit_index;
     has_caught_up_ = has_caught_up_ || applied >= catch_up_index_;
-    samples_.push_back({now_ms, committed});
+    samples_.push_back({now_ms, commit_index});
     while (now_ms - samples_.front().at_ms > kHistoryMs) samples_.pop_front();
   }
   // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no
@@ -53,17 +53,17 @@ class ApplyLag {
     if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
     const auto missing =
         std::find_if(samples_.begin(), samples_.end(),
-                     [&](const CommitSample& sample) { return sample.committed > applied; });
+                     [&](const CommitSample& sample) { return sample.commit_index > applied; });
     return missing == samples_.end() ? 0 : now_ms - missing->at_ms;
   }
 
  private:
-  static constexpr std::uint64_t kIntervalMs = 100;
+  static constexpr std::uint64_t kSampleIntervalMs = 100;
   static constexpr std::uint64_t kHistoryMs = 2000;
 
   struct CommitSample {
     std::uint64_t at_ms;
-    Index committed;
+    Index commit_index;
   };
   std::deque<CommitSample> samples_;  // recent samples of the commit index, oldest first
   Index catch_up_index_;              // commit index when the node last found a leader
@@ -73,22 +73,22 @@ class ApplyLag {
 // Detects a Raft group whose commit index does not advance although writes are pending.
 class CommitStall {
  public:
-  static constexpr std::uint64_t kLimitMs = 5000;
+  static constexpr std::uint64_t kStallThresholdMs = 5000;
 
   // Samples the commit index; call it every tick. `has_work` means that some entries are not
   // committed yet, or that the log refuses new ones.
-  void note(std::uint64_t now_ms, bool has_work, Index committed) {
-    if (!has_work || committed != committed_) since_ms_.reset();
-    if (has_work && !since_ms_) since_ms_ = now_ms;
-    committed_ = committed;
+  void note(std::uint64_t now_ms, bool has_work, Index commit_index) {
+    if (!has_work || commit_index != last_commit_index_) no_progress_since_ms_.reset();
+    if (has_work && !no_progress_since_ms_) no_progress_since_ms_ = now_ms;
+    last_commit_index_ = commit_index;
   }
   [[nodiscard]] bool is_stalled(std::uint64_t now_ms) const {
-    return since_ms_ && now_ms - *since_ms_ >= kLimitMs;
+    return no_progress_since_ms_ && now_ms - *no_progress_since_ms_ >= kStallThresholdMs;
   }
 
  private:
-  std::optional<std::uint64_t> since_ms_;
-  Index committed_;
+  std::optional<std::uint64_t> no_progress_since_ms_;
+  Index last_commit_index_;
 };
 
 // Measures the round-trip time from a leader to each follower.
@@ -106,10 +106,10 @@ class RoundTrips {
   // now() only if the round is new.
   template <class Now>
   void sent(GroupId id, Term term, std::uint64_t round, Now now) {
-    Group& group = groups_[id];
-    if (group.term != term) group = Group{.term = term};
-    if (group.last_sent == round) return;
-    group.last_sent = round;
+    GroupHeartbeats& group = groups_[id];
+    if (group.term != term) group = GroupHeartbeats{.term = term};
+    if (group.last_sent_round == round) return;
+    group.last_sent_round = round;
     group.rounds[round % group.rounds.size()] = {round, now()};
   }
   // Records a round-trip time if `message` is the peer's first reply to a heartbeat round.
@@ -119,33 +119,34 @@ class RoundTrips {
     if (reply == nullptr || reply->round == 0) return;
     const auto group = groups_.find(message.group);
     if (group == groups_.end() || group->second.term != message.message.term) return;
-    std::uint64_t& answered = group->second.answered[from];
-    if (reply->round <= answered) return;
-    answered = reply->round;
+    std::uint64_t& last_answered_round = group->second.last_answered_round[from];
+    if (reply->round <= last_answered_round) return;
+    last_answered_round = reply->round;
     const Round& round = group->second.rounds[reply->round % group->second.rounds.size()];
     if (round.number != reply->round) return;
     const auto took = std::chrono::duration_cast<std::chrono::microseconds>(now() - round.sent_at);
-    times_[from].add(static_cast<std::uint64_t>(took.count()));
+    histograms_by_peer_[from].add(static_cast<std::uint64_t>(took.count()));
   }
 
   // Returns a histogram of round-trip times in microseconds for each peer.
-  [[nodiscard]] const std::map<NodeId, Histogram>& times() const { return times_; }
+  [[nodiscard]] const std::map<NodeId, Histogram>& times() const { return histograms_by_peer_; }
 
  private:
   struct Round {
     std::uint64_t number = 0;
     Time sent_at;
   };
-  struct Group {
+  struct GroupHeartbeats {
     Term term;
-    std::uint64_t last_sent = 0;
+    std::uint64_t last_sent_round = 0;
     // Ring buffer of recent heartbeat rounds. Replies to older rounds are not measured.
     std::array<Round, 64> rounds{};
-    std::map<NodeId, std::uint64_t> answered = {};  // the last heartbeat round each peer answered
+    std::map<NodeId, std::uint64_t> last_answered_round =
+        {};  // the last heartbeat round each peer answered
   };
 
-  std::map<GroupId, Group> groups_;
-  std::map<NodeId, Histogram> times_;
+  std::map<GroupId, GroupHeartbeats> groups_;
+  std::map<NodeId, Histogram> histograms_by_peer_;
 };
 
 // Lets writes wait for each other when CPU time is short.
@@ -156,7 +157,7 @@ class RoundTrips {
 // costs as much CPU time for one write as for fifty. While threads wait for cores, a few large
 // rounds are faster than many small ones: clients that get their replies together also send their
 // next writes together. While cores are free, waiting only adds latency, so writes wait only after
-// allow(true).
+// set_enabled(true).
 class Batching {
  public:
   using Clock = std::chrono::steady_clock;
@@ -164,7 +165,7 @@ class Batching {
   // Positions in the leader's log.
   struct Log {
     std::uint64_t committed;
-    std::uint64_t handed_out;  // last index passed to the disk and the network
+    std::uint64_t last_dispatched;  // last index passed to the disk and the network
     std::uint64_t last;
   };
 
@@ -173,27 +174,27 @@ class Batching {
   static constexpr std::chrono::microseconds kMaxWait{5000};
   // The minimum number of concurrent writes for batching. With fewer writes, waiting for a late
   // client costs more than replicating each write separately.
-  static constexpr std::uint64_t kMinWrites = 4;
+  static constexpr std::uint64_t kMinConcurrentWrites = 4;
 
-  // Enables or disables batching, from the next call of waits() on.
-  void allow(bool allowed) { allowed_ = allowed; }
-  [[nodiscard]] bool allowed() const { return allowed_; }
+  // Enables or disables batching, from the next call of should_wait() on.
+  void set_enabled(bool is_enabled) { is_enabled_ = is_enabled; }
+  [[nodiscard]] bool is_enabled() const { return is_enabled_; }
 
   // Returns true if new log entries should be held back to form a larger batch. Call this function
-  // in each iteration of the event loop before sending entries, and no later than until().
-  [[nodiscard]] bool waits(const Log& log, Clock::time_point now) {
+  // in each iteration of the event loop before sending entries, and no later than deadline().
+  [[nodiscard]] bool should_wait(const Log& log, Clock::time_point now) {
     note_commit(log.committed, now);
-    const std::uint64_t waiting = log.last - log.handed_out;
+    const std::uint64_t waiting = log.last - log.last_dispatched;
     if (waiting == 0) {
       deadline_.reset();
       return false;
     }
     expected_writes_ = std::max(expected_writes_, log.last - log.committed);
-    const bool all_arrived =
-        expected_writes_ < kMinWrites || waiting >= expected_writes_ - expected_writes_ / 16;
+    const bool all_arrived = expected_writes_ < kMinConcurrentWrites ||
+                             waiting >= expected_writes_ - expected_writes_ / 16;
     const bool begins = !deadline_;
     if (begins) deadline_ = now + std::min<Clock::duration>(2 * round_time_, kMaxWait);
-    if (allowed_ && !all_arrived && now < *deadline_) {
+    if (is_enabled_ && !all_arrived && now < *deadline_) {
       if (begins) ++delayed_rounds_;
       return true;
     }
@@ -201,11 +202,11 @@ class Batching {
     return false;
   }
   // Returns when the held-back entries must be sent, or nullopt if there are none.
-  [[nodiscard]] std::optional<Clock::time_point> until() const { return deadline_; }
+  [[nodiscard]] std::optional<Clock::time_point> deadline() const { return deadline_; }
   // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {
     deadline_.reset();
-    round_.reset();
+    timed_round_.reset();
     expected_writes_ = 0;
     round_time_ = {};  // so that the first write of a later term does not wait
   }
@@ -216,14 +217,14 @@ class Batching {
  private:
   // A replication round that is being timed, from sending its entries until all are committed.
   struct Round {
-    std::uint64_t last;
-    Clock::time_point began;
+    std::uint64_t last_index;
+    Clock::time_point started_at;
   };
 
   void note_commit(std::uint64_t committed, Clock::time_point now) {
-    if (!round_ || committed < round_->last) return;
-    round_time_ += (now - round_->began - round_time_) / 8;
-    round_.reset();
+    if (!timed_round_ || committed < timed_round_->last_index) return;
+    round_time_ += (now - timed_round_->started_at - round_time_) / 8;
+    timed_round_.reset();
   }
   // Ends the wait for a batch, and starts timing its replication. Also moves `expected_writes_` an
   // eighth of the way to the current number of uncommitted writes, so that later batches stop
@@ -232,14 +233,14 @@ class Batching {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;
     deadline_.reset();
-    if (!round_) round_ = {log.last, now};
+    if (!timed_round_) timed_round_ = {log.last, now};
   }
 
-  bool allowed_ = false;
+  bool is_enabled_ = false;
   std::optional<Clock::time_point> deadline_;  // when the held-back writes must be sent, if any
   std::uint64_t expected_writes_ = 0;          // recent peak number of uncommitted writes
   Clock::duration round_time_{};               // moving average of the time to replicate a batch
-  std::optional<Round> round_;
+  std::optional<Round> timed_round_;
   std::uint64_t delayed_rounds_ = 0;
 };
 

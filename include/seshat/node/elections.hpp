@@ -31,7 +31,7 @@ class Elections {
   // any. `may_wait` is false if the node is stopping.
   [[nodiscard]] bool update(const Groups& groups, bool may_wait) {
     // Check each leader's connection only once: this runs in every iteration of the event loop.
-    connected_.assign(1, cluster_.id());
+    connected_leaders_.assign(1, cluster_.id());
     std::uint64_t awaited = 0;
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
@@ -46,21 +46,24 @@ class Elections {
     }
     // Flag that some group's wait has ended while other groups still wait. If no group waits any
     // more, the caller learns that from the return value.
-    has_wait_ended_ = has_wait_ended_ || (awaited != 0 && (awaited_groups_ & ~awaited) != 0);
-    awaited_groups_ = awaited;
+    has_leader_wait_ended_ =
+        has_leader_wait_ended_ || (awaited != 0 && (electing_groups_mask_ & ~awaited) != 0);
+    electing_groups_mask_ = awaited;
     return awaited != 0;
   }
   // Returns whether requests for `group` are waiting for it to elect a leader.
   [[nodiscard]] bool is_awaited(GroupId group) const {
-    return (awaited_groups_ & bit_of(group)) != 0;
+    return (electing_groups_mask_ & bit_of(group)) != 0;
   }
   // Returns and clears a flag that says: requests for some group have stopped waiting for its
   // election, while other groups still lack a leader.
-  [[nodiscard]] bool take_wait_ended() { return std::exchange(has_wait_ended_, false); }
+  [[nodiscard]] bool take_leader_wait_ended() {
+    return std::exchange(has_leader_wait_ended_, false);
+  }
 
  private:
   // How long requests wait for a leader, in multiples of the longest election timeout.
-  static constexpr std::uint64_t kMaxAwaitedElections = 5;
+  static constexpr std::uint64_t kMaxWaitElectionTimeouts = 5;
 
   [[nodiscard]] static std::uint64_t bit_of(GroupId group) {
     return std::uint64_t{1} << group.value;
@@ -70,9 +73,10 @@ class Elections {
   [[nodiscard]] bool has_usable_leader(const raft::Raft& raft, bool may_forward) {
     const NodeId leader = raft.leader();
     if (leader == NodeId{} || raft.transferring()) return false;
-    if (!may_forward || std::ranges::find(connected_, leader) != connected_.end()) return true;
+    if (!may_forward || std::ranges::find(connected_leaders_, leader) != connected_leaders_.end())
+      return true;
     if (!cluster_.is_connected(leader)) return false;
-    connected_.push_back(leader);
+    connected_leaders_.push_back(leader);
     return true;
   }
   [[nodiscard]] bool expects_leader_soon(const Replica& replica, std::optional<Leadership> remote) {
@@ -83,16 +87,17 @@ class Elections {
                                   ? !remote->lacks_quorum
                                   : !replica.lacks_quorum() || cluster_.reaches_majority(replica);
     return has_majority &&
-           now_ms - since_ms < kMaxAwaitedElections * config_.raft.election_timeout_max_ms;
+           now_ms - since_ms < kMaxWaitElectionTimeouts * config_.raft.election_timeout_max_ms;
   }
 
   const Config& config_;
   const Clock& clock_;
   const ClusterMember& cluster_;
-  std::vector<NodeId> connected_;  // leaders found connected during the current update()
+  std::vector<NodeId> connected_leaders_;  // leaders found connected during the current update()
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
-  std::uint64_t awaited_groups_ = 0;  // one bit for each group whose requests wait for a leader
-  bool has_wait_ended_ = false;
+  std::uint64_t electing_groups_mask_ =
+      0;  // one bit for each group whose requests wait for a leader
+  bool has_leader_wait_ended_ = false;
 };
 
 }  // namespace seshat

@@ -63,7 +63,7 @@ struct NodeEnvironment {
   std::string http_addr = {};  // HTTP address advertised to peers; empty if there is none
   // Reserves the address space that Lua scripts need on additional threads that apply log entries.
   // The argument is the number of these threads.
-  std::function<Result<void>(std::size_t)> reserve_appliers = [](std::size_t) {
+  std::function<Result<void>(std::size_t)> reserve_script_memory = [](std::size_t) {
     return Result<void>();
   };
   // Target size of the rows in one log entry when keys move between shards.

@@ -26,18 +26,19 @@ class LostEntriesLogger {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
       if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
-        unlogged_.insert(group);
+        groups_to_warn_about_.insert(group);
         continue;
       }
       std::vector<NodeId> now = raft.members_that_forgot();
       // Log the postponed warning about lost entries even if this node has caught up in the
       // meantime. The next call of log() then reports the catch-up.
-      if (unlogged_.erase(group) != 0 && !raft.has_forgotten()) now.push_back(raft.id());
-      if (now.empty() && logged_.empty()) continue;
-      const std::vector<NodeId> before = std::exchange(logged_[group], now);
-      if (now.empty()) logged_.erase(group);
+      if (groups_to_warn_about_.erase(group) != 0 && !raft.has_forgotten())
+        now.push_back(raft.id());
+      if (now.empty() && logged_members_.empty()) continue;
+      const std::vector<NodeId> before = std::exchange(logged_members_[group], now);
+      if (now.empty()) logged_members_.erase(group);
       for (const NodeId member : now) {
-        if (std::ranges::count(before, member) == 0) log_forgotten(group, member, raft);
+        if (std::ranges::count(before, member) == 0) warn_of_lost_entries(group, member, raft);
       }
       for (const NodeId member : before) {
         if (std::ranges::count(now, member) != 0) continue;
@@ -52,7 +53,7 @@ class LostEntriesLogger {
   }
 
  private:
-  void log_forgotten(GroupId group, NodeId member, const raft::Raft& raft) {
+  void warn_of_lost_entries(GroupId group, NodeId member, const raft::Raft& raft) {
     if (member == raft.id()) {
       logger_.warn(
           "this node has forgotten entries that it had acknowledged, and does not vote until a "
@@ -69,8 +70,10 @@ class LostEntriesLogger {
 
   const Logger& logger_;
   const std::string& data_dir_;
-  std::map<GroupId, std::vector<NodeId>> logged_;  // members already logged as having lost entries
-  std::set<GroupId> unlogged_;  // groups in which this node's lost entries are not logged yet
+  std::map<GroupId, std::vector<NodeId>>
+      logged_members_;  // members already logged as having lost entries
+  std::set<GroupId>
+      groups_to_warn_about_;  // groups in which this node's lost entries are not logged yet
 };
 
 }  // namespace seshat

@@ -23,7 +23,7 @@ namespace seshat {
 class Group {
  public:
   // The arguments of start().
-  struct Start {
+  struct StartOptions {
     GroupId id;
     raft::Config config;
     raft::Restored restored;
@@ -40,9 +40,9 @@ class Group {
   // Returns the group's state machine. The node has the storage restore the state machine, and then
   // calls start() before any other function of the group.
   [[nodiscard]] virtual StateMachine& machine() = 0;
-  virtual void start(Start with) {
-    replica_ = std::make_unique<Replica>(with.id, with.config, std::move(with.restored),
-                                         with.request_timeout_ms, with.environment);
+  virtual void start(StartOptions options) {
+    replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
+                                         options.request_timeout_ms, options.environment);
   }
   virtual void tick() = 0;
   // Passes the Raft output of this loop iteration to the disk and the network. If `holds_proposals`

@@ -33,7 +33,7 @@ class Groups final : public LogStore {
   }
   // Registers a group that has started.
   void add(Group& group) {
-    all_.push_back(by_id_.at(group.replica().group().value) = &group);
+    groups_.push_back(groups_by_id_.at(group.replica().group().value) = &group);
     replicas_[group.replica().group()] = &group.replica();
     if (group.replica().kind() == GroupKind::kData)
       shards_.push_back(&(*this)[group.replica().group()]);
@@ -42,14 +42,14 @@ class Groups final : public LogStore {
 
   // Returns the group, or null if it is not open.
   [[nodiscard]] Group* find(GroupId id) const {
-    return id.value < kMaxGroups ? by_id_[id.value] : nullptr;
+    return id.value < kMaxGroups ? groups_by_id_[id.value] : nullptr;
   }
   [[nodiscard]] const std::map<GroupId, Replica*>& replicas() const { return replicas_; }
   [[nodiscard]] Replica& replica(GroupId id) const { return *replicas_.at(id); }
   // Returns the shards: the groups that store Redis keys.
   [[nodiscard]] const std::vector<Shard*>& shards() const { return shards_; }
   [[nodiscard]] Shard& operator[](GroupId id) const {
-    return static_cast<Shard&>(*by_id_.at(id.value));
+    return static_cast<Shard&>(*groups_by_id_.at(id.value));
   }
   // Returns the sum of the getter `value` over all shards.
   [[nodiscard]] std::uint64_t sum(std::uint64_t (Shard::*value)() const) const {
@@ -61,42 +61,42 @@ class Groups final : public LogStore {
   // ---- the event loop
   // Tells all groups to expect a slow disk after a small entry has changed many rows, so that they
   // do not mistake the busy disk for a stalled one.
-  void allow_for_large_changes() {
+  void extend_disk_timeouts() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
   // Makes idle leaders do a test write if work is waiting for the disk and no group makes progress.
   // An idle leader would otherwise not notice a stalled disk. Call this function every tick.
   // `is_reading` means that the membership and shard map are being read from the disk.
-  void watch_disk(bool is_reading) {
+  void probe_disk_if_stalled(bool is_reading) {
     constexpr std::uint64_t kProbeAfterMs = 2'000;
     bool is_waiting = is_reading;
     std::uint64_t progress = 0;
-    for (const Group* group : all_) {
+    for (const Group* group : groups_) {
       const raft::Raft& raft = group->raft();
       is_waiting = is_waiting || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
       progress += raft.last_applied().value + raft.durable_index().value;
     }
-    if (std::exchange(progress_, progress) != progress || !is_waiting)
-      progress_at_ms_ = clock_.now_ms();
-    if (clock_.now_ms() < progress_at_ms_ + kProbeAfterMs) return;
-    progress_at_ms_ = clock_.now_ms();
-    for (Group* group : all_) group->replica().probe_disk();
+    if (std::exchange(last_index_sum_, progress) != progress || !is_waiting)
+      last_disk_progress_ms_ = clock_.now_ms();
+    if (clock_.now_ms() < last_disk_progress_ms_ + kProbeAfterMs) return;
+    last_disk_progress_ms_ = clock_.now_ms();
+    for (Group* group : groups_) group->replica().probe_disk();
   }
   void end_iteration() {
     const bool holds_proposals = delays_proposals();
-    for (Group* group : all_) group->end_iteration(holds_proposals);
+    for (Group* group : groups_) group->end_iteration(holds_proposals);
   }
   // Returns the time by which end_iteration() must be called to send delayed proposals, if any.
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const {
-    return batching_.until();
+    return batching_.deadline();
   }
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
-  void set_short_of_cpu(bool is_short) { batching_.allow(is_short); }
+  void set_short_of_cpu(bool is_short) { batching_.set_enabled(is_short); }
   [[nodiscard]] const Batching& batching() const { return batching_; }
   // Begins the shutdown: all groups refuse proposals from now on.
   void begin_stop() {
     is_stopping_ = true;
-    for (Group* group : all_) group->begin_stop();
+    for (Group* group : groups_) group->begin_stop();
   }
 
   // ---- LogStore
@@ -117,15 +117,15 @@ class Groups final : public LogStore {
       if (!raft.is_leader() || is_stopping_) continue;
       led |= std::uint64_t{1} << shard->id().value;
       log.committed += raft.commit_index().value;
-      log.handed_out += raft.handed_out_index().value;
+      log.last_dispatched += raft.handed_out_index().value;
       log.last += raft.log().last_index().value;
     }
-    if (std::exchange(led_shards_, led) != led) batching_.reset();
-    return led != 0 && batching_.waits(log, clock_.steady_now());
+    if (std::exchange(led_shards_mask_, led) != led) batching_.reset();
+    return led != 0 && batching_.should_wait(log, clock_.steady_now());
   }
   void expect_busy_disk(std::size_t size_bytes, std::optional<GroupId> except) {
-    constexpr std::size_t kLargeBytes = 1 << 20;
-    if (size_bytes < kLargeBytes) return;
+    constexpr std::size_t kLargeWriteBytes = 1 << 20;
+    if (size_bytes < kLargeWriteBytes) return;
     for (const auto& [id, replica] : replicas_) {
       if (id != except) replica->expect_busy_disk(size_bytes);
     }
@@ -135,13 +135,13 @@ class Groups final : public LogStore {
   const NodeClock& clock_;
   std::deque<Shard> owned_shards_;
   std::vector<Shard*> shards_;
-  std::vector<Group*> all_;
-  std::array<Group*, kMaxGroups> by_id_{};
+  std::vector<Group*> groups_;
+  std::array<Group*, kMaxGroups> groups_by_id_{};
   std::map<GroupId, Replica*> replicas_;
   Batching batching_;
-  std::uint64_t led_shards_ = 0;
-  std::uint64_t progress_ = 0;  // sum of all applied and durable indexes at the last tick
-  std::uint64_t progress_at_ms_ = clock_.now_ms();
+  std::uint64_t led_shards_mask_ = 0;
+  std::uint64_t last_index_sum_ = 0;  // sum of all applied and durable indexes at the last tick
+  std::uint64_t last_disk_progress_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };
 

@@ -25,10 +25,10 @@ class Inbox final : public StoreEvents, public PeerEvents {
     Mailbox<std::function<void()>>& mailbox;
     const LocalNode::Callbacks& callbacks;
     const NodeClock& clock;
-    const NodeLifecycle& life;
+    const NodeLifecycle& lifecycle;
     const Groups& groups;
     ClusterMember& cluster;
-    SnapshotExchange& exchange;
+    SnapshotExchange& snapshot_exchange;
     Forwarding& forwarding;
     Publishing& publishing;
     ShardReports& reports;
@@ -63,12 +63,13 @@ class Inbox final : public StoreEvents, public PeerEvents {
     });
   }
   void on_log_cut(GroupId group, Index first_index) override {
-    node_.mailbox.push(
-        [this, group, first_index] { node_.exchange.handle_log_cut(group, first_index); });
+    node_.mailbox.push([this, group, first_index] {
+      node_.snapshot_exchange.handle_log_compacted(group, first_index);
+    });
   }
   void on_installed(GroupId group, const MachineState& /*state*/) override {
     node_.mailbox.push([this, group] {
-      node_.exchange.installed(group);
+      node_.snapshot_exchange.on_snapshot_installed(group);
       node_.groups.find(group)->state_changed();
       node_.refresh_placement();
     });
@@ -94,13 +95,13 @@ class Inbox final : public StoreEvents, public PeerEvents {
     }
     std::erase_if(frame.encoded, is_sql);
     if (!has_content(frame)) return;
-    const bool forwards =
+    const bool has_forwarded_messages =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
     const bool accepted = node_.mailbox.push_droppable_without_wake(
         [this, from, incarnation, frame = std::move(frame)]() mutable {
           receive(from, incarnation, frame);
         });
-    if (accepted || !forwards) return;
+    if (accepted || !has_forwarded_messages) return;
     node_.mailbox.push([this, from] {
       node_.logger.warn(
           "disconnecting a peer that forwards more requests than this node can process",
@@ -114,7 +115,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
     node_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
-      node_.cluster.greet(hello, answer);
+      node_.cluster.answer_hello(hello, answer);
     });
   }
   void on_peer_up(NodeId peer, Hello hello) override {
@@ -135,25 +136,25 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
   void on_snapshot_offer(SnapshotOffer offer, std::function<void(SnapshotAnswer)> answer) override {
     node_.mailbox.push([this, offer = std::move(offer), answer = std::move(answer)] {
-      if (!node_.life.failure) node_.exchange.offered(offer, answer);
+      if (!node_.lifecycle.failure) node_.snapshot_exchange.offered(offer, answer);
     });
   }
   void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                             std::function<void(SnapshotReply)> done) override {
     node_.mailbox.push([this, group, writer = std::move(writer), done = std::move(done)] {
-      if (!node_.life.failure) node_.exchange.received(group, writer, done);
+      if (!node_.lifecycle.failure) node_.snapshot_exchange.received(group, writer, done);
     });
   }
   void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                           std::string reason) override {
     node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.exchange.on_connection_lost(group, writer, reason);
+      node_.snapshot_exchange.on_connection_lost(group, writer, reason);
     });
   }
   void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                           std::string reason) override {
     node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.exchange.on_receive_failed(group, writer, reason);
+      node_.snapshot_exchange.on_receive_failed(group, writer, reason);
     });
   }
 
@@ -177,7 +178,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     for (Published& each : frame.published) node_.publishing.receive(from, std::move(each));
     for (const EncodedMessage& message : frame.encoded) receive(from, message);
     if (!frame.status) return;
-    node_.reports.heard(from, *frame.status);
+    node_.reports.update_listeners(from, *frame.status);
     node_.cluster.on_peer_status(from, *std::move(frame.status));
     node_.refresh_placement();
   }

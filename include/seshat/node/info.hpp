@@ -37,7 +37,7 @@ struct Sources {
   const Storage& storage;
   const ClusterMember& cluster;
   const Groups& groups;
-  const SnapshotExchange& exchange;
+  const SnapshotExchange& snapshot_exchange;
   const Forwarding& forwarding;
   const BackgroundSave& save;
   const RoundTrips& round_trips;
@@ -84,12 +84,12 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   add("commit_index", raft.commit_index().value);
   add("durable_index", raft.durable_index().value);
   add("applied_index", raft.last_applied().value);
-  add("applied_durable_index", log.applied_durable.value);
+  add("applied_durable_index", log.durable_applied_index.value);
   add("apply_lag", raft.commit_index() - raft.last_applied());
   add("compactable_index", raft.compactable_index().value);
   add("log_disk_bytes", log.size_bytes);
   add("log_memory_bytes", raft.log().size_bytes());
-  add("waiting_requests", replica.waiting());
+  add("waiting_requests", replica.pending_requests());
   add("lease", lease ? 1 : 0);
   const bool counts_down = lease && raft.lease_until_ms() > now_ms;
   add("lease_left_ms", counts_down ? raft.lease_until_ms() - now_ms : 0);
@@ -121,7 +121,7 @@ inline void append_replication(std::string& out, const Sources& node) {
     line(out, "master_host", leader ? leader->host : "");
     line(out, "master_port", leader ? leader->port : 0);
     line(out, "master_link_status", leader ? "up" : "down");
-    line(out, "master_sync_in_progress", node.exchange.is_restoring(shard) ? 1 : 0);
+    line(out, "master_sync_in_progress", node.snapshot_exchange.is_restoring(shard) ? 1 : 0);
     line(out, "slave_repl_offset", raft.last_applied().value);
     return line(out, "slave_read_only", 1);
   }
@@ -147,7 +147,7 @@ inline void append_keyspace(std::string& out, const Sources& node) {
         detail::read_state(node.storage.cached(shard), kDataStateKey);
     if (!state) return;
     state->databases.for_each([&](std::uint32_t i, const DatabaseState&) {
-      const DatabaseState counts = counts_of(*state, i);
+      const DatabaseState counts = database_state_of(*state, i);
       databases[i].key_count += counts.key_count;
       databases[i].expiring_count += counts.expiring_count;
     });
@@ -195,7 +195,7 @@ inline void append_store(std::string& out, const StoreStats& stats, bool disk_lo
   line(out, "store_snapshots_built", stats.snapshots_built);
   line(out, "store_snapshots_received", stats.snapshots_received);
   line(out, "store_snapshots_installed", stats.snapshots_installed);
-  line(out, "store_last_snapshot_ms", stats.last_build_ms);
+  line(out, "store_last_snapshot_ms", stats.last_snapshot_build_ms);
 }
 
 inline void append_raft(std::string& out, const Sources& node) {
@@ -206,9 +206,9 @@ inline void append_raft(std::string& out, const Sources& node) {
   line(out, "raft_shards", node.cluster.routing().shards().size());
   line(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
   line(out, "raft_wiped", membership.was_wiped() ? 1 : 0);
-  line(out, "raft_forwarded_waiting", node.forwarding.waiting());
+  line(out, "raft_forwarded_waiting", node.forwarding.pending_requests());
   const Batching& batching = node.groups.batching();
-  line(out, "raft_short_of_cpu", batching.allowed() ? 1 : 0);
+  line(out, "raft_short_of_cpu", batching.is_enabled() ? 1 : 0);
   line(out, "raft_delayed_batches", batching.rounds());
   for (const auto& [group, replica] : node.groups.replicas()) {
     if (!node.has_replica(group)) continue;
@@ -227,7 +227,8 @@ inline std::uint64_t last_backup_secs(const Sources& node) {
 
 inline void append_persistence(std::string& out, const Sources& node) {
   const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
-    return node.is_needed_by_clients(group.first) && node.exchange.is_restoring(group.first);
+    return node.is_needed_by_clients(group.first) &&
+           node.snapshot_exchange.is_restoring(group.first);
   });
   line(out, "loading", restoring ? 1 : 0);
   line(out, "last_backup_time", last_backup_secs(node));
@@ -274,7 +275,7 @@ inline NodeStatus status_of(const Sources& node) {
     group.log_size_bytes = log.size_bytes;
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
-    group.restoring = node.exchange.is_restoring(id);
+    group.restoring = node.snapshot_exchange.is_restoring(id);
     node.groups.find(id)->add_to(group);
     if (replica->is_placed() && raft.is_leader()) group.usage = usage_of(node, id);
   }
@@ -295,10 +296,10 @@ inline ClusterStatus cluster_status_of(const Sources& node) {
     entry.is_self = member == cluster.id();
     entry.connected = entry.is_self || cluster.is_connected(member);
     if (entry.is_self) entry.status = status_of(node);
-    const PeerStatuses::StatusReport* heard = cluster.peer_statuses().last_status_report(member);
-    if (heard == nullptr) continue;
-    entry.status = heard->status;
-    entry.status_age_ms = node.clock.now_ms() - heard->at_ms;
+    const PeerStatuses::StatusReport* report = cluster.peer_statuses().last_status_report(member);
+    if (report == nullptr) continue;
+    entry.status = report->status;
+    entry.status_age_ms = node.clock.now_ms() - report->at_ms;
   }
   return status;
 }
@@ -372,7 +373,7 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
   const std::string name = "group " + std::to_string(replica.group().value);
   if (node.cluster.is_joining() || !node.cluster.routing().is_known())
     return "this node is joining the cluster";
-  if (node.exchange.is_restoring(replica.group())) {
+  if (node.snapshot_exchange.is_restoring(replica.group())) {
     return "this node is restoring a snapshot of " + name;
   }
   if (replica.raft().has_forgotten()) {
@@ -394,9 +395,9 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
 
 // Returns why it is not yet safe to stop another node after this node has started, or "" if it is
 // safe. Readiness depends on this, because a rolling update stops the next node once this node is
-// ready. If `awaits_links` is set, this node must also reach every voter that other nodes reach.
-inline std::string why_not_redundant(const Sources& node, const Topology& topology,
-                                     bool awaits_links) {
+// ready. If `must_reach_voters` is set, this node must also reach every voter that other nodes reach.
+inline std::string why_unsafe_to_stop_a_peer(const Sources& node, const Topology& topology,
+                                             bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;
   const auto is_learner = [&](const auto& group) {
     return !group.second->is_placed() && node.is_needed_by_clients(group.first) &&
@@ -407,7 +408,8 @@ inline std::string why_not_redundant(const Sources& node, const Topology& topolo
     return "this node has no vote yet";
   const std::vector<NodeId> voters = cluster.membership().roles().voters;
   for (const NodeId voter : voters) {
-    if (awaits_links && !cluster.reaches(voter) && cluster.placement().is_reached_by_any(voter))
+    if (must_reach_voters && !cluster.reaches(voter) &&
+        cluster.placement().is_reached_by_any(voter))
       return "this node does not reach node " + std::to_string(voter.value) + " yet";
   }
   const std::size_t wanted =
@@ -468,7 +470,7 @@ class View final : public NodeView {
                                 entry.second->raft().leader() == NodeId{};
                        });
   }
-  [[nodiscard]] bool is_cut_off() const override {
+  [[nodiscard]] bool is_partitioned() const override {
     const raft::Raft& raft = node_.cluster.raft();
     return raft.leader() == NodeId{} &&
            node_.clock.now_ms() >
@@ -523,8 +525,8 @@ class View final : public NodeView {
         metrics.behind_ms = std::max(metrics.behind_ms, shard.behind_ms());
         metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
       }
-      if (metrics.no_majority.empty()) {
-        metrics.no_majority = why_no_majority(node_.cluster, *replica);
+      if (metrics.no_majority_reason.empty()) {
+        metrics.no_majority_reason = why_no_majority(node_.cluster, *replica);
       }
       if (metrics.not_serving.empty()) {
         metrics.not_serving = why_not_serving(node_, *replica);
@@ -532,7 +534,7 @@ class View final : public NodeView {
     }
     if (metrics.not_serving.empty() && !has_been_ready_) {
       metrics.not_serving =
-          why_not_redundant(node_, topology, node_.clock.now_ms() < awaits_links_until_ms_);
+          why_unsafe_to_stop_a_peer(node_, topology, node_.clock.now_ms() < peer_wait_deadline_ms_);
       has_been_ready_ = metrics.not_serving.empty();
     }
     metrics.members = topology.nodes.size();
@@ -560,7 +562,7 @@ class View final : public NodeView {
   const Sources node_;
   // Until this time, the node is ready only if it reaches every voter that other nodes reach. Two
   // minutes are enough for cached DNS records to expire.
-  const std::uint64_t awaits_links_until_ms_ = node_.clock.now_ms() + 120'000;
+  const std::uint64_t peer_wait_deadline_ms_ = node_.clock.now_ms() + 120'000;
   mutable bool has_been_ready_ = false;
 };
 

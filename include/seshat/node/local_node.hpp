@@ -52,7 +52,7 @@ class NodeView {
   [[nodiscard]] virtual std::string waits_for() const = 0;
   // Returns whether this node seems partitioned from the cluster: it has known no leader of the
   // system group for five election timeouts.
-  [[nodiscard]] virtual bool is_cut_off() const = 0;
+  [[nodiscard]] virtual bool is_partitioned() const = 0;
   // Returns the group's leader, or 0 if it is unknown.
   [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
   [[nodiscard]] virtual const Clock& clock() const = 0;
@@ -87,7 +87,7 @@ class LocalNode {
 
   // ---- the event loop
   // Returns whether some shard has no reachable leader now, but should elect one soon.
-  [[nodiscard]] virtual bool await_leader() = 0;
+  [[nodiscard]] virtual bool check_pending_elections() = 0;
   virtual void tick() = 0;
   // Returns the time until the next tick() is due. The interval is long while the node is idle.
   [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
@@ -127,7 +127,7 @@ class LocalNode {
   // (cluster/move_pace.hpp). `latencies` returns the histogram of all requests so far.
   virtual void pace_moves(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) = 0;
   // Sets cluster.dial: the addresses to dial instead of those that members advertise.
-  virtual void set_dial(const config::Dial& dial) = 0;
+  virtual void set_dial(const config::DialOverrides& dial) = 0;
 
   // ---- stopping
   // Begins a graceful shutdown: refuses new proposals, and transfers leadership once the pending

@@ -67,10 +67,11 @@ struct NodeMetrics {
   std::uint64_t last_backup_secs = 0;  // Unix time of the last backup; 0 if there was none
 
   // The health probes in admin/pages.hpp use the remaining fields.
-  std::string no_majority;  // why some group has no reachable majority; empty if all have one
+  std::string
+      no_majority_reason;   // why some group has no reachable majority; empty if all have one
   std::string not_serving;  // why this node can't serve or redirect clients; empty if it can
   std::uint64_t entries_behind = 0;  // committed entries not applied yet, summed over the shards
-  std::uint64_t behind_ms = 0;  // how far applying lags behind committing in the slowest shard
+  std::uint64_t behind_ms = 0;       // how far applying lags behind committing in the slowest shard
 };
 
 namespace node_info {

@@ -45,7 +45,7 @@ class MoveHost {
   [[nodiscard]] virtual std::uint64_t mb_per_sec() const = 0;
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
   // Returns the disk space that a move may use on each of a majority of the shard's replicas.
-  [[nodiscard]] virtual std::uint64_t room_bytes(GroupId shard) const = 0;
+  [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
   [[nodiscard]] virtual std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const = 0;
@@ -65,27 +65,27 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     ReplicatedStore& store;
     MoveHost& host;
     CallbackWaiters& waiters;
-    std::size_t piece_bytes;  // target size of the rows in one log entry
+    std::size_t entry_size_bytes;  // target size of the rows in one log entry
   };
 
   MoveTask(const Environment& environment, std::uint64_t move)
       : store_(environment.store),
         host_(environment.host),
-        piece_bytes_(environment.piece_bytes),
+        entry_size_bytes_(environment.entry_size_bytes),
         waiters_(environment.waiters),
-        move_(move) {}
+        move_number_(move) {}
   MoveTask(const MoveTask&) = delete;
   MoveTask& operator=(const MoveTask&) = delete;
   virtual ~MoveTask() = default;
 
   // Returns the number that identifies this task's move.
-  [[nodiscard]] std::uint64_t move() const { return move_; }
+  [[nodiscard]] std::uint64_t move() const { return move_number_; }
   void stop() { has_ended_ = true; }
   // Proposes the task's next log entry, or retries the current entry. Does nothing while the task
   // is busy, paused or stopped, so the owner must call this function repeatedly.
   void run() {
-    if (is_busy_ || has_ended_ || now_ms() < not_before_ms_) return;
-    step_.empty() ? advance() : propose();
+    if (is_busy_ || has_ended_ || now_ms() < paused_until_ms_) return;
+    pending_step_.empty() ? advance() : propose();
   }
 
  protected:
@@ -98,24 +98,24 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
-  void pause_for_ms(std::uint64_t ms) { not_before_ms_ = now_ms() + ms; }
+  void pause_for_ms(std::uint64_t ms) { paused_until_ms_ = now_ms() + ms; }
   [[nodiscard]] const Ownership& ownership(GroupId shard) const {
     return *store_.guard(shard).current()->ownership;
   }
   void send(GroupId shard, MoveStep step) {
-    raft::require(!is_busy_ && step_.empty(), "a move has two steps under way");
-    step.move = move_;
+    raft::require(!is_busy_ && pending_step_.empty(), "a move has two steps under way");
+    step.move = move_number_;
     shard_ = shard;
     step_awaits_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
-    step_ = protobuf::encode<proto::MoveStep>(step);
-    pace_.count_bytes(step_.size());
+    pending_step_ = protobuf::encode<proto::MoveStep>(step);
+    pace_.count_bytes(pending_step_.size());
     propose();
   }
   // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
   [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
     std::string piece;
     for (; !rows.empty() &&
-           (piece.empty() || piece.size() + rows.front().size_bytes() <= piece_bytes_);
+           (piece.empty() || piece.size() + rows.front().size_bytes() <= entry_size_bytes_);
          rows.pop_front())
       rows.front().append_to(piece);
     return piece;
@@ -127,7 +127,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     store_.read_from_disk(
         shard, how, [self = shared_from_this(), work = std::move(work)](const OrderedMap& map) {
           self->store_.post([self, ok = work(map)] {
-            self->is_unreadable_ = !ok;
+            self->has_read_failed_ = !ok;
             self->is_busy_ = false;
             self->run();
           });
@@ -135,26 +135,26 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
   // Returns whether the rate limit delays the next batch of rows. If `mb_per_sec` is 0, the limit
   // adapts to client latency.
-  [[nodiscard]] bool must_pause(std::uint64_t mb_per_sec) {
+  [[nodiscard]] bool is_rate_limited(std::uint64_t mb_per_sec) {
     return pace_.must_pause(now_ms(), mb_per_sec, [this] { return host_.client_activity(); });
   }
 
   ReplicatedStore& store_;
   MoveHost& host_;
-  const std::size_t piece_bytes_;
+  const std::size_t entry_size_bytes_;
   CallbackWaiters& waiters_;
-  bool is_unreadable_ = false;
+  bool has_read_failed_ = false;
 
  private:
   void propose() {
     constexpr std::uint64_t kRetryDelayMs = 50;
-    if (store_.replica_number(shard_) != 0) pace_.count_step();
+    if (store_.replica_number(shard_) != 0) pace_.count_own_entry();
     is_busy_ = true;
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
       self->is_busy_ = false;
       if (self->has_ended_) return;
       if (self->on_outcome(self->shard_, outcome)) {
-        self->step_.clear();
+        self->pending_step_.clear();
       } else {
         self->pause_for_ms(kRetryDelayMs);
       }
@@ -162,18 +162,18 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     });
     (void)store_.propose(shard_,
                          {.type = OperationType::kMoveStep,
-                          .arguments = {step_},
+                          .arguments = {pending_step_},
                           .awaits_locks = step_awaits_locks_},
                          waiter);
   }
 
-  const std::uint64_t move_;
+  const std::uint64_t move_number_;
   GroupId shard_;
-  std::string step_;  // the encoded MoveStep that is being proposed; empty if there is none
+  std::string pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
   bool step_awaits_locks_ = false;
   bool is_busy_ = false;
   bool has_ended_ = false;
-  std::uint64_t not_before_ms_ = 0;
+  std::uint64_t paused_until_ms_ = 0;
   MovePace pace_;
 };
 
@@ -184,31 +184,31 @@ class MoveSender final : public MoveTask {
   MoveSender(const Environment& environment, const Move& move, std::uint64_t token)
       : MoveTask(environment, move.number),
         plan_(move),
-        token_(token),
-        recorder_(host_.recorder(move.from)),
-        is_new_shard_(move.to != kFirstDataGroup && !store_.routing().find(move.to)->has_keys()) {
-    recorder_.record(move.number);
+        process_token_(token),
+        change_recorder_(host_.recorder(move.from)),
+        is_target_new_(move.to != kFirstDataGroup && !store_.routing().find(move.to)->has_keys()) {
+    change_recorder_.record(move.number);
   }
 
   [[nodiscard]] const MoveReport& report() const { return report_; }
-  void stop_recording() { recorder_.record(0); }
+  void stop_recording() { change_recorder_.record(0); }
   // Fails the move if it is stuck or its sender has restarted. Call it every tick.
   void check_progress() {
-    constexpr std::uint64_t kMaxClosedMs = 2'000;
+    constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
     constexpr std::uint64_t kMaxStuckMs = 10'000;
     const Ownership& own = ownership(plan_.from);
-    if (own.move == move() && own.token != token_) return fail("its sender has restarted");
-    const std::uint64_t stuck_ms = now_ms() - progress_at_ms_;
+    if (own.move == move() && own.token != process_token_) return fail("its sender has restarted");
+    const std::uint64_t stuck_ms = now_ms() - last_progress_ms_;
     const bool may_be_closed =
         keys_state_ != KeysState::kOpen || (own.move == move() && own.is_closed);
-    if (may_be_closed && stuck_ms > kMaxClosedMs)
+    if (may_be_closed && stuck_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
     if (stuck_ms > kMaxStuckMs && store_.leads(plan_.from) == false) fail("its sender was stuck");
   }
 
  private:
-  static constexpr std::size_t kWindowPieces = 4;
-  static constexpr std::size_t kMaxBacklogPieces = 8;
+  static constexpr std::size_t kEntriesPerScan = 4;
+  static constexpr std::size_t kMaxBacklogEntries = 8;
   static constexpr int kMaxCatchUpRounds = 8;
 
   // The state of the moving keys, as last proposed: open to clients, closed (their requests wait),
@@ -219,57 +219,58 @@ class MoveSender final : public MoveTask {
     if (const std::string_view why = why_failed(); !why.empty()) return fail(why);
     // Before the move starts, wait for disk space on the target. The size estimate is rough, so
     // only half of it is required.
-    if (sequences_[plan_.to] == 0 &&
+    if (last_sequence_by_shard_[plan_.to] == 0 &&
         pause_for_disk_space(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
       return;
-    if (sequences_[plan_.to] == 0)
+    if (last_sequence_by_shard_[plan_.to] == 0)
       return send_next(plan_.to, {.kind = Kind::kReceive,
                                   .keys = plan_.keys,
                                   .target = plan_.to,
-                                  .is_new_shard = is_new_shard_});
-    if (sequences_[plan_.from] == 0)
+                                  .is_new_shard = is_target_new_});
+    if (last_sequence_by_shard_[plan_.from] == 0)
       return send_next(plan_.from, {.kind = Kind::kSend,
                                     .keys = plan_.keys,
                                     .routing_epoch = store_.routing().map().rules_since});
     if (keys_state_ == KeysState::kComplete) return end(MoveReport::State::kComplete, {});
     if (!has_caught_up()) return;
     const bool is_closed = keys_state_ == KeysState::kClosed;
-    if (!is_closed && !rows_.empty() && pause_for_disk_space(0)) return;
-    const std::size_t backlog = recorder_.size_bytes() / piece_bytes_;
-    if (!is_closed && backlog >= kMaxBacklogPieces) return set_closed(true);
-    if (rows_.empty() && !has_taken_changes_) take_changes();
-    if (!rows_.empty())
-      return send_next(plan_.to, {.kind = Kind::kRows, .rows = take_encoded_rows(rows_)});
-    if (!code_.has_all()) return read_code();
-    if (!scanner_.has_all_values() || !scanner_.has_all_pages()) {
-      if (is_closed) return set_closed(false);
-      if (!must_pause(host_.mb_per_sec())) return read_window();
-      has_taken_changes_ = backlog == 0;
+    if (!is_closed && !pending_rows_.empty() && pause_for_disk_space(0)) return;
+    const std::size_t backlog = change_recorder_.size_bytes() / entry_size_bytes_;
+    if (!is_closed && backlog >= kMaxBacklogEntries) return set_keys_closed(true);
+    if (pending_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
+    if (!pending_rows_.empty())
+      return send_next(plan_.to, {.kind = Kind::kRows, .rows = take_encoded_rows(pending_rows_)});
+    if (!script_scanner_.is_finished()) return read_scripts_and_functions();
+    if (!scanner_.has_read_all_values() || !scanner_.has_read_all_pages()) {
+      if (is_closed) return set_keys_closed(false);
+      if (!is_rate_limited(host_.mb_per_sec())) return read_next_rows();
+      has_queued_changed_rows_ = backlog == 0;
     } else if (is_closed) {
       raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),
                     "a move is completed while its keys are open");
-      if (!may_lose_keys()) return;
+      if (!may_give_up_keys()) return;
       keys_state_ = KeysState::kComplete;
       send_next(plan_.to, {.kind = Kind::kComplete,
                            .keys = plan_.keys,
                            .time_ms = store_.times(plan_.from, false).state_ms});
     } else if (backlog != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
-      has_taken_changes_ = false;
+      has_queued_changed_rows_ = false;
       advance();
     } else if (host_.has_cluster_leader()) {
-      set_closed(true);
+      set_keys_closed(true);
     }
   }
   // Returns whether the source shard may give up the moving keys now. It must keep its last keys
   // while it stores two-phase commit decisions that other shards need, because the cluster may
   // discard a shard that has no keys.
-  [[nodiscard]] bool may_lose_keys() const {
+  [[nodiscard]] bool may_give_up_keys() const {
     return store_.guard(plan_.from).current()->committed.empty() ||
            !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
   }
   [[nodiscard]] bool pause_for_disk_space(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;
-    if (!store_.disk_is_full(plan_.to) && host_.room_bytes(plan_.to) > needed_bytes + piece_bytes_)
+    if (!store_.disk_is_full(plan_.to) &&
+        host_.usable_disk_bytes(plan_.to) > needed_bytes + entry_size_bytes_)
       return false;
     report_.problem =
         "the disks of the target are too full for a copy: enlarge them, delete keys, or cancel the "
@@ -280,32 +281,32 @@ class MoveSender final : public MoveTask {
 
   [[nodiscard]] std::string_view why_failed() const {
     if (store_.replica_number(plan_.from) == 0) return "its sender has lost its replica";
-    if (!recorder_.is_recording(move())) return "its sender has missed changes";
+    if (!change_recorder_.is_recording(move())) return "its sender has missed changes";
     if (scanner_.was_flushed()) return "a database was emptied";
-    return is_unreadable_ ? "its sender can't read the keys" : "";
+    return has_read_failed_ ? "its sender can't read the keys" : "";
   }
   // Returns whether the local replica of the source shard has applied this task's last entry and
-  // all writes that the last scan saw. If so, `recorder_` has the changes of these writes.
+  // all writes that the last scan saw. If so, `change_recorder_` has the changes of these writes.
   [[nodiscard]] bool has_caught_up() const {
     const Ownership& own = ownership(plan_.from);
-    return own.move == move() && own.sequence == sequences_.at(plan_.from) &&
-           host_.applied(plan_.from) >= scanner_.read_at();
+    return own.move == move() && own.sequence == last_sequence_by_shard_.at(plan_.from) &&
+           host_.applied(plan_.from) >= scanner_.last_read_index();
   }
 
   void send_next(GroupId shard, MoveStep step) {
-    step.token = token_;
-    step.sequence = ++sequences_[shard];
+    step.token = process_token_;
+    step.sequence = ++last_sequence_by_shard_[shard];
     report_.sent_bytes += step.rows.size();
-    progress_at_ms_ = now_ms();
+    last_progress_ms_ = now_ms();
     send(shard, std::move(step));
   }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
     // Even a refusal counts as progress. If the source refuses to block requests for the moving
     // keys, clients can still use these keys.
-    if (outcome != nullptr && keys_state_ != KeysState::kComplete) progress_at_ms_ = now_ms();
+    if (outcome != nullptr && keys_state_ != KeysState::kComplete) last_progress_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
-      const char* why = sequences_[shard] == 1
+      const char* why = last_sequence_by_shard_[shard] == 1
                             ? " is busy with `seshat import --follow`, or deletes old keys"
                             : " has locked keys";
       report_.problem =
@@ -320,39 +321,40 @@ class MoveSender final : public MoveTask {
     return true;
   }
   // Tells the source shard to block or unblock client requests for the moving keys.
-  void set_closed(bool is_closed) {
+  void set_keys_closed(bool is_closed) {
     raft::require(keys_state_ != KeysState::kComplete, "the keys of a complete move are reopened");
     keys_state_ = is_closed ? KeysState::kClosed : KeysState::kOpen;
-    if (is_closed) has_taken_changes_ = false;
-    if (is_closed) code_.begin_pass();
+    if (is_closed) has_queued_changed_rows_ = false;
+    if (is_closed) script_scanner_.begin_pass();
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
   // Reads the next batch of rows from a snapshot of the source shard. The target receives versions
   // in order: the snapshot is newer than all recorded writes already sent, and the recorded writes
   // sent next are at least as new as the snapshot.
-  void read_window() {
+  void read_next_rows() {
     report_.percent = scanner_.percent();
-    has_taken_changes_ = false;
-    read(plan_.from, DiskRead::kFrozen, [this](const OrderedMap& map) {
-      return scanner_.read(map, kWindowPieces * piece_bytes_, rows_) &&
-             scanner_.read_garbage(map, rows_, garbage_);
+    has_queued_changed_rows_ = false;
+    read(plan_.from, DiskRead::kSnapshotScan, [this](const OrderedMap& map) {
+      return scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_) &&
+             scanner_.read_garbage_rows(map, pending_rows_, garbage_rows_);
     });
   }
   // Queues the rows that clients have changed for sending, followed by the garbage rows, which list
   // collection pages to delete. The order matters: the target follows the links in these pages to
   // delete them, so it needs their final contents first.
-  void take_changes() {
-    has_taken_changes_ = true;
-    ChangeRecorder::Changes changes = recorder_.take();
-    for (auto& [key, row] : changes.rows) rows_.push_back(std::move(row));
-    for (MovedRow& row : std::exchange(garbage_, {})) rows_.push_back(std::move(row));
-    if (std::exchange(knows_all_collections_, scanner_.has_all_values())) return;
-    for (const std::string& collection : changes.renamed) scanner_.add_renamed(collection);
+  void queue_changed_rows() {
+    has_queued_changed_rows_ = true;
+    ChangeRecorder::Changes changes = change_recorder_.take();
+    for (auto& [key, row] : changes.rows) pending_rows_.push_back(std::move(row));
+    for (MovedRow& row : std::exchange(garbage_rows_, {})) pending_rows_.push_back(std::move(row));
+    if (std::exchange(knows_all_collections_, scanner_.has_read_all_values())) return;
+    for (const std::string& collection : changes.renamed)
+      scanner_.add_renamed_collection(collection);
   }
-  void read_code() {
-    read(plan_.from, DiskRead::kBrief, [this](const OrderedMap& map) {
-      return code_.read(map, kWindowPieces * piece_bytes_, rows_);
+  void read_scripts_and_functions() {
+    read(plan_.from, DiskRead::kFewLookups, [this](const OrderedMap& map) {
+      return script_scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
     });
   }
 
@@ -367,19 +369,20 @@ class MoveSender final : public MoveTask {
   }
 
   const Move plan_;
-  const std::uint64_t token_;
-  ChangeRecorder& recorder_;
-  const bool is_new_shard_;
+  const std::uint64_t process_token_;
+  ChangeRecorder& change_recorder_;
+  const bool is_target_new_;
   RowScanner scanner_{plan_.keys};
-  CodeScanner code_{is_new_shard_};
-  MovedRows rows_;  // rows waiting to be sent
-  MovedRows garbage_;  // rows that list collection pages to delete; not queued yet
-  std::map<GroupId, std::uint64_t> sequences_;  // sequence number of the last entry sent, by shard
+  CodeScanner script_scanner_{is_target_new_};
+  MovedRows pending_rows_;  // rows waiting to be sent
+  MovedRows garbage_rows_;  // rows that list collection pages to delete; not queued yet
+  std::map<GroupId, std::uint64_t>
+      last_sequence_by_shard_;  // sequence number of the last entry sent, by shard
   MoveReport report_{plan_.number};
-  std::uint64_t progress_at_ms_ = now_ms();
+  std::uint64_t last_progress_ms_ = now_ms();
   int catch_up_rounds_ = 0;
-  // Whether take_changes() has run for the current batch of rows, or since the keys were closed.
-  bool has_taken_changes_ = false;
+  // Whether queue_changed_rows() has run for the current batch of rows, or since the keys were closed.
+  bool has_queued_changed_rows_ = false;
   bool knows_all_collections_ = false;
   KeysState keys_state_ = KeysState::kOpen;
 };

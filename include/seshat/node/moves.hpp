@@ -4,7 +4,7 @@
 //   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys
 //   the leader of the system group    MoveFinisher: tells both shards the decision
 //   each replica of these shards      MoveFinisher: the same, if that leader has not done so in a second
-//   the leader of the losing shard    MoveReleaser, then MovePurger: releases and deletes its rows
+//   the leader of the losing shard    OldRowsReleaser, then MovePurger: releases and deletes its rows
 //
 // The source keeps its rows until each reachable node with both shards has the new copy, but at
 // most for ten minutes or until its next move. Otherwise such a node would have neither, and
@@ -27,59 +27,63 @@ namespace seshat {
 // rows for a lagging node, the task waits only a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
-  // Creates the task for the move in `map`. If `is_substitute` is set, the task is a fallback for
+  // Creates the task for the move in `map`. If `is_fallback` is set, the task is a fallback for
   // the one on the system group's leader: it starts a second later, and does not wait until old
   // rows are deleted.
-  MoveFinisher(const Environment& environment, const ShardMap& map, bool is_substitute)
+  MoveFinisher(const Environment& environment, const ShardMap& map, bool is_fallback)
       : MoveTask(environment, map.move->number),
-        step_{.kind = Kind::kFinish,
-              .routing_epoch = map.routing_epoch,
-              .has_moved = map.move->decision == Move::Decision::kMoved},
-        shards_{map.move->from, map.move->to},
-        is_substitute_(is_substitute) {
-    if (is_substitute) pause_for_ms(1'000);
-    if (step_.has_moved) std::swap(shards_[0], shards_[1]);
-    if (store_.cluster_version() >= ClusterVersion::k1_1) step_.target = map.move->to;
+        finish_step_{.kind = Kind::kFinish,
+                     .routing_epoch = map.routing_epoch,
+                     .has_moved = map.move->decision == Move::Decision::kMoved},
+        shards_to_notify_{map.move->from, map.move->to},
+        is_fallback_(is_fallback) {
+    if (is_fallback) pause_for_ms(1'000);
+    if (finish_step_.has_moved) std::swap(shards_to_notify_[0], shards_to_notify_[1]);
+    if (store_.cluster_version() >= ClusterVersion::k1_1) finish_step_.target = map.move->to;
   }
 
-  [[nodiscard]] bool is_done() const { return shards_.empty(); }
+  [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }
 
  private:
-  void advance() override { is_done() ? stop() : send(shards_.front(), step_); }
+  void advance() override { is_done() ? stop() : send(shards_to_notify_.front(), finish_step_); }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     constexpr std::uint64_t kMaxWaitMs = 3'000;
     MoveStep reply;
     if (!store_.routing().find(shard)->is_abandoned) {
       if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
         return false;
-      const auto left = is_substitute_ ? Outcome::OldRows::kGone : outcome->get<Outcome::OldRows>();
-      if (left == Outcome::OldRows::kPurging ||
-          (left == Outcome::OldRows::kKept && now_ms() < began_ms_ + kMaxWaitMs))
+      const auto old_rows =
+          is_fallback_ ? Outcome::UnownedRows::kGone : outcome->get<Outcome::UnownedRows>();
+      if (old_rows == Outcome::UnownedRows::kPurging ||
+          (old_rows == Outcome::UnownedRows::kKept && now_ms() < wait_started_ms_ + kMaxWaitMs))
         return false;
     }
-    step_.counts = reply.counts;
-    shards_.pop_front();
+    finish_step_.counts = reply.counts;
+    shards_to_notify_.pop_front();
     return true;
   }
 
-  MoveStep step_;
-  const std::uint64_t began_ms_ = now_ms();
-  std::deque<GroupId> shards_;  // shards still to notify; the owner of the keys comes first
-  const bool is_substitute_;
+  MoveStep finish_step_;
+  const std::uint64_t wait_started_ms_ = now_ms();
+  std::deque<GroupId>
+      shards_to_notify_;  // shards still to notify; the owner of the keys comes first
+  const bool is_fallback_;
 };
 
 // Cleans up a shard after a move of keys. Lets the shard delete its old rows of the moved keys once
 // no node needs them, or tells the shard of a cancellation that it has missed.
-class MoveReleaser final : public MoveTask {
+class OldRowsReleaser final : public MoveTask {
  public:
-  // Creates the task. `is_needed(target)` must return whether some node still lacks the moved keys
+  // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the moved keys
   // in shard `target`.
-  MoveReleaser(const Environment& environment, GroupId shard, const Ownership& own,
-               std::function<bool(GroupId)> is_needed)
-      : MoveTask(environment, own.move), shard_(shard), is_needed_(std::move(is_needed)) {}
+  OldRowsReleaser(const Environment& environment, GroupId shard, const Ownership& own,
+                  std::function<bool(GroupId)> are_old_rows_needed)
+      : MoveTask(environment, own.move),
+        shard_(shard),
+        are_old_rows_needed_(std::move(are_old_rows_needed)) {}
 
  private:
-  static constexpr std::uint64_t kMaxKeptMs = 600'000;
+  static constexpr std::uint64_t kMaxRowRetentionMs = 600'000;
 
   void advance() override {
     const Ownership& own = ownership(shard_);
@@ -87,11 +91,12 @@ class MoveReleaser final : public MoveTask {
     if (own.role == Ownership::Role::kKeeping) {
       const bool is_in_next_move = map.move && map.move->number > move() &&
                                    (map.move->from == shard_ || map.move->to == shard_);
-      if (is_in_next_move || now_ms() > began_ms_ + kMaxKeptMs || !is_needed_(own.kept_for))
+      if (is_in_next_move || now_ms() > wait_started_ms_ + kMaxRowRetentionMs ||
+          !are_old_rows_needed_(own.kept_for))
         send(shard_, {.kind = Kind::kRelease});
       return;
     }
-    began_ms_ = now_ms();
+    wait_started_ms_ = now_ms();
     if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
       return give_up_all_keys();
     // If the move has ended but this shard never got the result, the move was cancelled. Only
@@ -110,7 +115,7 @@ class MoveReleaser final : public MoveTask {
                   .routing_epoch = store_.routing().map().routing_epoch,
                   .has_moved = true};
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
-      const DatabaseState had = counts_of(*state, database);
+      const DatabaseState had = database_state_of(*state, database);
       if (had.key_count != 0) step.counts.push_back({database, had.key_count, had.expiring_count});
     });
     send(shard_, step);
@@ -121,8 +126,8 @@ class MoveReleaser final : public MoveTask {
   }
 
   const GroupId shard_;
-  const std::function<bool(GroupId)> is_needed_;
-  std::uint64_t began_ms_ = now_ms();
+  const std::function<bool(GroupId)> are_old_rows_needed_;
+  std::uint64_t wait_started_ms_ = now_ms();
 };
 
 // Deletes the rows of keys that the shard does not own.
@@ -132,19 +137,19 @@ class MovePurger final : public MoveTask {
       : MoveTask(environment, own.move), shard_(shard), scanner_(own.keys) {}
 
  private:
-  static constexpr std::size_t kWindowPieces = 8;
+  static constexpr std::size_t kEntriesPerScan = 8;
 
   void advance() override {
-    if (!rows_.empty())
-      return send(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_)});
-    if (is_unreadable_) return stop();
-    if (scanner_.has_all()) return send(shard_, {.kind = Kind::kPurged});
+    if (!pending_rows_.empty())
+      return send(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(pending_rows_)});
+    if (has_read_failed_) return stop();
+    if (scanner_.is_finished()) return send(shard_, {.kind = Kind::kPurged});
     // Use the adaptive rate. A purge sends keys without values, so a limit in MB/s would hardly
     // slow it down.
-    if (must_pause(0)) return;
-    read(shard_, scanner_.has_begun() ? DiskRead::kLive : DiskRead::kScan,
+    if (is_rate_limited(0)) return;
+    read(shard_, scanner_.has_begun() ? DiskRead::kManyLookups : DiskRead::kScan,
          [this](const OrderedMap& map) {
-           return scanner_.read(map, kWindowPieces * piece_bytes_, rows_);
+           return scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
          });
   }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
@@ -153,7 +158,7 @@ class MovePurger final : public MoveTask {
   }
   const GroupId shard_;
   PurgeScanner scanner_;
-  MovedRows rows_;  // rows waiting to be deleted
+  MovedRows pending_rows_;  // rows waiting to be deleted
 };
 
 // Runs this node's tasks for moving keys between shards.
@@ -165,9 +170,9 @@ class Moves final : private MoveHost {
     const Groups& groups;
     ClusterMember& cluster;
     Logger logger;
-    std::uint64_t reserve_bytes;  // disk space to keep free (limits.min_free_disk_mb)
-    std::size_t piece_bytes;      // target size of the rows in one log entry
-    std::uint64_t mb_per_sec;     // rate limit (cluster.move_mb_per_sec)
+    std::uint64_t reserve_bytes;   // disk space to keep free (limits.min_free_disk_mb)
+    std::size_t entry_size_bytes;  // target size of the rows in one log entry
+    std::uint64_t mb_per_sec;      // rate limit (cluster.move_mb_per_sec)
   };
 
   // Creates the task runner. `token` is a random id of this process. It reveals whether the node
@@ -175,8 +180,8 @@ class Moves final : private MoveHost {
   Moves(Environment node, ClientStore& store, std::uint64_t token)
       : node_(std::move(node)),
         store_(store),
-        environment_{store, *this, waiters_, node_.piece_bytes},
-        token_(token) {}
+        environment_{store, *this, waiters_, node_.entry_size_bytes},
+        process_token_(token) {}
 
   // Sets the rate limit for moves; see LocalNode::pace_moves.
   void pace(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
@@ -185,7 +190,7 @@ class Moves final : private MoveHost {
   }
 
   [[nodiscard]] bool is_idle() const {
-    return !sender_ && !finisher_ && !substitute_finisher_ && purgers_.empty() &&
+    return !sender_ && !finisher_ && !fallback_finisher_ && purgers_.empty() &&
            releasers_.empty() && !is_moving(map());
   }
   [[nodiscard]] std::optional<MoveReport> report() const {
@@ -194,7 +199,7 @@ class Moves final : private MoveHost {
 
   // Returns how much a move may write to this node's disk, or 0 if that is unknown. A move leaves
   // 1.5 times `reserve_bytes` free, so that clients can still write.
-  [[nodiscard]] std::uint64_t own_room_bytes() const {
+  [[nodiscard]] std::uint64_t local_usable_disk_bytes() const {
     const std::uint64_t free_bytes = node_.storage.stats().free_disk_bytes;
     const std::uint64_t kept_bytes = node_.reserve_bytes / 2 * 3;
     return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
@@ -210,7 +215,7 @@ class Moves final : private MoveHost {
       reconcile_task(releasers_, *shard,
                      leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()),
                      [this, shard, move = own.move](GroupId target) {
-                       return lacks_copy(*shard, target, move);
+                       return any_node_lacks_moved_keys(*shard, target, move);
                      });
     }
   }
@@ -219,25 +224,28 @@ class Moves final : private MoveHost {
   // status to its peers now. Call it in each iteration of the event loop, unless is_idle().
   [[nodiscard]] bool update() {
     const Move& move = map().move ? *map().move : shared_default<Move>();
-    const bool is_open = move.decision == Move::Decision::kNone;
+    const bool is_undecided = move.decision == Move::Decision::kNone;
     const std::uint64_t move_to_send =
-        is_open && move.sender == node_.cluster.id() ? move.number : 0;
+        is_undecided && move.sender == node_.cluster.id() ? move.number : 0;
     if (sender_ && sender_->move() != move_to_send) sender_->stop_recording();
-    reconcile_task(sender_, move_to_send, move, token_);
+    reconcile_task(sender_, move_to_send, move, process_token_);
     const bool leads = node_.cluster.raft().is_leader();
-    reconcile_task(finisher_, !is_open && leads ? move.number : 0, map(), false);
-    const bool substitutes =
-        !is_open && !leads && (awaits_decision(move.from, move) || awaits_decision(move.to, move));
-    reconcile_task(substitute_finisher_, substitutes ? move.number : 0, map(), true);
-    if (leads && std::exchange(epoch_, map().epoch) != map().epoch) announce(move);
-    if (finisher_ && finisher_->is_done()) node_.cluster.placement().note_finished(move.number);
+    reconcile_task(finisher_, !is_undecided && leads ? move.number : 0, map(), false);
+    const bool needs_fallback =
+        !is_undecided && !leads &&
+        (awaits_decision(move.from, move) || awaits_decision(move.to, move));
+    reconcile_task(fallback_finisher_, needs_fallback ? move.number : 0, map(), true);
+    if (leads && std::exchange(announced_map_epoch_, map().epoch) != map().epoch)
+      announce_new_map(move);
+    if (finisher_ && finisher_->is_done())
+      node_.cluster.placement().note_move_finished(move.number);
     for (const auto& [shard, purger] : purgers_) purger->run();
     const bool has_received = move.decision == Move::Decision::kMoved &&
                               node_.groups[move.to].received_move() == move.number;
     if (has_received && std::exchange(last_received_move_, move.number) != move.number) return true;
     if (!sender_) return false;
     const MoveReport& report = sender_->report();
-    node_.cluster.placement().note_report(report);
+    node_.cluster.placement().note_move_report(report);
     if (report.state == MoveReport::State::kCopying ||
         std::exchange(last_reported_move_, move_to_send) == move_to_send)
       return false;
@@ -263,15 +271,15 @@ class Moves final : private MoveHost {
   [[nodiscard]] bool has_cluster_leader() const override {
     return node_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
-  [[nodiscard]] std::uint64_t room_bytes(GroupId shard) const override {
+  [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing().find(shard)->replicas;
     if (nodes.empty()) nodes = node_.cluster.raft().configuration().voters;
     std::vector<std::uint64_t> room_per_node;
     for (const NodeId node : nodes) {
-      const PeerStatuses::StatusReport* heard =
+      const PeerStatuses::StatusReport* last_report =
           node_.cluster.peer_statuses().last_status_report(node);
-      std::uint64_t bytes = heard != nullptr ? heard->status.move_room_bytes : 0;
-      if (node == node_.cluster.id()) bytes = own_room_bytes();
+      std::uint64_t bytes = last_report != nullptr ? last_report->status.move_room_bytes : 0;
+      if (node == node_.cluster.id()) bytes = local_usable_disk_bytes();
       room_per_node.push_back(bytes != 0 ? bytes : UINT64_MAX);
     }
     std::ranges::sort(room_per_node, std::greater<>());
@@ -283,10 +291,10 @@ class Moves final : private MoveHost {
     const auto state = detail::read_state(store_.cached(shard), kDataStateKey);
     if (!state || state->key_count == 0) return 0;
     const std::size_t slots = KeySet{store_.routing().find(shard)->slots}.units().count();
-    std::uint64_t count = counts_of(*state, 0).key_count * KeySet{keys.slots}.units().count() /
-                          std::max<std::size_t>(slots, 1);
+    std::uint64_t count = database_state_of(*state, 0).key_count *
+                          KeySet{keys.slots}.units().count() / std::max<std::size_t>(slots, 1);
     for (const std::uint32_t database : keys.databases)
-      count += counts_of(*state, database).key_count;
+      count += database_state_of(*state, database).key_count;
     return node_.storage.size_bytes(shard) / state->key_count * count;
   }
   [[nodiscard]] ChangeRecorder& recorder(GroupId shard) override {
@@ -308,17 +316,18 @@ class Moves final : private MoveHost {
 
   // Returns whether some node still lacks the moved keys in its replica of `target`. Checks this
   // node and the reachable followers of the source shard, `shard`.
-  [[nodiscard]] bool lacks_copy(const Shard& shard, GroupId target, std::uint64_t move) const {
+  [[nodiscard]] bool any_node_lacks_moved_keys(const Shard& shard, GroupId target,
+                                               std::uint64_t move) const {
     if (node_.groups.find(target) == nullptr) return true;
     if (node_.cluster.placement().has_replica(target) &&
         node_.groups[target].received_move() < move)
       return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
-      const PeerStatuses::StatusReport* heard =
+      const PeerStatuses::StatusReport* last_report =
           node_.cluster.peer_statuses().last_status_report(peer.id);
-      if (heard == nullptr || !node_.cluster.reaches(peer.id)) return false;
-      const auto found = std::ranges::find(heard->status.groups, target, &GroupStatus::group);
-      return found == heard->status.groups.end() ||
+      if (last_report == nullptr || !node_.cluster.reaches(peer.id)) return false;
+      const auto found = std::ranges::find(last_report->status.groups, target, &GroupStatus::group);
+      return found == last_report->status.groups.end() ||
              (!found->lacks_replica && found->received_move < move);
     });
   }
@@ -344,7 +353,7 @@ class Moves final : private MoveHost {
 
   // Sends the system group's commit index to all peers, and logs the move's result, if any. The
   // peers need the index at once, because their clients wait until the new shard map is applied.
-  void announce(const Move& move) {
+  void announce_new_map(const Move& move) {
     for (const raft::PeerStatus& peer : node_.cluster.raft().peers())
       node_.cluster.replica().send_commit_index(peer.id);
     if (move.decision == Move::Decision::kNone) return;
@@ -357,17 +366,17 @@ class Moves final : private MoveHost {
   ClientStore& store_;
   CallbackWaiters waiters_;
   const MoveTask::Environment environment_;
-  const std::uint64_t token_;
+  const std::uint64_t process_token_;
   std::uint64_t mb_per_sec_ = node_.mb_per_sec;
   std::function<Histogram()> latencies_;  // returns client latencies; empty without a Redis server
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
-  std::shared_ptr<MoveFinisher> substitute_finisher_;
+  std::shared_ptr<MoveFinisher> fallback_finisher_;
   std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
-  std::map<GroupId, std::shared_ptr<MoveReleaser>> releasers_;
+  std::map<GroupId, std::shared_ptr<OldRowsReleaser>> releasers_;
   // Number of the last move that this node reported as received.
   std::uint64_t last_received_move_ = 0;
-  std::uint64_t epoch_ = 0;
+  std::uint64_t announced_map_epoch_ = 0;
   // Number of the last move whose result this node reported as sender.
   std::uint64_t last_reported_move_ = 0;
 };

@@ -24,19 +24,19 @@ namespace seshat {
 
 namespace node_detail {
 
-inline constexpr const char* kNoRoomForScripts =
+inline constexpr const char* kScriptAddressSpaceError =
     "scripts need 1.5 GB of address space, and 0.25 GB more for each of many shards, but the "
     "system refuses it: raise the limit of this "
     "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
     "vm.overcommit_memory to 0";
 
-inline constexpr const char* kFusesArithmetic =
+inline constexpr const char* kFusedMultiplyAddError =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
 
 // Returns whether the compiler emits fused multiply-add. The exact value of a * b below is 1 -
 // 2^-60, which is rounded to 1 unless the multiplication is fused with the subtraction.
-[[nodiscard]] inline bool fuses_arithmetic() {
+[[nodiscard]] inline bool uses_fused_multiply_add() {
   const volatile double a = 1 + 0x1p-30;
   const volatile double b = 1 - 0x1p-30;
   return a * b - 1 != 0;
@@ -65,11 +65,12 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                                              const Logger& logger, LocalNode::Callbacks callbacks,
                                              std::string http_addr) {
   static const SystemClock clock;
-  if (node_detail::fuses_arithmetic()) return Error{node_detail::kFusesArithmetic};
+  if (node_detail::uses_fused_multiply_add()) return Error{node_detail::kFusedMultiplyAddError};
   // Six threads can run scripts: the apply thread, two pool threads, and the three that run
   // iterations of the event loop (the loop, storage and network threads).
   constexpr std::size_t kThreadsWithScripts = 6;
-  if (!script::reserve_threads(kThreadsWithScripts)) return Error{node_detail::kNoRoomForScripts};
+  if (!script::reserve_arenas(kThreadsWithScripts))
+    return Error{node_detail::kScriptAddressSpaceError};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();
   NodeEnvironment environment{.storage = *std::move(storage),
@@ -77,14 +78,14 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                               .clock = clock,
                               .raft = node_detail::raft_defaults(config),
                               .http_addr = std::move(http_addr)};
-  environment.reserve_appliers = [](std::size_t appliers) -> Result<void> {
-    if (script::reserve_threads(kThreadsWithScripts + appliers)) return {};
-    return Error{node_detail::kNoRoomForScripts};
+  environment.reserve_script_memory = [](std::size_t appliers) -> Result<void> {
+    if (script::reserve_arenas(kThreadsWithScripts + appliers)) return {};
+    return Error{node_detail::kScriptAddressSpaceError};
   };
   if (config.listens_for_peers()) {
     environment.connect = [&](const NetworkSettings& settings, PeerEvents& events) {
       return open_network(config, security,
-                          logger.of(LogPart::kPeer).with({{"node", config.node.id}}), settings,
+                          logger.of(LogComponent::kPeer).with({{"node", config.node.id}}), settings,
                           events);
     };
   }

@@ -87,7 +87,7 @@ struct PeerTimes {
 // When one log entry was proposed, written, synced, committed and applied.
 struct EntryTimes {
   std::uint64_t proposed_us = 0;
-  std::uint64_t writing_us = 0;
+  std::uint64_t write_started_us = 0;
   std::uint64_t synced_us = 0;
   std::uint64_t committed_us = 0;
   std::uint64_t applied_us = 0;
@@ -99,7 +99,7 @@ struct RequestStep {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
   std::uint64_t began_us = 0;
   GroupId group = {};
-  std::uint64_t round = 0;                   // the heartbeat round that confirms a ReadIndex read
+  std::uint64_t round = 0;  // the heartbeat round that confirms a ReadIndex read
   // Send and reply times of that heartbeat, for each peer.
   std::vector<PeerTimes> peers = {};
   std::vector<TraceStep> leader_steps = {};  // the leader's trace, if this phase called the leader
@@ -109,7 +109,7 @@ struct RequestTimes {
   EntryTimes entry;  // set if the request is a write that this node proposed
   std::vector<RequestStep> steps = {};
 
-  [[nodiscard]] bool all_answered() const {
+  [[nodiscard]] bool have_all_peers_replied() const {
     const auto have_answered = [](const std::vector<PeerTimes>& peers) {
       return std::ranges::all_of(peers,
                                  [](const PeerTimes& peer) { return peer.answered_us != 0; });
@@ -151,26 +151,26 @@ inline std::string_view name_of(RequestEvent::Kind kind) {
 
 // Builds the trace of a request as a list of nested steps (spans). Their times are relative to the
 // start of the request.
-class Steps {
+class TraceBuilder {
  public:
-  Steps(const AnsweredRequest& request, NodeId self)
-      : request_(request), self_(self), at_us_(request.began_us) {
+  TraceBuilder(const AnsweredRequest& request, NodeId self)
+      : request_(request), self_(self), last_step_end_us_(request.began_us) {
     add(request.command, self, 0, request.began_us, request.ended_us);
   }
 
   // Adds a top-level step to the trace, from the end of the previous top-level step to `until_us`.
   // If `until_us` is 0 (unknown), the step has length 0.
-  void next(std::string_view name, std::uint64_t until_us) {
-    const std::uint64_t end_us = std::clamp(until_us, at_us_, request_.ended_us);
-    add(name, self_, 1, at_us_, end_us);
-    at_us_ = end_us;
+  void add_top_level_step(std::string_view name, std::uint64_t until_us) {
+    const std::uint64_t end_us = std::clamp(until_us, last_step_end_us_, request_.ended_us);
+    add(name, self_, 1, last_step_end_us_, end_us);
+    last_step_end_us_ = end_us;
   }
   // Adds a step that ran on this node, as a child of the last top-level step.
-  void add_local(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
+  void add_local_step(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
     add(name, self_, 2, from_us, to_us);
   }
-  void add_peer(const PeerTimes& peer);
-  void add_leader(const std::vector<TraceStep>& steps, std::uint64_t sent_us);
+  void add_peer_round_trip(const PeerTimes& peer);
+  void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_us);
 
   [[nodiscard]] std::vector<TraceStep> take() { return std::move(steps_); }
 
@@ -183,19 +183,19 @@ class Steps {
 
   const AnsweredRequest& request_;
   NodeId self_;
-  std::uint64_t at_us_;
+  std::uint64_t last_step_end_us_;
   std::vector<TraceStep> steps_;
 };
 
 // Adds a trace step for the round trip to a peer, with the peer's fsync as its child. Assumes that
 // the network delay is the same in both directions.
-inline void Steps::add_peer(const PeerTimes& peer) {
+inline void TraceBuilder::add_peer_round_trip(const PeerTimes& peer) {
   const std::string name = "to node " + std::to_string(peer.id.value);
   if (peer.answered_us == 0) {
-    return add_local(name + " (no answer yet)", peer.sent_us,
-                     std::max(peer.sent_us, request_.ended_us));
+    return add_local_step(name + " (no answer yet)", peer.sent_us,
+                          std::max(peer.sent_us, request_.ended_us));
   }
-  add_local(name, peer.sent_us, peer.answered_us);
+  add_local_step(name, peer.sent_us, peer.answered_us);
   const std::uint64_t round_trip_us = peer.answered_us - peer.sent_us;
   const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower.held_us, round_trip_us);
   const std::uint64_t sync_us = std::min<std::uint64_t>(peer.follower.sync_us, held_us);
@@ -207,10 +207,11 @@ inline void Steps::add_peer(const PeerTimes& peer) {
 
 // Adds the leader's trace as children of the last top-level step. The leader's times come from
 // another clock and may be wrong, so they are clamped to the parent step.
-inline void Steps::add_leader(const std::vector<TraceStep>& steps, std::uint64_t sent_us) {
+inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
+                                           std::uint64_t sent_us) {
   constexpr std::uint32_t kMaxDepth = 8;
   if (steps.empty()) return;
-  const std::uint64_t round_trip_us = at_us_ - sent_us;
+  const std::uint64_t round_trip_us = last_step_end_us_ - sent_us;
   const std::uint64_t held_us = std::min(steps.front().took_us, round_trip_us);
   const std::uint64_t from_us = sent_us + (round_trip_us - held_us) / 2;
   for (const TraceStep& step : steps) {
@@ -221,47 +222,47 @@ inline void Steps::add_leader(const std::vector<TraceStep>& steps, std::uint64_t
   }
 }
 
-inline void add_write(Steps& steps, const EntryTimes& times, std::uint64_t ended_us) {
-  steps.next("execute", times.proposed_us);
-  std::uint64_t sent_us = times.writing_us;
+inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::uint64_t ended_us) {
+  steps.add_top_level_step("execute", times.proposed_us);
+  std::uint64_t sent_us = times.write_started_us;
   for (const PeerTimes& peer : times.peers) {
     sent_us = sent_us == 0 ? peer.sent_us : std::min(sent_us, peer.sent_us);
   }
-  steps.next("wait for other writes", sent_us);
-  steps.next("replicate", times.committed_us);
+  steps.add_top_level_step("wait for other writes", sent_us);
+  steps.add_top_level_step("replicate", times.committed_us);
   if (times.synced_us != 0) {
-    steps.add_local("write and fsync", times.writing_us, times.synced_us);
-  } else if (times.writing_us != 0) {
-    steps.add_local("write and fsync (not complete yet)", times.writing_us,
-                    std::max(times.writing_us, ended_us));
+    steps.add_local_step("write and fsync", times.write_started_us, times.synced_us);
+  } else if (times.write_started_us != 0) {
+    steps.add_local_step("write and fsync (not complete yet)", times.write_started_us,
+                         std::max(times.write_started_us, ended_us));
   }
-  for (const PeerTimes& peer : times.peers) steps.add_peer(peer);
-  steps.next("apply", times.applied_us);
-  steps.next("reply", ended_us);
+  for (const PeerTimes& peer : times.peers) steps.add_peer_round_trip(peer);
+  steps.add_top_level_step("apply", times.applied_us);
+  steps.add_top_level_step("reply", ended_us);
 }
 
 }  // namespace trace_detail
 
 inline std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId self,
                                        const RequestTimes& times) {
-  trace_detail::Steps steps(request, self);
+  trace_detail::TraceBuilder steps(request, self);
   if (times.entry.proposed_us != 0) {
-    trace_detail::add_write(steps, times.entry, request.ended_us);
+    trace_detail::add_write_steps(steps, times.entry, request.ended_us);
     return steps.take();
   }
   if (times.steps.empty()) {
     const bool was_read = request.is_read && !request.has_failed;
-    steps.next(was_read ? "read from memory" : "execute", request.ended_us);
+    steps.add_top_level_step(was_read ? "read from memory" : "execute", request.ended_us);
     return steps.take();
   }
-  steps.next("execute", times.steps.front().began_us);
+  steps.add_top_level_step("execute", times.steps.front().began_us);
   for (std::size_t i = 0; i < times.steps.size(); ++i) {
     const RequestStep& step = times.steps[i];
     const bool is_last = i + 1 == times.steps.size();
-    steps.next(trace_detail::name_of(step.kind),
-               is_last ? request.ended_us : times.steps[i + 1].began_us);
-    for (const PeerTimes& peer : step.peers) steps.add_peer(peer);
-    steps.add_leader(step.leader_steps, step.began_us);
+    steps.add_top_level_step(trace_detail::name_of(step.kind),
+                             is_last ? request.ended_us : times.steps[i + 1].began_us);
+    for (const PeerTimes& peer : step.peers) steps.add_peer_round_trip(peer);
+    steps.add_leader_steps(step.leader_steps, step.began_us);
   }
   return steps.take();
 }
@@ -280,7 +281,7 @@ class RaftRecorder final : public RaftListener {
   // Starts recording Raft events. Recording stops once end() has been called for each begin().
   void begin() {
     ++active_recordings_;
-    listen_if_needed();
+    update_is_listening();
   }
   void end();
   // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
@@ -288,7 +289,7 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] EntryTimes times_of(GroupId group, Index index, std::uint64_t since_us) const;
 
   // ---- Requests
-  // Returns a new id for a traced request (Traced::id).
+  // Returns a new id for a traced request (TraceHandle::id).
   [[nodiscard]] std::uint64_t new_id() { return next_id_++; }
   [[nodiscard]] RequestTimes times_of(std::uint64_t id, const AnsweredRequest& request) const;
   [[nodiscard]] std::vector<TraceStep> steps_of(const AnsweredRequest& request,
@@ -303,13 +304,13 @@ class RaftRecorder final : public RaftListener {
   // Forwards all Raft events to `listener` as well. Null ends the forwarding.
   void forward_events_to(RaftListener* listener) {
     listener_ = listener;
-    listen_if_needed();
+    update_is_listening();
   }
 
   // ---- RaftListener
   void on_event(const RaftEvent& event) override {
     if (listener_ != nullptr) listener_->on_event(event);
-    if (!rpcs_.empty()) update_rpc_times(event);
+    if (!timed_appends_.empty()) update_append_times(event);
     if (active_recordings_ == 0) return;
     record({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
   }
@@ -319,20 +320,20 @@ class RaftRecorder final : public RaftListener {
   }
   void on_received(GroupId group, const raft::Message& message) override;
   void on_sending(GroupId group, raft::Message& message) override;
-  [[nodiscard]] Traced begin_forwarded(std::uint32_t min_us) override {
+  [[nodiscard]] TraceHandle begin_forwarded(std::uint32_t min_us) override {
     begin();
-    const Traced request{new_id(), min_us};
+    const TraceHandle request{new_id(), min_us};
     requests_[request.id].began_us = now_us();
     return request;
   }
-  [[nodiscard]] std::vector<TraceStep> end_forwarded(const Traced& request, GroupId group,
+  [[nodiscard]] std::vector<TraceStep> end_forwarded(const TraceHandle& request, GroupId group,
                                                      Index index) override;
 
  private:
-  static constexpr std::size_t kMaxRpcs = 256;
+  static constexpr std::size_t kMaxTimedAppends = 256;
 
   struct RecordedEvent {
-    RaftEvent::Kind what{};
+    RaftEvent::Kind kind{};
     std::uint64_t at_us = 0;
     GroupId group = {};
     Index first = {};
@@ -347,48 +348,50 @@ class RaftRecorder final : public RaftListener {
     std::vector<RequestStep> steps;
   };
   // A received AppendEntries for which the leader wants this follower's timings.
-  struct Rpc {
+  struct TimedAppend {
     GroupId group;
     Index last;
     std::uint64_t received_us = 0;
     std::uint64_t write_id = 0;
-    std::uint64_t writing_us = 0;
+    std::uint64_t write_started_us = 0;
     std::uint64_t synced_us = 0;
   };
 
   [[nodiscard]] std::uint64_t now_us() const { return to_us(clock_().time_since_epoch()); }
-  void note_rpc(GroupId group, const raft::AppendEntries& append) {
+  void start_timing_append(GroupId group, const raft::AppendEntries& append) {
     if (append.entries.empty()) return;
-    if (rpcs_.size() >= kMaxRpcs) rpcs_.pop_front();
-    rpcs_.push_back({group, append.entries.back().index, now_us()});
-    listen_if_needed();
+    if (timed_appends_.size() >= kMaxTimedAppends) timed_appends_.pop_front();
+    timed_appends_.push_back({group, append.entries.back().index, now_us()});
+    update_is_listening();
   }
-  void update_rpc_times(const RaftEvent& event);
+  void update_append_times(const RaftEvent& event);
   [[nodiscard]] std::optional<raft::FollowerTimes> take_follower_times(GroupId group,
                                                                        Index match_index);
   void record(const RecordedEvent& event) {
-    if (ring_.size() < kMaxEvents) return ring_.push_back(event);
-    ring_[next_] = event;
-    next_ = (next_ + 1) % kMaxEvents;
+    if (event_ring_.size() < kMaxEvents) return event_ring_.push_back(event);
+    event_ring_[oldest_event_position_] = event;
+    oldest_event_position_ = (oldest_event_position_ + 1) % kMaxEvents;
   }
-  [[nodiscard]] std::vector<PeerTimes> peers_of(const RequestStep& step) const;
-  static void add(const RecordedEvent& event, Index index, std::uint64_t& write_id,
-                  EntryTimes& times);
-  void listen_if_needed() {
-    is_listening = active_recordings_ != 0 || !rpcs_.empty() || listener_ != nullptr;
+  [[nodiscard]] std::vector<PeerTimes> heartbeat_times_of(const RequestStep& step) const;
+  static void add_event_time(const RecordedEvent& event, Index index, std::uint64_t& write_id,
+                             EntryTimes& times);
+  void update_is_listening() {
+    is_listening = active_recordings_ != 0 || !timed_appends_.empty() || listener_ != nullptr;
   }
 
   Clock clock_;
   NodeId self_;
   RaftListener* listener_ = nullptr;
   std::size_t active_recordings_ = 0;
-  std::vector<RecordedEvent> ring_;
-  std::size_t next_ = 0;  // position of the oldest event, once `ring_` is full
-  std::deque<Rpc> rpcs_;
+  std::vector<RecordedEvent> event_ring_;
+  std::size_t oldest_event_position_ =
+      0;  // position of the oldest event, once `event_ring_` is full
+  std::deque<TimedAppend> timed_appends_;
 
   std::map<std::uint64_t, Request> requests_;  // traced requests, by id
   std::uint64_t next_id_ = 1;
-  RateLimit reports_{kMaxReportsPerSecond};  // limits detailed traces of forwarded requests
+  RateLimit trace_rate_limit_{
+      kMaxReportsPerSecond};  // limits detailed traces of forwarded requests
 };
 
 // =================================================================================================
@@ -397,22 +400,22 @@ class RaftRecorder final : public RaftListener {
 
 inline void RaftRecorder::end() {
   if (--active_recordings_ == 0) {
-    ring_.clear();
-    next_ = 0;
+    event_ring_.clear();
+    oldest_event_position_ = 0;
     requests_.clear();
   }
-  listen_if_needed();
+  update_is_listening();
 }
 
 inline void RaftRecorder::on_received(GroupId group, const raft::Message& message) {
   if (listener_ != nullptr) listener_->on_received(group, message);
   if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
-    if (append->asks_for_times) note_rpc(group, *append);
+    if (append->asks_for_times) start_timing_append(group, *append);
     return;
   }
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body);
   if (reply == nullptr || active_recordings_ == 0) return;
-  record({.what = RaftEvent::Kind::kAnswered,
+  record({.kind = RaftEvent::Kind::kAnswered,
           .at_us = now_us(),
           .group = group,
           .last = reply->success ? reply->match_index : Index{},
@@ -424,13 +427,13 @@ inline void RaftRecorder::on_received(GroupId group, const raft::Message& messag
 inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
   if (listener_ != nullptr) listener_->on_sending(group, message);
   if (auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body)) {
-    if (rpcs_.empty() || !reply->success) return;
+    if (timed_appends_.empty() || !reply->success) return;
     reply->times = take_follower_times(group, reply->match_index).value_or(raft::FollowerTimes{});
     return;
   }
   auto* append = std::get_if<raft::AppendEntries>(&message.body);
   if (append == nullptr || active_recordings_ == 0) return;
-  RecordedEvent sent{.what = RaftEvent::Kind::kSent,
+  RecordedEvent sent{.kind = RaftEvent::Kind::kSent,
                      .at_us = now_us(),
                      .group = group,
                      .peer = message.to,
@@ -448,30 +451,31 @@ inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
 inline EntryTimes RaftRecorder::times_of(GroupId group, Index index, std::uint64_t since_us) const {
   EntryTimes times;
   std::uint64_t write_id = 0;
-  for (std::size_t i = 0; i < ring_.size(); ++i) {
-    const RecordedEvent& event = ring_[(next_ + i) % ring_.size()];
-    if (event.group == group && event.at_us >= since_us) add(event, index, write_id, times);
+  for (std::size_t i = 0; i < event_ring_.size(); ++i) {
+    const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
+    if (event.group == group && event.at_us >= since_us)
+      add_event_time(event, index, write_id, times);
   }
   return times;
 }
 
 // Adds the event's time to `times` if it concerns entry `index`. Only the first event of each kind
 // counts. `write_id` remembers, between calls, which disk write contains the entry.
-inline void RaftRecorder::add(const RecordedEvent& event, Index index, std::uint64_t& write_id,
-                              EntryTimes& times) {
+inline void RaftRecorder::add_event_time(const RecordedEvent& event, Index index,
+                                         std::uint64_t& write_id, EntryTimes& times) {
   const auto set = [&](std::uint64_t& at_us, bool includes) {
     if (at_us == 0 && includes) at_us = event.at_us;
   };
   const bool includes = event.first <= index && index <= event.last;
   const auto peer = std::ranges::find(times.peers, event.peer, &PeerTimes::id);
-  switch (event.what) {
+  switch (event.kind) {
     case RaftEvent::Kind::kProposed:
       return set(times.proposed_us, event.last == index);
     case RaftEvent::Kind::kWriting:
-      if (includes && times.writing_us == 0) write_id = event.write_id;
-      return set(times.writing_us, includes);
+      if (includes && times.write_started_us == 0) write_id = event.write_id;
+      return set(times.write_started_us, includes);
     case RaftEvent::Kind::kSynced:
-      return set(times.synced_us, times.writing_us != 0 && event.write_id >= write_id);
+      return set(times.synced_us, times.write_started_us != 0 && event.write_id >= write_id);
     case RaftEvent::Kind::kSent:
       if (includes && peer == times.peers.end()) times.peers.push_back({event.peer, event.at_us});
       return;
@@ -514,25 +518,25 @@ inline RequestTimes RaftRecorder::times_of(std::uint64_t id, const AnsweredReque
   if (found == requests_.end()) return times;
   times.steps = found->second.steps;
   for (RequestStep& step : times.steps) {
-    if (step.round != 0) step.peers = peers_of(step);
+    if (step.round != 0) step.peers = heartbeat_times_of(step);
   }
   return times;
 }
 
 // Returns when each peer was sent the heartbeat round `step.round`, and when the peer replied. A
 // reply to a later round also counts, because a reply names only the latest round received.
-inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) const {
+inline std::vector<PeerTimes> RaftRecorder::heartbeat_times_of(const RequestStep& step) const {
   std::vector<PeerTimes> peers;
-  for (std::size_t i = 0; i < ring_.size(); ++i) {
-    const RecordedEvent& event = ring_[(next_ + i) % ring_.size()];
+  for (std::size_t i = 0; i < event_ring_.size(); ++i) {
+    const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
     if (event.group != step.group || event.at_us < step.began_us || event.round < step.round) {
       continue;
     }
     const auto peer = std::ranges::find(peers, event.peer, &PeerTimes::id);
-    if (event.what == RaftEvent::Kind::kSent && peer == peers.end()) {
+    if (event.kind == RaftEvent::Kind::kSent && peer == peers.end()) {
       peers.push_back({event.peer, event.at_us});
     }
-    if (event.what == RaftEvent::Kind::kAnswered && peer != peers.end() && peer->answered_us == 0) {
+    if (event.kind == RaftEvent::Kind::kAnswered && peer != peers.end() && peer->answered_us == 0) {
       peer->answered_us = event.at_us;
     }
   }
@@ -542,7 +546,7 @@ inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) co
 // Ends the trace of a forwarded request and returns the trace's steps. A request faster than
 // `request.min_us` gets only its total time: the forwarding node has to ask for a trace before it
 // knows whether the request will be slow.
-inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request, GroupId group,
+inline std::vector<TraceStep> RaftRecorder::end_forwarded(const TraceHandle& request, GroupId group,
                                                           Index index) {
   const AnsweredRequest answered{.command = "on the leader",
                                  .began_us = requests_[request.id].began_us,
@@ -552,7 +556,7 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request,
   const std::uint64_t took_us = answered.ended_us - answered.began_us;
   const bool has_steps = index != Index{} || !requests_[request.id].steps.empty();
   std::vector<TraceStep> steps;
-  if (has_steps && took_us >= request.min_us && reports_.try_take(answered.ended_us)) {
+  if (has_steps && took_us >= request.min_us && trace_rate_limit_.try_take(answered.ended_us)) {
     steps = steps_of(answered, times_of(request.id, answered));
   } else {
     steps.push_back({std::string(answered.command), self_, 0, 0, took_us});
@@ -564,18 +568,20 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request,
 
 // ---- A follower ---------------------------------------------------------------------------------
 
-inline void RaftRecorder::update_rpc_times(const RaftEvent& event) {
+inline void RaftRecorder::update_append_times(const RaftEvent& event) {
   if (event.kind == RaftEvent::Kind::kLeaderChanged) {
-    std::erase_if(rpcs_, [&](const Rpc& each) { return each.group == event.group; });
-    return listen_if_needed();
+    std::erase_if(timed_appends_,
+                  [&](const TimedAppend& each) { return each.group == event.group; });
+    return update_is_listening();
   }
-  for (Rpc& rpc : rpcs_) {
+  for (TimedAppend& rpc : timed_appends_) {
     if (rpc.group != event.group) continue;
-    if (event.kind == RaftEvent::Kind::kWriting && rpc.writing_us == 0 && event.last >= rpc.last) {
-      rpc.writing_us = now_us();
+    if (event.kind == RaftEvent::Kind::kWriting && rpc.write_started_us == 0 &&
+        event.last >= rpc.last) {
+      rpc.write_started_us = now_us();
       rpc.write_id = event.write_id;
     }
-    if (event.kind == RaftEvent::Kind::kSynced && rpc.writing_us != 0 && rpc.synced_us == 0 &&
+    if (event.kind == RaftEvent::Kind::kSynced && rpc.write_started_us != 0 && rpc.synced_us == 0 &&
         event.write_id >= rpc.write_id) {
       rpc.synced_us = now_us();
     }
@@ -592,14 +598,14 @@ inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(Grou
   const auto duration = [](std::uint64_t begin_us, std::uint64_t end_us) {
     return static_cast<std::uint32_t>(std::min<std::uint64_t>(end_us - begin_us, UINT32_MAX));
   };
-  std::erase_if(rpcs_, [&](const Rpc& rpc) {
+  std::erase_if(timed_appends_, [&](const TimedAppend& rpc) {
     if (rpc.group != group || rpc.last > match_index) return false;
     times.emplace();
     times->held_us = std::max(duration(rpc.received_us, now), 1U);
-    if (rpc.synced_us != 0) times->sync_us = duration(rpc.writing_us, rpc.synced_us);
+    if (rpc.synced_us != 0) times->sync_us = duration(rpc.write_started_us, rpc.synced_us);
     return true;
   });
-  listen_if_needed();
+  update_is_listening();
   return times;
 }
 

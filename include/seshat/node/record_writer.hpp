@@ -35,18 +35,18 @@ class RecordWriter {
 
   explicit RecordWriter(Environment node) : node_(std::move(node)) {}
 
-  void set_sql(Replica& sql) { sql_ = &sql; }
+  void set_sql(Replica& sql) { sql_replica_ = &sql; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it
   // every tick while this node leads the system group and has loaded the latest applied records.
-  void propose_next() {
+  void propose_next_change() {
     const raft::Raft& raft = node_.system.raft();
     if (is_proposing_ || raft.last_applied() != raft.log().last_index()) return;
     std::optional<ClusterMembership> next =
-        membership_.proposal(node_.fresh_cluster_id, stamp_ms());
+        membership_.membership_proposal(node_.fresh_cluster_id, stamp_ms());
     if (next && node_.config.sql.is_restored) next->has_restored_sql = true;
     // The first shard map must exist before any node joins.
     if (!next && !node_.placement.map()) return propose_map();
-    if (!next) next = membership_.upgraded(node_.can_reach);
+    if (!next) next = membership_.upgraded_record(node_.can_reach);
     if (!next) next = node_.changes.next_record(stamp_ms());
     if (!next) next = with_sql_founder();
     if (!next) return propose_map();
@@ -59,7 +59,7 @@ class RecordWriter {
     if (lacks_sql_members() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&
         others_have_empty_sql_log())
-      sql_->found_alone();
+      sql_replica_->found_alone();
   }
 
  private:
@@ -75,12 +75,13 @@ class RecordWriter {
     return std::ranges::all_of(membership_.members(), [this](const auto& member) {
       if (member.first == membership_.self().node_id) return true;
       const NodeStatus status = node_.other_nodes.fresh_status(member.first).value_or(NodeStatus{});
-      const auto sql = std::ranges::find(status.groups, sql_->group(), &GroupStatus::group);
+      const auto sql = std::ranges::find(status.groups, sql_replica_->group(), &GroupStatus::group);
       return sql != status.groups.end() && sql->last_index == Index{};
     });
   }
   [[nodiscard]] bool lacks_sql_members() const {
-    return sql_ != nullptr && sql_->raft().configuration().voters.empty() && membership_.record();
+    return sql_replica_ != nullptr && sql_replica_->raft().configuration().voters.empty() &&
+           membership_.record();
   }
   // Returns a membership record that names this node as the founder of the SQL group. Returns
   // nullopt if the group may already have log entries, or if its founder is still a member.
@@ -108,7 +109,7 @@ class RecordWriter {
 
   const Environment node_;
   const Membership& membership_ = node_.membership;
-  Replica* sql_ = nullptr;
+  Replica* sql_replica_ = nullptr;
   CallbackWaiters waiters_;
   bool is_proposing_ = false;
   std::uint64_t last_stamp_ms_ = 0;

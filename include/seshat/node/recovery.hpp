@@ -49,8 +49,8 @@ namespace recovery_detail {
   return record;
 }
 
-[[nodiscard]] inline Result<void> plan_shards(const Survivor& survivor, ShardMap& map,
-                                              RecoveryPlan& plan) {
+[[nodiscard]] inline Result<void> plan_shard_recovery(const Survivor& survivor, ShardMap& map,
+                                                      RecoveryPlan& plan) {
   const RoutingTable routing(map);
   const auto has_replica = [&](GroupId id) {
     return id == kFirstDataGroup ||
@@ -99,10 +99,10 @@ namespace recovery_detail {
 
 // Plans the recovery of the SQL group. If this node's PostgreSQL database can't continue the
 // group's log without another node, the database begins a new log, as it does after a restore.
-[[nodiscard]] inline Result<void> plan_sql(const Survivor& survivor, GroupId id,
-                                           ClusterMembership& record, RecoveryPlan& plan) {
+[[nodiscard]] inline Result<void> plan_sql_recovery(const Survivor& survivor, GroupId id,
+                                                    ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
-  const Result<sql::Copy> copy = sql::decode<sql::Copy>(survivor.sql_copy);
+  const Result<sql::Copy> copy = sql::decode<sql::Copy>(survivor.sql_metadata);
   const bool has_copy = copy && copy->kind != sql::Copy::Kind::kNone;
   record.has_restored_sql = has_copy;
   const auto found = survivor.groups.find(id);
@@ -124,7 +124,7 @@ namespace recovery_detail {
   if (has_copy) {
     if (role != sql::CopyRole::kUnknown) plan.losses.sql = RecoveryLosses::Sql::kLaterCommits;
     const sql::Token token = fnv1a(record.cluster_id) | 1;
-    plan.sql_copy = sql::encode(sql::Copy{sql::Copy::Kind::kPrimary, token, token});
+    plan.sql_metadata = sql::encode(sql::Copy{sql::Copy::Kind::kPrimary, token, token});
   } else if (had_database || log.is_established) {
     plan.losses.sql = RecoveryLosses::Sql::kAll;
   }
@@ -141,8 +141,8 @@ inline void make_only_voter(GroupId id, const Survivor::Group& group, RecoveryPl
   const Term term{group.log.hard_state.term.value + 1};
   const auto restart = plan.restarts.find(id);
   if (restart == plan.restarts.end()) {
-    raft::Entry& entry = plan.last_entries[id] = {term, group.last_index() + 1,
-                                                  raft::EntryType::kConfigChange, nullptr};
+    raft::Entry& entry = plan.entries_to_append[id] = {term, group.last_index() + 1,
+                                                       raft::EntryType::kConfigChange, nullptr};
     entry.configuration = std::make_shared<const raft::Configuration>(alone);
     return;
   }
@@ -167,7 +167,7 @@ Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& 
       !done)
     return done.error();
   const auto old = read_membership(records);
-  Result<ShardMap> map = newest_map(survivor);
+  Result<ShardMap> map = newest_shard_map(survivor);
   if (!old || !map) return old ? map.error() : old.error();
   ClusterMembership record = recovery_detail::with_sole_member(
       old->value_or(ClusterMembership{}), survivor.identity, cluster_id, now_ms);
@@ -180,9 +180,9 @@ Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& 
 
   map->epoch = system.last_index().value + 1;
   const auto sql = std::ranges::find(map->other_groups, GroupKind::kSql, &GroupInfo::kind);
-  Result<void> done = recovery_detail::plan_sql(
+  Result<void> done = recovery_detail::plan_sql_recovery(
       survivor, sql == map->other_groups.end() ? GroupId{kMaxGroups} : sql->id, record, plan);
-  if (done) done = recovery_detail::plan_shards(survivor, *map, plan);
+  if (done) done = recovery_detail::plan_shard_recovery(survivor, *map, plan);
   if (!done) return done.error();
   // A node that has only just joined has no shard map yet, so all keys are reported as lost.
   if (const auto known = read_shard_map(records);

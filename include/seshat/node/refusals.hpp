@@ -14,8 +14,8 @@
 namespace seshat::refusals {
 
 // Returns the MOVED error that redirects a client to the leader, or "" if its address is unknown.
-inline std::string moved_text(const Membership& membership, Config::Moved form, Slot slot,
-                              NodeId leader, bool by_tls) {
+inline std::string moved_error_text(const Membership& membership, Config::Moved form, Slot slot,
+                                    NodeId leader, bool by_tls) {
   const std::string addr = membership.client_addr(leader);
   // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
   if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
@@ -29,7 +29,7 @@ inline std::string moved_text(const Membership& membership, Config::Moved form, 
   return "MOVED " + std::to_string(leader.value);
 }
 
-inline std::string not_voting_text(const Membership& membership) {
+inline std::string not_voting_error_text(const Membership& membership) {
   std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
   const std::optional<NodeId> vote_blocked_by = membership.vote_blocked_by();
   if (!vote_blocked_by) return text + ": the cluster has not accepted it";
@@ -40,10 +40,10 @@ inline std::string not_voting_text(const Membership& membership) {
 // The state of this node that error_text() needs.
 struct RefusingNode {
   const ClusterMember& cluster;
-  const Replica& replica;  // this node's replica of the group that refused the request
-  Config::Moved moved;  // the format of MOVED errors
+  const Replica& replica;     // this node's replica of the group that refused the request
+  Config::Moved moved;        // the format of MOVED errors
   bool is_restoring = false;  // the replica is restoring a snapshot
-  bool has_failed = false;  // this node's storage has failed
+  bool has_failed = false;    // this node's storage has failed
 };
 
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
@@ -77,19 +77,19 @@ inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot
       if (placement.has_replica(group) ? !node.cluster.reaches_majority(node.replica)
                                        : placement.remote_leader(group)->lacks_quorum) {
         // Clients do not retry after NOQUORUM, so send it only when this node can be sure.
-        if (!node.cluster.can_judge_majority()) break;
+        if (!node.cluster.knows_peer_liveness()) break;
         const std::string nodes =
             !placement.is_placed(group) ? "nodes" : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
       }
-      if (!node.cluster.may_vote()) return not_voting_text(node.cluster.membership());
+      if (!node.cluster.may_vote()) return not_voting_error_text(node.cluster.membership());
       break;
     case Refusal::kNotLeader:
       break;
   }
   const NodeId leader = placement.leader(group);
   std::string moved =
-      slot ? moved_text(node.cluster.membership(), node.moved, *slot, leader, by_tls) : "";
+      slot ? moved_error_text(node.cluster.membership(), node.moved, *slot, leader, by_tls) : "";
   if (!moved.empty()) return moved;
   if (placement.has_replica(group) && node.is_restoring) {
     return "LOADING this node is restoring a snapshot and does not know the leader";

@@ -55,12 +55,12 @@ class Shard final : public Group {
         environment_(std::move(environment)),
         leader_clock_([&clock = environment_.clock] { return clock.wall_ms(); }) {
     machine_.set_on_events([this](std::vector<KeyEvent> events) {
-      environment_.post([this, events = std::move(events)] { report(events); });
+      environment_.post([this, events = std::move(events)] { publish_key_events(events); });
     });
   }
 
   [[nodiscard]] StateMachine& machine() override { return machine_; }
-  void start(Start with) override {
+  void start(StartOptions with) override {
     // If only some members have a replica of this shard, a joining node must start from a snapshot.
     // An earlier node with the same id may have been a voter, so the old configurations in the log
     // would mislead the new node.
@@ -69,8 +69,8 @@ class Shard final : public Group {
     with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
     Group::start(std::move(with));
     last_restored_index_ = raft().log().last_index();
-    started_ms_ = caught_up_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
-    measured_index_ = raft().last_applied();
+    started_at_ms_ = caught_up_at_ms_ = load_measured_at_ms_ = environment_.clock.now_ms();
+    last_measured_index_ = raft().last_applied();
   }
   void set_key_event_classes(KeyEventClasses classes) { machine_.set_event_classes(classes); }
   [[nodiscard]] KeyEventClasses key_event_classes() const { return machine_.event_classes(); }
@@ -80,13 +80,13 @@ class Shard final : public Group {
   // ---- the event loop
   void tick() override {
     machine_.uses().set_now(environment_.clock.now_ms());
-    lag_.note(environment_.clock.now_ms(), raft().leader() != NodeId{}, known_commit_index(),
-              raft().last_applied());
-    if (behind_ms() <= kMaxBehindMs) caught_up_at_ms_ = environment_.clock.now_ms();
-    stall_.note(environment_.clock.now_ms(),
-                raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
-                raft().commit_index());
-    remove_expired();
+    apply_lag_.note(environment_.clock.now_ms(), raft().leader() != NodeId{}, known_commit_index(),
+                    raft().last_applied());
+    if (behind_ms() <= kMaxLagMs) caught_up_at_ms_ = environment_.clock.now_ms();
+    commit_stall_.note(environment_.clock.now_ms(),
+                       raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
+                       raft().commit_index());
+    remove_expired_keys();
     measure_load();
   }
   void end_iteration(bool holds_proposals) override {
@@ -96,11 +96,11 @@ class Shard final : public Group {
       update_locks();
       replica_->pump(holds_proposals);
     }
-    if (expiry_.has_more()) remove_expired();
-    if (raft().is_leader()) led_term_ = raft().current_term();
+    if (expiry_.has_more()) remove_expired_keys();
+    if (raft().is_leader()) last_term_as_leader_ = raft().current_term();
     if (!std::exchange(was_leader_, raft().is_leader()) || was_leader_) return;
-    led_until_ms_ = environment_.clock.now_ms();
-    has_led_keys_ = state_time_ms() != 0;
+    leadership_ended_at_ms_ = environment_.clock.now_ms();
+    had_writes_at_step_down_ = state_time_ms() != 0;
   }
   void add_to(GroupStatus& status) const override {
     status.digests = machine_.digests().read();
@@ -114,8 +114,8 @@ class Shard final : public Group {
   }
 
   // Returns whether this node was the leader that appended the entry at `index`.
-  [[nodiscard]] bool has_appended(Index index) const {
-    return raft().log().knows(index) ? raft().log().term_at(index) == led_term_
+  [[nodiscard]] bool appended_as_leader(Index index) const {
+    return raft().log().knows(index) ? raft().log().term_at(index) == last_term_as_leader_
                                      : raft().is_leader();
   }
   // The longest time that a client's SCAN iteration is assumed to take.
@@ -124,12 +124,13 @@ class Shard final : public Group {
   // had been written to when this node stepped down, the period is at least kLongestScanMs. See
   // ReplicatedStore::was_master.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
-    const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
+    const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader, so it assumes so for a minute.
     const bool may_have_led =
-        last_restored_index_ != Index{} && environment_.clock.now_ms() < started_ms_ + 60'000;
+        last_restored_index_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
     return was_leader_ || may_have_led ||
-           (led_until_ms_ != 0 && ago_ms <= std::max(ms, has_led_keys_ ? kLongestScanMs : 0));
+           (leadership_ended_at_ms_ != 0 &&
+            ago_ms <= std::max(ms, had_writes_at_step_down_ ? kLongestScanMs : 0));
   }
 
   // ---- clients
@@ -192,42 +193,44 @@ class Shard final : public Group {
     return std::max(raft().commit_index(), raft().leader_commit_index());
   }
   // Returns whether writes have waited for seconds without a commit.
-  [[nodiscard]] bool is_stalled() const { return stall_.is_stalled(environment_.clock.now_ms()); }
+  [[nodiscard]] bool is_stalled() const {
+    return commit_stall_.is_stalled(environment_.clock.now_ms());
+  }
   // Returns how far this node lags behind the leader; see node/delays.hpp.
   [[nodiscard]] std::uint64_t behind_ms() const {
-    return lag_.behind_ms(environment_.clock.now_ms(), raft().last_applied());
+    return apply_lag_.behind_ms(environment_.clock.now_ms(), raft().last_applied());
   }
 
  private:
-  // A node that lags by more than kMaxBehindMs for kMaxStaleCacheMs invalidates client caches.
-  static constexpr std::uint64_t kMaxBehindMs = 1000;
+  // A node that lags by more than kMaxLagMs for kMaxStaleCacheMs invalidates client caches.
+  static constexpr std::uint64_t kMaxLagMs = 1000;
   static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
 
   // Passes key events to Environment::notify. It skips the events of entries that were already in
   // the log at startup, because the node may have published them before it restarted.
-  void report(const std::vector<KeyEvent>& events) const {
+  void publish_key_events(const std::vector<KeyEvent>& events) const {
     const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
     environment_.notify(id_, {first, events.end()});
   }
   Index append(Operation&& operation, Waiter& waiter);
   void update_locks() { locks_.update(raft().is_leader() && !is_stopping_, raft().last_applied()); }
   void measure_load() {
-    const std::uint64_t passed_ms = environment_.clock.now_ms() - measured_at_ms_;
+    const std::uint64_t passed_ms = environment_.clock.now_ms() - load_measured_at_ms_;
     if (passed_ms < 1000) return;
-    measured_at_ms_ += passed_ms;
-    const Index before = std::exchange(measured_index_, raft().last_applied());
-    entries_per_sec_ = (measured_index_ - before) * 1000 / passed_ms;
+    load_measured_at_ms_ += passed_ms;
+    const Index before = std::exchange(last_measured_index_, raft().last_applied());
+    entries_per_sec_ = (last_measured_index_ - before) * 1000 / passed_ms;
   }
-  void remove_expired() {
+  void remove_expired_keys() {
     if (!raft().is_leader() || is_stopping_ || !machine_.may_expire()) return;
     if (std::exchange(expiry_term_, raft().current_term()) != raft().current_term())
       expiry_.reset();
-    expiry_.add(machine_.take_earliest_new_expiry_ms(), machine_.take_new_expiries());
+    expiry_.add(machine_.take_earliest_new_expiry_ms(), machine_.take_new_expiry_count());
     const std::optional<ExpiryScan> scan =
         expiry_.begin(environment_.clock.now_ms(), leader_time_ms());
     if (!scan) return;
     environment_.storage.read_from_disk(
-        id_, scan->how, [this, scan = *scan](const OrderedMap& map) {
+        id_, scan->read_mode, [this, scan = *scan](const OrderedMap& map) {
           environment_.post([this, found = expired_keys(map, scan)] { propose_removal(found); });
         });
   }
@@ -245,20 +248,20 @@ class Shard final : public Group {
   mutable LeaderClock leader_clock_;
   Expiry expiry_;
   Term expiry_term_;  // the term in which expiry_ was last used
-  ApplyLag lag_;
-  CommitStall stall_;
+  ApplyLag apply_lag_;
+  CommitStall commit_stall_;
   Index last_restored_index_;  // the end of the log when this node started
   // The time at which this node last was caught up with the leader, or last invalidated its
   // clients' caches.
   std::uint64_t caught_up_at_ms_ = 0;
-  std::uint64_t measured_at_ms_ = 0;
-  Index measured_index_;
+  std::uint64_t load_measured_at_ms_ = 0;
+  Index last_measured_index_;
   std::uint64_t entries_per_sec_ = 0;
-  Term led_term_;
-  std::uint64_t started_ms_ = 0;
-  std::uint64_t led_until_ms_ = 0;
+  Term last_term_as_leader_;
+  std::uint64_t started_at_ms_ = 0;
+  std::uint64_t leadership_ended_at_ms_ = 0;
   bool was_leader_ = false;
-  bool has_led_keys_ = false;
+  bool had_writes_at_step_down_ = false;
   bool writes_paused_ = false;
 };
 

@@ -53,9 +53,9 @@ struct ShardReport {
   // The sequence number, which starts at 1 for each receiver. It is 0 if the report has only
   // events.
   std::uint64_t number = 0;
-  bool has_all_gained = false;  // any key may have gained elements
-  bool has_all_changed = false;  // any key may have changed
-  std::vector<Gain> gained = {};  // keys that have gained elements
+  bool has_all_gained = false;            // any key may have gained elements
+  bool has_all_changed = false;           // any key may have changed
+  std::vector<Gain> gained = {};          // keys that have gained elements
   std::vector<std::string> changed = {};  // keys that have changed
   // The keyspace events. The events of one log entry are never split between reports.
   std::vector<KeyEvent> events = {};
@@ -72,46 +72,46 @@ class ShardReports final : public KeyReports {
         publishing_(publishing),
         cluster_(cluster),
         clock_(clock),
-        redirects_(redirects) {}
+        redirects_clients_(redirects) {}
 
   // ---- for the clients of this node
   [[nodiscard]] bool report_gained_keys(GroupId id) override {
-    want(id, &WantedReports::gained, true);
+    set_report_wanted(id, &WantedReports::gained, true);
     return shards_[id].report_gained_keys();
   }
   [[nodiscard]] bool report_changed_keys(GroupId id) override {
     ShardState& group = state_of(id);
-    if (!group.own.changed && !placement_.has_replica(id)) {
-      group.awaits_changes_until_ms = clock_.now_ms() + kFirstReportTimeoutMs;
+    if (!group.local_wants.changed && !placement_.has_replica(id)) {
+      group.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
-    want(id, &WantedReports::changed, true);
-    return shards_[id].report_changed_keys() && !awaits_changes(group);
+    set_report_wanted(id, &WantedReports::changed, true);
+    return shards_[id].report_changed_keys() && !awaits_first_report(group);
   }
   void ignore_changed_keys(GroupId id) override {
     ShardState& group = state_of(id);
-    if (group.own.changed) group.changed = {};
-    want(id, &WantedReports::changed, false);
+    if (group.local_wants.changed) group.changed = {};
+    set_report_wanted(id, &WantedReports::changed, false);
     const auto wants = [](const auto& listener) { return listener.second.wants.changed; };
     if (std::ranges::none_of(group.listeners, wants)) shards_[id].ignore_changed_keys();
   }
   [[nodiscard]] GainedKeys take_gained_keys(GroupId id) override {
     if (!placement_.is_placed(id)) return shards_[id].take_gained_keys();
-    collect(id);
+    distribute_collected_keys(id);
     return std::exchange(state_of(id).gained, {});
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
     if (!placement_.is_placed(id)) return shards_[id].take_changed_keys();
-    collect(id);
+    distribute_collected_keys(id);
     return std::exchange(state_of(id).changed, {});
   }
 
   // ---- events
   // Delivers the events of entries that this node has applied to local subscribers. If only some
   // nodes have a replica of the shard, its leader also sends the events to all non-voters.
-  void applied(GroupId id, std::span<const KeyEvent> events);
+  void distribute_events(GroupId id, std::span<const KeyEvent> events);
   void receive(std::string_view body);
   // Records which reports the node `from` requests in its status.
-  void heard(NodeId from, const NodeStatus& status);
+  void update_listeners(NodeId from, const NodeStatus& status);
   // Handles a change of the shard's replicas or leader. Call it when Placement::refresh() has
   // returned `id`.
   void placement_changed(GroupId id) {
@@ -119,53 +119,54 @@ class ShardReports final : public KeyReports {
     const std::uint64_t number = placement_.replica_number(id);
     if (std::exchange(group.replica_number, number) != number) group.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
-    is_dirty_ = is_dirty_ || (number == 0 && group.own != WantedReports{});
+    is_status_dirty_ = is_status_dirty_ || (number == 0 && group.local_wants != WantedReports{});
   }
   void tick();
   void end_iteration() {
     if (!has_listeners_) return;
     for (const auto& shard : shards_.shards()) {
-      if (!state_of(shard->id()).listeners.empty()) collect(shard->id());
+      if (!state_of(shard->id()).listeners.empty()) distribute_collected_keys(shard->id());
     }
   }
 
   // ---- this node's status
   void add_to(NodeStatus& own) {
     for (GroupStatus& status : own.groups) {
-      status.wants_gained_keys = status.lacks_replica && state_of(status.group).own.gained;
-      status.wants_changed_keys = status.lacks_replica && state_of(status.group).own.changed;
+      status.wants_gained_keys = status.lacks_replica && state_of(status.group).local_wants.gained;
+      status.wants_changed_keys =
+          status.lacks_replica && state_of(status.group).local_wants.changed;
     }
   }
   // Returns whether this node's status must be sent again, and clears that flag.
-  [[nodiscard]] bool take_dirty() { return std::exchange(is_dirty_, false); }
+  [[nodiscard]] bool take_dirty() { return std::exchange(is_status_dirty_, false); }
 
  private:
   static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
   static constexpr std::uint64_t kMaxSilenceMs = 2'000;
   // How long a former leader keeps sending events. It may apply its last entries as a follower.
-  static constexpr std::uint64_t kOverlapMs = 1'000;
+  static constexpr std::uint64_t kFormerLeaderEventsMs = 1'000;
   static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
   static constexpr std::size_t kMaxReportBytes = 64 << 10;
 
   struct WantedReports {
-    bool gained = false;  // keys that have gained elements, for blocked clients
+    bool gained = false;   // keys that have gained elements, for blocked clients
     bool changed = false;  // changed keys, for client-side caching
     friend bool operator==(const WantedReports&, const WantedReports&) = default;
   };
   // Another node that has asked this leader for reports.
   struct Listener {
     WantedReports wants;
-    WantedReports served = {};  // the kinds of keys that the last report covered
-    std::uint64_t number = 0;   // sequence number of the last report
-    std::uint64_t sent_ms = 0;
+    WantedReports last_sent_kinds = {};  // the kinds of keys that the last report covered
+    std::uint64_t number = 0;            // sequence number of the last report
+    std::uint64_t last_sent_at_ms = 0;
   };
   struct ShardState {
-    WantedReports own;  // the reports that the clients of this node need
-    GainedKeys gained;  // keys that have gained elements, until take_gained_keys() takes them
+    WantedReports local_wants;  // the reports that the clients of this node need
+    GainedKeys gained;    // keys that have gained elements, until take_gained_keys() takes them
     ChangedKeys changed;  // changed keys, until take_changed_keys() takes them
     bool has_missed_reports = false;
     std::uint64_t replica_number = 1;  // the last known Placement::replica_number()
-    Index delivered;  // the last entry whose events were delivered
+    Index last_delivered_index;        // the last entry whose events were delivered
     // The next two fields are used only on the shard's leader.
     std::map<NodeId, Listener> listeners;
     std::uint64_t sends_events_until_ms = 0;
@@ -174,49 +175,49 @@ class ShardReports final : public KeyReports {
     Term term;
     std::uint64_t number = 0;
     std::uint64_t last_report_ms = 0;
-    std::uint64_t awaits_changes_until_ms = 0;
+    std::uint64_t first_report_deadline_ms = 0;
   };
 
-  [[nodiscard]] ShardState& state_of(GroupId id) { return groups_.at(id.value); }
-  void want(GroupId id, bool WantedReports::* what, bool is_wanted) {
-    const bool has_changed = std::exchange(state_of(id).own.*what, is_wanted) != is_wanted;
+  [[nodiscard]] ShardState& state_of(GroupId id) { return shard_states_.at(id.value); }
+  void set_report_wanted(GroupId id, bool WantedReports::* what, bool is_wanted) {
+    const bool has_changed = std::exchange(state_of(id).local_wants.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
-    is_dirty_ = true;
+    is_status_dirty_ = true;
     state_of(id).last_report_ms = clock_.now_ms();
   }
   // Returns whether client-side caching has just begun on this node and still waits for the
   // leader's first report. No client has cached anything yet, so that report need not invalidate
   // any key.
-  [[nodiscard]] bool awaits_changes(const ShardState& group) const {
-    return clock_.now_ms() < group.awaits_changes_until_ms;
+  [[nodiscard]] bool awaits_first_report(const ShardState& group) const {
+    return clock_.now_ms() < group.first_report_deadline_ms;
   }
   // Makes the shard collect the keys that `wants` selects. Returns false if collecting starts too
   // late for the log entries that are being applied right now.
-  [[nodiscard]] bool listen(GroupId id, WantedReports wants) {
+  [[nodiscard]] bool start_collecting_keys(GroupId id, WantedReports wants) {
     const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
     return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
   }
-  void collect(GroupId id);
-  [[nodiscard]] static ShardReport report_of(const GainedKeys& gained, const ChangedKeys& changed,
-                                             WantedReports wants);
+  void distribute_collected_keys(GroupId id);
+  [[nodiscard]] static ShardReport make_key_report(const GainedKeys& gained,
+                                                   const ChangedKeys& changed, WantedReports wants);
   void keep_for_local_clients(ShardState& group, GainedKeys&& gained, ChangedKeys&& changed) {
-    if (group.own.gained && !gained.empty()) group.gained.add(std::move(gained));
-    if (group.own.changed && !changed.empty()) group.changed.add(std::move(changed));
+    if (group.local_wants.gained && !gained.empty()) group.gained.add(std::move(gained));
+    if (group.local_wants.changed && !changed.empty()) group.changed.add(std::move(changed));
   }
   void send(NodeId to, const ShardReport& report) {
     cluster_.send(to, {MessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
   }
-  void deliver(GroupId id, std::span<const KeyEvent> events);
+  void deliver_events(GroupId id, std::span<const KeyEvent> events);
 
   Groups& shards_;
   const Placement& placement_;
   Publishing& publishing_;
   ClusterMember& cluster_;
   const Clock& clock_;
-  const bool redirects_;
-  std::array<ShardState, kMaxGroups> groups_;
+  const bool redirects_clients_;
+  std::array<ShardState, kMaxGroups> shard_states_;
   bool has_listeners_ = false;
-  bool is_dirty_ = false;
+  bool is_status_dirty_ = false;
 };
 
 // =================================================================================================
@@ -225,39 +226,41 @@ class ShardReports final : public KeyReports {
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
-inline void ShardReports::collect(GroupId id) {
+inline void ShardReports::distribute_collected_keys(GroupId id) {
   ShardState& group = state_of(id);
-  if (group.has_missed_reports && listen(id, group.own)) {
+  if (group.has_missed_reports && start_collecting_keys(id, group.local_wants)) {
     group.has_missed_reports = false;
-    group.gained.has_all = group.own.gained;
-    if (group.own.changed && !awaits_changes(group)) group.changed.add_all();
+    group.gained.has_all = group.local_wants.gained;
+    if (group.local_wants.changed && !awaits_first_report(group)) group.changed.add_all();
   }
   GainedKeys gained = shards_[id].take_gained_keys();
   ChangedKeys changed = shards_[id].take_changed_keys();
   if (!placement_.has_replica(id)) return;
   for (auto& [node, listener] : group.listeners) {
-    const bool is_due = listener.served != listener.wants ||
-                        clock_.now_ms() >= listener.sent_ms + kKeepaliveIntervalMs;
+    const bool is_due = listener.last_sent_kinds != listener.wants ||
+                        clock_.now_ms() >= listener.last_sent_at_ms + kKeepaliveIntervalMs;
     if (!is_due && gained.empty() && changed.empty()) continue;
-    if (listener.served != listener.wants && !listen(id, listener.wants)) {
-      listener.served = {};
+    if (listener.last_sent_kinds != listener.wants && !start_collecting_keys(id, listener.wants)) {
+      listener.last_sent_kinds = {};
       continue;
     }
-    ShardReport report = report_of(gained, changed, listener.wants);
-    const WantedReports served = std::exchange(listener.served, listener.wants);
-    report.has_all_gained = report.has_all_gained || served.gained != listener.wants.gained;
-    report.has_all_changed = report.has_all_changed || served.changed != listener.wants.changed;
+    ShardReport report = make_key_report(gained, changed, listener.wants);
+    const WantedReports last_sent_kinds = std::exchange(listener.last_sent_kinds, listener.wants);
+    report.has_all_gained =
+        report.has_all_gained || last_sent_kinds.gained != listener.wants.gained;
+    report.has_all_changed =
+        report.has_all_changed || last_sent_kinds.changed != listener.wants.changed;
     report.group = id;
     report.term = shards_[id].raft().current_term();
     report.number = ++listener.number;
-    listener.sent_ms = clock_.now_ms();
+    listener.last_sent_at_ms = clock_.now_ms();
     if (shards_[id].raft().is_leader()) send(node, report);
   }
   keep_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
-inline ShardReport ShardReports::report_of(const GainedKeys& gained, const ChangedKeys& changed,
-                                           WantedReports wants) {
+inline ShardReport ShardReports::make_key_report(const GainedKeys& gained,
+                                                 const ChangedKeys& changed, WantedReports wants) {
   constexpr std::size_t kKeyOverheadBytes = 16;  // bytes per key, in addition to its name
   ShardReport report;
   std::size_t size_bytes = 0;
@@ -284,7 +287,7 @@ inline void ShardReports::receive(std::string_view body) {
   ShardReport report;
   if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
     return;
-  deliver(report.group, report.events);
+  deliver_events(report.group, report.events);
   ShardState& group = state_of(report.group);
   if (report.number == 0 || placement_.has_replica(report.group)) return;
   const bool follows = report.term == group.term && report.number == group.number + 1;
@@ -296,14 +299,14 @@ inline void ShardReports::receive(std::string_view body) {
     gained.add({each.database, std::move(each.key)}, each.gain);
   }
   ChangedKeys changed;
-  const bool is_awaited = awaits_changes(group);
-  if (report.has_all_changed) group.awaits_changes_until_ms = 0;
+  const bool is_awaited = awaits_first_report(group);
+  if (report.has_all_changed) group.first_report_deadline_ms = 0;
   if ((report.has_all_changed || !follows) && !is_awaited) changed.add_all();
   for (const std::string& key : report.changed) changed.add(key, {});
   keep_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
-inline void ShardReports::heard(NodeId from, const NodeStatus& status) {
+inline void ShardReports::update_listeners(NodeId from, const NodeStatus& status) {
   for (const GroupStatus& theirs : status.groups) {
     if (!placement_.is_placed(theirs.group)) continue;
     std::map<NodeId, Listener>& listeners = state_of(theirs.group).listeners;
@@ -313,8 +316,8 @@ inline void ShardReports::heard(NodeId from, const NodeStatus& status) {
     } else {
       Listener& listener = listeners[from];
       listener.wants = wants;
-      listener.served = {listener.served.gained && wants.gained,
-                         listener.served.changed && wants.changed};
+      listener.last_sent_kinds = {listener.last_sent_kinds.gained && wants.gained,
+                                  listener.last_sent_kinds.changed && wants.changed};
       has_listeners_ = true;
     }
   }
@@ -326,7 +329,7 @@ inline void ShardReports::tick() {
   for (const auto& shard : shards_.shards()) {
     ShardState& group = state_of(shard->id());
     const bool leads = shard->raft().is_leader();
-    if (leads) group.sends_events_until_ms = now_ms + kOverlapMs;
+    if (leads) group.sends_events_until_ms = now_ms + kFormerLeaderEventsMs;
     std::erase_if(group.listeners, [&](const auto& listener) {
       return !leads || !cluster_.is_connected(listener.first);
     });
@@ -334,7 +337,7 @@ inline void ShardReports::tick() {
     if (placement_.has_replica(shard->id()) || now_ms < group.last_report_ms + kMaxSilenceMs)
       continue;
     group.last_report_ms = now_ms;
-    group.has_missed_reports = group.own != WantedReports{};
+    group.has_missed_reports = group.local_wants != WantedReports{};
   }
 }
 
@@ -342,8 +345,8 @@ inline void ShardReports::tick() {
 
 // Delivers `events` to local subscribers. If only some nodes have a replica of the shard, its
 // leader also sends them to all non-voters. That includes learners, which may be far behind.
-inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) {
-  deliver(id, events);
+inline void ShardReports::distribute_events(GroupId id, std::span<const KeyEvent> events) {
+  deliver_events(id, events);
   const raft::Raft& raft = shards_[id].raft();
   const bool sends = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
   if (!placement_.is_placed(id) || !sends) return;
@@ -362,15 +365,15 @@ inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) 
   }
 }
 
-inline void ShardReports::deliver(GroupId id, std::span<const KeyEvent> events) {
+inline void ShardReports::deliver_events(GroupId id, std::span<const KeyEvent> events) {
   if (events.empty()) return;
-  const Index before = state_of(id).delivered;
-  state_of(id).delivered = std::max(before, events.back().index);
+  const Index before = state_of(id).last_delivered_index;
+  state_of(id).last_delivered_index = std::max(before, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= before) continue;
-    const bool only_on_master = redirects_ && event.kind == KeyEvent::Kind::kChange &&
+    const bool only_on_master = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
                                 cluster_.routing().is_sharded(event.database);
-    if (only_on_master && !shards_[id].has_appended(event.index)) continue;
+    if (only_on_master && !shards_[id].appended_as_leader(event.index)) continue;
     visit_notifications(event, shards_[id].key_event_classes(), [&](const auto&... message) {
       publishing_.publish_locally(id, event.index, event.after, message...);
     });

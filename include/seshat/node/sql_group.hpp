@@ -54,7 +54,7 @@ class SqlGroup final : public Group, public sql::Group {
   }
 
   [[nodiscard]] SqlMachine& machine() override { return machine_; }
-  void start(Start with) override {
+  void start(StartOptions with) override {
     constexpr std::size_t kLogMemoryBytes = 16 << 20;
     with.config.voters.clear();
     with.config.max_log_memory_size_bytes = kLogMemoryBytes;
@@ -62,9 +62,9 @@ class SqlGroup final : public Group, public sql::Group {
     with.environment.listener = nullptr;  // the live web page does not show the SQL group
     id_ = with.id;
     seshat::Group::start(std::move(with));
-    replica_->plan_transfers({[this](NodeId to) { request_transfer(to); },
-                              [this] { return view().transfer_to.has_value(); },
-                              [this](NodeId node) { return is_candidate(node); }});
+    replica_->set_transfer_planner({[this](NodeId to) { request_transfer(to); },
+                                    [this] { return view().transfer_to.has_value(); },
+                                    [this](NodeId node) { return is_leader_candidate(node); }});
     publish_view();
   }
 
@@ -95,7 +95,8 @@ class SqlGroup final : public Group, public sql::Group {
   // listener declines; the caller must then pass the message to receive(). Any thread may call it.
   [[nodiscard]] bool receive_now(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
-    notify_listener([&](Listener& listener) { is_taken = listener.received_early(from, message); });
+    notify_listener(
+        [&](Listener& listener) { is_taken = listener.try_receive_early(from, message); });
     return is_taken;
   }
   void peer_down(NodeId peer) {
@@ -104,7 +105,7 @@ class SqlGroup final : public Group, public sql::Group {
   void add_to(GroupStatus& status) const override {
     status.digests = machine_.digests().read();
     const std::lock_guard lock(mutex_);
-    status.restoring = status.restoring || (view_.log.database.token != 0 && !has_copy_);
+    status.restoring = status.restoring || (view_.log.database.token != 0 && !has_postgres_copy_);
   }
 
   // ---- sql::Group
@@ -156,24 +157,24 @@ class SqlGroup final : public Group, public sql::Group {
   }
   void set_replicas(Term term, std::vector<NodeId> replicas) override {
     const std::lock_guard lock(mutex_);
-    if (term == view_.term) replicas_ = std::move(replicas);
+    if (term == view_.term) postgres_replicas_ = std::move(replicas);
   }
-  void set_candidates(std::vector<NodeId> candidates) override {
+  void set_transfer_candidates(std::vector<NodeId> candidates) override {
     const std::lock_guard lock(mutex_);
-    candidates_ = std::move(candidates);
+    leader_candidates_ = std::move(candidates);
   }
   void request_transfer(std::optional<NodeId> to) override {
     constexpr std::uint64_t kTransferTimeoutMs = 5'000;
     const std::lock_guard lock(mutex_);
     if (view_.leader == view_.self) view_.transfer_to = to;
-    transfer_until_ms_ = environment_.clock.now_ms() + kTransferTimeoutMs;
+    leader_transfer_deadline_ms_ = environment_.clock.now_ms() + kTransferTimeoutMs;
   }
   void transfer_leadership(NodeId to) override {
     environment_.post([this, to] {
       if (replica_) replica_->transfer_leadership(to);
     });
   }
-  void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
+  void set_has_copy(bool has_copy) override { has_postgres_copy_ = has_copy; }
   void probe_disk() override {
     environment_.post([this] {
       if (replica_) replica_->probe_disk();
@@ -195,10 +196,10 @@ class SqlGroup final : public Group, public sql::Group {
   [[nodiscard]] bool leads() const {
     return view_.leader == view_.self && applied_term_ == view_.term;
   }
-  [[nodiscard]] bool is_candidate(NodeId node) const {
+  [[nodiscard]] bool is_leader_candidate(NodeId node) const {
     const std::lock_guard lock(mutex_);
     return !view_.log.is_established || node == view_.leader ||
-           std::ranges::count(candidates_, node) != 0;
+           std::ranges::count(leader_candidates_, node) != 0;
   }
   template <class Call>
   void notify_listener(const Call& call) {
@@ -224,15 +225,15 @@ class SqlGroup final : public Group, public sql::Group {
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
   std::atomic<bool> lease_was_used_{false};
-  std::atomic<bool> has_copy_{false};
+  std::atomic<bool> has_postgres_copy_{false};
 
   mutable std::mutex mutex_;  // guards the members from view_ to copy_waiters_
   sql::View view_;
   Term applied_term_;
   std::uint64_t lease_until_ms_ = 0;
-  std::uint64_t transfer_until_ms_ = 0;
-  std::vector<NodeId> replicas_;
-  std::vector<NodeId> candidates_;
+  std::uint64_t leader_transfer_deadline_ms_ = 0;
+  std::vector<NodeId> postgres_replicas_;
+  std::vector<NodeId> leader_candidates_;
   std::deque<CopyWaiter> copy_waiters_;
 
   std::mutex listener_mutex_;
@@ -258,9 +259,9 @@ inline void SqlGroup::observe(const raft::Configuration& roles,
   view_.voters = view_.members = roles.voters;
   view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());
   view_.disk_low = disk_low;
-  view_.may_create = record && !record->has_restored_sql;
+  view_.may_create_database = record && !record->has_restored_sql;
   if (record) view_.history = record->sql_history;
-  if (environment_.clock.now_ms() >= transfer_until_ms_) view_.transfer_to.reset();
+  if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_) view_.transfer_to.reset();
 }
 
 // Runs the callbacks of await_copies() once a majority of the voters has a PostgreSQL database and
@@ -275,7 +276,7 @@ inline void SqlGroup::complete_copy_waiters() {
   const std::vector<raft::PeerStatus> peers = raft().peers();
   while (!copy_waiters_.empty()) {
     const auto has_entry = [&](const raft::PeerStatus& peer) {
-      return std::ranges::count(replicas_, peer.id) != 0 &&
+      return std::ranges::count(postgres_replicas_, peer.id) != 0 &&
              peer.match_index >= copy_waiters_.front().index;
     };
     const auto copies =
@@ -304,7 +305,7 @@ inline void SqlGroup::publish_view() {
   lease_until_ms_ = until_ms;
   if (has_changed) {
     view_.transfer_to.reset();
-    replicas_.clear();
+    postgres_replicas_.clear();
     copy_waiters_.clear();
   }
   lock.unlock();

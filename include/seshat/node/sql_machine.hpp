@@ -45,9 +45,9 @@ class SqlMachine final : public StateMachine {
     sql::WalLog log = log_;
     const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
       HashedBatch hashed(batch);
-      const Result<bool> took_effect = apply_one(hashed, detail::payload(entry), log);
+      const Result<bool> took_effect = apply_entry(hashed, detail::payload(entry), log);
       if (!took_effect) return took_effect.error();
-      digests_.written(hashed.changes_hash());
+      digests_.set_changes_hash(hashed.changes_hash());
       return Outcome{Outcome::Kind::kInteger, *took_effect ? 1 : 0};
     };
     auto outcomes =
@@ -81,7 +81,7 @@ class SqlMachine final : public StateMachine {
     std::vector<sql::Piece> pieces;
     std::size_t size_bytes = 0;
     do {
-      auto entry = detail::read_record<sql::Entry>(map, key_of(first + pieces.size()),
+      auto entry = detail::read_record<sql::Entry>(map, piece_key(first + pieces.size()),
                                                    sql::decode<sql::Entry>);
       if (!entry) return Error{"a piece of the WAL can't be read"};
       if (!*entry || !(*entry)->piece) break;
@@ -93,27 +93,27 @@ class SqlMachine final : public StateMachine {
   // Deletes all stored WAL and resets the log's state, so that a PostgreSQL database can begin a
   // new log.
   static void forget_database(Batch& batch, const sql::WalLog& log) {
-    for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(key_of(piece));
+    for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(piece_key(piece));
     batch.put(kLogKey, sql::encode(sql::WalLog{}));
   }
 
  private:
   static constexpr std::string_view kLogKey = "\x80";
 
-  [[nodiscard]] static std::string key_of(std::uint64_t piece) {
+  [[nodiscard]] static std::string piece_key(std::uint64_t piece) {
     std::string key = "\x81";
     append_big_endian(key, piece, 8);
     return key;
   }
 
-  [[nodiscard]] static Result<bool> apply_one(Batch& batch, std::string_view bytes,
-                                              sql::WalLog& log) {
+  [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
+                                                sql::WalLog& log) {
     const Result<sql::Entry> entry = sql::decode<sql::Entry>(bytes);
     if (!entry) return entry.error();
     if (entry->piece) {
       if (!log.accepts(*entry->piece)) return false;
       log.add(*entry->piece);
-      batch.put(key_of(entry->piece->number), bytes);
+      batch.put(piece_key(entry->piece->number), bytes);
       return true;
     }
     if (entry->establishes == 0) return trim(batch, entry->trim_before, log);
@@ -129,7 +129,7 @@ class SqlMachine final : public StateMachine {
       if (!oldest || oldest->empty()) return Error{"a piece of the WAL is missing"};
       log.start = oldest->front().offset;
     }
-    for (; log.first < before; ++log.first) batch.erase(key_of(log.first));
+    for (; log.first < before; ++log.first) batch.erase(piece_key(log.first));
     return true;
   }
 

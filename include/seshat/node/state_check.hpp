@@ -34,7 +34,7 @@ struct ReportedDigests {
 };
 
 struct StateDifference {
-  StateDigest own;  // this replica's digest of the entries in question
+  StateDigest own;             // this replica's digest of the entries in question
   std::vector<NodeId> others;  // voters whose digest differs from `own`
   // Whether a majority of the voters agrees on a digest that differs from this replica's.
   bool is_outvoted = false;
@@ -45,7 +45,7 @@ struct StateDifference {
 struct StateComparison {
   // The index up to which a majority of the voters has written the same data as this replica, or 0
   // if that is unknown.
-  Index confirmed;
+  Index confirmed_index;
   // The first range of entries for which a majority contradicts this replica. If there is none, the
   // last range for which any voter differs.
   std::optional<StateDifference> difference;
@@ -72,7 +72,7 @@ struct StateComparison {
       const bool has_majority = ++votes[same_entries->hash] >= majority;
       difference.is_outvoted = difference.is_outvoted || (differs && has_majority);
     }
-    if (votes[digest.hash] >= majority) comparison.confirmed = digest.last;
+    if (votes[digest.hash] >= majority) comparison.confirmed_index = digest.last;
     if (!difference.others.empty()) comparison.difference = difference;
     if (difference.is_outvoted) break;
   }
@@ -93,16 +93,16 @@ class StateCheck {
     for (const GroupStatus& status : own.groups) {
       const raft::Configuration& members = replicas.at(status.group)->raft().configuration();
       if (members.is_joint()) continue;
-      const StateComparison comparison =
-          compare_states(status.digests, reports(status.group, members.voters, cluster, now_ms),
-                         members.voters.size(), members.is_voter(cluster.id()));
+      const StateComparison comparison = compare_states(
+          status.digests, recent_digests(status.group, members.voters, cluster, now_ms),
+          members.voters.size(), members.is_voter(cluster.id()));
       Group& group = groups_[status.group];
-      group.confirmed = std::max(group.confirmed, comparison.confirmed);
+      group.confirmed_index = std::max(group.confirmed_index, comparison.confirmed_index);
       if (!comparison.difference) continue;
       record_difference(status.group, *comparison.difference, now_ms);
       if (!comparison.difference->is_outvoted) continue;
       return "group " + std::to_string(status.group.value) + ": with the log entries " +
-             entries_of(comparison.difference->own) +
+             entry_range_text(comparison.difference->own) +
              ", this node has written other data than a majority of the nodes, so its data is "
              "wrong";
     }
@@ -113,59 +113,58 @@ class StateCheck {
   // nothing was confirmed yet.
   [[nodiscard]] Index confirmed(GroupId group) const {
     const auto found = groups_.find(group);
-    return found == groups_.end() ? Index{} : found->second.confirmed;
+    return found == groups_.end() ? Index{} : found->second.confirmed_index;
   }
   // Returns how many comparisons have found a difference.
-  [[nodiscard]] std::uint64_t differences() const { return differences_; }
+  [[nodiscard]] std::uint64_t differences() const { return difference_count_; }
 
  private:
   static constexpr std::uint64_t kWarningIntervalMs = 60'000;
 
   struct Group {
-    Index confirmed;
-    Index last_counted_index;  // the end of the last range of entries counted in differences_
+    Index confirmed_index;
+    Index last_counted_index;  // the end of the last range of entries counted in difference_count_
   };
 
   // Returns the recent digests of the other connected voters. Old reports are left out, because a
   // node that has stopped must not outvote another one.
-  [[nodiscard]] static std::vector<ReportedDigests> reports(GroupId group,
-                                                            const std::vector<NodeId>& voters,
-                                                            const ClusterMember& cluster,
-                                                            std::uint64_t now_ms) {
-    std::vector<ReportedDigests> reports;
+  [[nodiscard]] static std::vector<ReportedDigests> recent_digests(
+      GroupId group, const std::vector<NodeId>& voters, const ClusterMember& cluster,
+      std::uint64_t now_ms) {
+    std::vector<ReportedDigests> recent_digests;
     for (const NodeId voter : voters) {
       if (voter == cluster.id() || !cluster.is_connected(voter)) continue;
       const std::optional<NodeStatus> status = cluster.peer_statuses().fresh_status(voter, now_ms);
       if (!status) continue;
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
-      if (found != status->groups.end()) reports.push_back({voter, found->digests});
+      if (found != status->groups.end()) recent_digests.push_back({voter, found->digests});
     }
-    return reports;
+    return recent_digests;
   }
   void record_difference(GroupId group, const StateDifference& difference, std::uint64_t now_ms) {
     if (difference.own.last <= groups_[group].last_counted_index) return;
     groups_[group].last_counted_index = difference.own.last;
-    ++differences_;
+    ++difference_count_;
     if (difference.is_outvoted || now_ms < next_warning_ms_) return;
     next_warning_ms_ = now_ms + kWarningIntervalMs;
     std::string nodes;
     for (const NodeId node : difference.others) {
       nodes += (nodes.empty() ? "" : ",") + std::to_string(node.value);
     }
-    const bool is_right = groups_[group].confirmed >= difference.own.last;
-    logger_.warn(is_right
-                     ? "the data of another node is wrong: a majority has written something else"
-                     : "nodes have different data, and no majority says which is right: find "
-                       "out which node is wrong, and rebuild it from the others",
-                 {{"group", group}, {"entries", entries_of(difference.own)}, {"nodes", nodes}});
+    const bool is_right = groups_[group].confirmed_index >= difference.own.last;
+    logger_.warn(
+        is_right ? "the data of another node is wrong: a majority has written something else"
+                 : "nodes have different data, and no majority says which is right: find "
+                   "out which node is wrong, and rebuild it from the others",
+        {{"group", group}, {"entries", entry_range_text(difference.own)}, {"nodes", nodes}});
   }
-  [[nodiscard]] static std::string entries_of(const StateDigest& digest) {
+  [[nodiscard]] static std::string entry_range_text(const StateDigest& digest) {
     return std::to_string(digest.first.value) + " to " + std::to_string(digest.last.value);
   }
 
   Logger logger_;
   std::map<GroupId, Group> groups_;
-  std::uint64_t differences_ = 0;
+  std::uint64_t difference_count_ = 0;
   std::uint64_t next_warning_ms_ = 0;
 };
 

@@ -15,7 +15,7 @@ namespace seshat {
 
 class WriteLimits {
  public:
-  static constexpr std::size_t kAnySize = std::size_t{1} << 31;
+  static constexpr std::size_t kUnlimitedSize = std::size_t{1} << 31;
 
   WriteLimits(const Config& config, const ClusterMember& cluster)
       : config_(config), cluster_(cluster) {}
@@ -27,7 +27,7 @@ class WriteLimits {
   // request, the overhead of its arguments, and its watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {
     return 2 * config_.common_request_bytes() +
-           TransactionQueue::kMaxWatched * config_.limits.max_key_size_bytes;
+           TransactionQueue::kMaxWatchedKeys * config_.limits.max_key_size_bytes;
   }
   [[nodiscard]] std::uint64_t write_memory_bytes() const {
     return seshat::write_memory_bytes(config_.storage.memory_mb, limits_.max_memory_per_write_mb);
@@ -44,7 +44,7 @@ class WriteLimits {
     const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
     if (reply_bytes > usual_reply_bytes)
-      reply_bytes = std::clamp(max_oversize_bytes(), usual_reply_bytes, reply_bytes);
+      reply_bytes = std::clamp(max_large_request_bytes(), usual_reply_bytes, reply_bytes);
 
     using enum OperationType;
     const OperationType type = operation.type;
@@ -54,11 +54,11 @@ class WriteLimits {
     const std::size_t queued_bytes = TransactionQueue::size_of(operation.arguments);
     if (!is_request || queued_bytes <= usual_bytes) return true;
     const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
-    if (size_bytes <= max_oversize_bytes()) return true;
+    if (size_bytes <= max_large_request_bytes()) return true;
     if (!is_transaction) return size_bytes <= usual_bytes;
     return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
-           kv::is_proposable(operation, {kAnySize, kAnySize, usual_bytes, kAnySize,
-                                         cluster_.routing().databases()});
+           kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, usual_bytes,
+                                         kUnlimitedSize, cluster_.routing().databases()});
   }
 
   // Writes the limits on work (counted in steps) and on memory into the operation. The leader calls
@@ -81,14 +81,14 @@ class WriteLimits {
   }
   // Returns the size limit for requests and replies that exceed the normal limits. Returns 0 at
   // cluster version 1.0, which allows no such exceptions.
-  [[nodiscard]] std::uint64_t max_oversize_bytes() const {
+  [[nodiscard]] std::uint64_t max_large_request_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
   }
   [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
     std::uint64_t limit_bytes = write_memory_bytes();
     for (const auto& [node, addr] : cluster_.other_nodes()) {
-      const auto* heard = cluster_.peer_statuses().last_status_report(node);
-      const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
+      const auto* report = cluster_.peer_statuses().last_status_report(node);
+      const std::uint64_t other_bytes = report != nullptr ? report->status.max_memory_bytes : 0;
       if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
     }
     return limit_bytes;

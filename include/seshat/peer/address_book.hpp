@@ -60,7 +60,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
  public:
   using LookUp = std::function<Result<IpAddresses>(const std::string& name)>;
 
-  explicit AddressBook(LookUp resolver = look_up) : look_up_(std::move(resolver)) {}
+  explicit AddressBook(LookUp resolver = look_up) : resolver_(std::move(resolver)) {}
 
   // Returns the IP addresses to try for `addr`, which may be none yet, and refreshes the DNS
   // lookup. `source` is the IP address from which the same node has connected to this one. It may
@@ -72,19 +72,19 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     refresh(addr, entry);
     IpAddresses all = entry.candidates;
 
-    if (!all.empty()) entry.tried = all.front();
+    if (!all.empty()) entry.last_tried_ip = all.front();
     if (source.empty() || (!entry.has_failed && !all.empty())) return all;
     entry.has_tried_source = all.empty() || !entry.has_tried_source;
-    if (entry.has_tried_source) put_first(all, source);
+    if (entry.has_tried_source) move_to_front(all, source);
     return all;
   }
   // Records that the node configured as `addr` has answered at `ip`.
   void succeeded(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
-    entry.last_good = ip;
+    entry.last_good_ip = ip;
     entry.has_failed = entry.has_tried_source = false;
-    put_first(entry.candidates, ip);
+    move_to_front(entry.candidates, ip);
     drop_stale_candidates(entry);
   }
   // Records a failed attempt. The address that was tried first moves to the end of the candidates,
@@ -93,22 +93,22 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.has_failed = true;
-    if (!entry.candidates.empty() && entry.candidates.front() == entry.tried)
+    if (!entry.candidates.empty() && entry.candidates.front() == entry.last_tried_ip)
       std::rotate(entry.candidates.begin(), entry.candidates.begin() + 1, entry.candidates.end());
   }
   // Returns whether the host in `addr` is `ip`, or resolves to `ip` by DNS.
-  [[nodiscard]] bool is_listed(const std::string& addr, const std::string& ip) {
+  [[nodiscard]] bool resolves_to(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
-    return std::ranges::count(entries_[addr].answer, ip) != 0;
+    return std::ranges::count(entries_[addr].resolved_ips, ip) != 0;
   }
   // Returns why the DNS lookup of `addr` has not succeeded, for the log, or "" if it has.
-  [[nodiscard]] std::string problem(const std::string& addr) {
+  [[nodiscard]] std::string lookup_error(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     const Entry& entry = entries_[addr];
     if (!entry.error.empty())
       return "the DNS lookup of " + host_of(addr) + " fails: " + entry.error;
     const bool is_slow =
-        entry.is_resolving && (entry.answer.empty() || Clock::now() > entry.next_lookup_at);
+        entry.is_resolving && (entry.resolved_ips.empty() || Clock::now() > entry.next_lookup_at);
     return is_slow ? "the DNS lookup of " + host_of(addr) + " has no answer yet" : "";
   }
 
@@ -116,10 +116,10 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   using Clock = std::chrono::steady_clock;
 
   struct Entry {
-    IpAddresses answer;  // result of the last successful lookup
-    std::string last_good;
-    IpAddresses candidates;  // `answer` and `last_good`, in the order to try them
-    std::string tried;       // the IP address that the last connection attempt tried first
+    IpAddresses resolved_ips;  // result of the last successful lookup
+    std::string last_good_ip;
+    IpAddresses candidates;     // `resolved_ips` and `last_good_ip`, in the order to try them
+    std::string last_tried_ip;  // the IP address that the last connection attempt tried first
     bool has_failed = false;
     bool has_tried_source = false;
     bool is_resolving = false;
@@ -130,23 +130,24 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   [[nodiscard]] static std::string host_of(const std::string& addr) {
     return split_address(addr).value_or(HostPort{addr}).host;
   }
-  static void put_first(IpAddresses& all, const std::string& ip) {
+  static void move_to_front(IpAddresses& all, const std::string& ip) {
     std::erase(all, ip);
     all.insert(all.begin(), ip);
   }
   static void drop_stale_candidates(Entry& entry) {
     std::erase_if(entry.candidates, [&](const std::string& ip) {
-      return ip != entry.last_good && std::ranges::count(entry.answer, ip) == 0;
+      return ip != entry.last_good_ip && std::ranges::count(entry.resolved_ips, ip) == 0;
     });
   }
-  static void store_lookup_result(Entry& entry, const Result<IpAddresses>& answer) {
+  static void store_lookup_result(Entry& entry, const Result<IpAddresses>& resolved_ips) {
     entry.is_resolving = false;
-    entry.error = answer ? "" : answer.error().text;
-    if (!answer || *answer == entry.answer) return;
-    entry.answer = *answer;
-    std::for_each(answer->rbegin(), answer->rend(),
-                  [&](const std::string& ip) { put_first(entry.candidates, ip); });
-    if (!entry.has_failed && !entry.last_good.empty()) put_first(entry.candidates, entry.last_good);
+    entry.error = resolved_ips ? "" : resolved_ips.error().text;
+    if (!resolved_ips || *resolved_ips == entry.resolved_ips) return;
+    entry.resolved_ips = *resolved_ips;
+    std::for_each(resolved_ips->rbegin(), resolved_ips->rend(),
+                  [&](const std::string& ip) { move_to_front(entry.candidates, ip); });
+    if (!entry.has_failed && !entry.last_good_ip.empty())
+      move_to_front(entry.candidates, entry.last_good_ip);
     drop_stale_candidates(entry);
   }
   void refresh(const std::string& addr, Entry& entry) {
@@ -158,16 +159,16 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     entry.next_lookup_at = Clock::now() + std::chrono::seconds(1);
     try {
       std::thread([self = shared_from_this(), &entry, host] {
-        const Result<IpAddresses> answer = self->look_up_(host);
+        const Result<IpAddresses> resolved_ips = self->resolver_(host);
         const std::lock_guard lock(self->mutex_);
-        store_lookup_result(entry, answer);
+        store_lookup_result(entry, resolved_ips);
       }).detach();
     } catch (const std::system_error& error) {
       store_lookup_result(entry, Error{error.what()});
     }
   }
 
-  const LookUp look_up_;
+  const LookUp resolver_;
   std::mutex mutex_;
   // The cache, by host:port. Entries are never erased, because lookup threads refer to them.
   std::map<std::string, Entry> entries_;

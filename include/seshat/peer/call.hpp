@@ -41,7 +41,7 @@ namespace seshat::peer_detail {
 
 using CallDone = std::function<void(Result<CallReply>)>;
 
-class OutgoingCall final : public DialedCall, public Dialed {
+class OutgoingCall final : public DialedCall, public OutgoingRpc {
  public:
   OutgoingCall(std::shared_ptr<Core> core, std::string addr, std::uint64_t timeout_ms,
                CallDone done)
@@ -50,7 +50,7 @@ class OutgoingCall final : public DialedCall, public Dialed {
         addr_(std::move(addr)),
         timeout_ms_(timeout_ms),
         began_at_ms_(core_->now_ms()),
-        done_(std::move(done)) {}
+        on_result_(std::move(done)) {}
 
   void start(const CallRequest& request) {
     request_ = to_buffer(encoded(request));
@@ -67,7 +67,7 @@ class OutgoingCall final : public DialedCall, public Dialed {
       abort_call("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
   }
-  // Cancels the call, and passes the error to done_ at once.
+  // Cancels the call, and passes the error to on_result_ at once.
   void abort_call(std::string reason) override {
     context_.TryCancel();
     complete(failure(reason));
@@ -76,14 +76,14 @@ class OutgoingCall final : public DialedCall, public Dialed {
  private:
   void on_done(const grpc::Status& status) override {
     complete(result_of(status));
-    core_->forget<Dialed>(core_->outgoing, this);
+    core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
   void complete(Result<CallReply> result) {
     core_->run_completion([&] {
       CallDone done;
       {
         const std::lock_guard lock(mutex_);
-        done = std::exchange(done_, nullptr);
+        done = std::exchange(on_result_, nullptr);
       }
       if (done) done(std::move(result));
     });
@@ -93,13 +93,13 @@ class OutgoingCall final : public DialedCall, public Dialed {
       return failure("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
     if (!status.ok())
-      return failure(with_explanation(status.error_message(), *core_->security.get()));
-    Result<CallReply> reply = decoded(answer_, codec::decode_call_reply);
+      return failure(with_tls_advice(status.error_message(), *core_->security.get()));
+    Result<CallReply> reply = decoded(reply_buffer_, codec::decode_call_reply);
     if (!reply) return failure(reply.error().text);
     return reply;
   }
   [[nodiscard]] Error failure(const std::string& reason) const {
-    const std::string dns = core_->addresses->problem(addr_);
+    const std::string dns = core_->addresses->lookup_error(addr_);
     return {"the request to the node at " + addr_ + " failed: " + reason +
             (dns.empty() ? "" : "; " + dns)};
   }
@@ -111,24 +111,24 @@ class OutgoingCall final : public DialedCall, public Dialed {
   grpc::ByteBuffer request_;
 
   std::mutex mutex_;
-  CallDone done_;  // the caller's callback; empty after it was called
+  CallDone on_result_;  // the caller's callback; empty after it was called
 };
 
 // ---- A call to us -------------------------------------------------------------------------------
 
 // A call from another node: it reads one request and writes one reply. The thread that sets
-// finished_ ends the call, with or without a reply.
+// is_finished_ ends the call, with or without a reply.
 class IncomingCall final : public AcceptedStream,
                            public std::enable_shared_from_this<IncomingCall> {
  public:
   IncomingCall(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
       : AcceptedStream(core->callbacks, std::move(arrival)),
         core_(std::move(core)),
-        from_(context().peer()),
+        remote_addr_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
 
   // Starts to read the request.
-  void start() { read(in_); }
+  void start() { read(read_buffer_); }
   void tick() {
     bool has_request = false;
     {
@@ -144,7 +144,7 @@ class IncomingCall final : public AcceptedStream,
   }
   // Ends the call with an error status. Any thread may call it.
   void end(const std::string& reason, grpc::StatusCode code) {
-    if (!finish_once()) return;
+    if (!try_mark_finished()) return;
     finish({code, reason});
   }
 
@@ -152,9 +152,9 @@ class IncomingCall final : public AcceptedStream,
   void on_read(bool ok) override {
     if (!ok) return end("no request arrived", grpc::StatusCode::INVALID_ARGUMENT);
     Result<CallRequest> parsed = request();
-    in_.Clear();
+    read_buffer_.Clear();
     if (!parsed) {
-      core_->log_fault("ended a call: " + parsed.error().text, {}, from_);
+      core_->log_fault("ended a call: " + parsed.error().text, {}, remote_addr_);
       return end(parsed.error().text, grpc::StatusCode::INVALID_ARGUMENT);
     }
     {
@@ -170,29 +170,29 @@ class IncomingCall final : public AcceptedStream,
   void on_cancelled() override { end("the caller has disconnected", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->forget(core_->calls, this); }
   [[nodiscard]] Result<CallRequest> request() const {
-    if (in_.Length() > kMaxCallRequestSizeBytes) return Error{"its request is too large"};
-    return decoded(in_, codec::decode_call_request);
+    if (read_buffer_.Length() > kMaxCallRequestSizeBytes) return Error{"its request is too large"};
+    return decoded(read_buffer_, codec::decode_call_request);
   }
   void answer(const CallReply& reply) {
     std::string bytes = encoded(reply);
-    if (!finish_once()) return;
-    out_ = to_buffer(std::move(bytes));
-    write_and_finish(out_);
+    if (!try_mark_finished()) return;
+    write_buffer_ = to_buffer(std::move(bytes));
+    write_and_finish(write_buffer_);
   }
-  [[nodiscard]] bool finish_once() {
+  [[nodiscard]] bool try_mark_finished() {
     const std::lock_guard lock(mutex_);
-    return !std::exchange(finished_, true);
+    return !std::exchange(is_finished_, true);
   }
 
   const std::shared_ptr<Core> core_;
-  const std::string from_;
+  const std::string remote_addr_;
   const std::uint64_t began_at_ms_;
-  grpc::ByteBuffer in_;
-  grpc::ByteBuffer out_;  // the reply; used only by the thread that set finished_
+  grpc::ByteBuffer read_buffer_;
+  grpc::ByteBuffer write_buffer_;  // the reply; used only by the thread that set is_finished_
 
   std::mutex mutex_;  // guards the members below
   bool has_request_ = false;
-  bool finished_ = false;
+  bool is_finished_ = false;
 };
 
 }  // namespace seshat::peer_detail

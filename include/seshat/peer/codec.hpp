@@ -34,8 +34,8 @@ namespace seshat::codec {
 
 // The maximum number of forwarded, published or encoded messages in a frame. Without a limit, a
 // frame of empty requests would take far more memory than bytes on the wire.
-inline constexpr std::size_t kMaxForwarded = 65'536;
-inline constexpr std::size_t kMaxSteps = 256;  // a request's trace has about twenty steps
+inline constexpr std::size_t kMaxItemsPerFrame = 65'536;
+inline constexpr std::size_t kMaxTraceSteps = 256;  // a request's trace has about twenty steps
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
   proto::ForwardedRequest::describe(field, request);
@@ -44,7 +44,7 @@ void describe(auto& field, Is<ForwardedRequest> auto& request) {
 void describe(auto& field, Is<TraceStep> auto& step) { proto::TraceStep::describe(field, step); }
 
 void describe(auto& field, Is<ForwardedReply> auto& reply) {
-  proto::ForwardedReply::describe(field, reply, kMaxSteps);
+  proto::ForwardedReply::describe(field, reply, kMaxTraceSteps);
 }
 
 void describe(auto& field, Is<Published> auto& published) {
@@ -74,7 +74,7 @@ struct MessageScalars {
   Index log_index;  // last_log_index, prev_log_index, match_index or rejected_index
   Term log_term;    // last_log_term, prev_log_term or conflict_term
   Index commit_index;
-  std::uint64_t round = 0;  // see raft::AppendEntries::round
+  std::uint64_t round = 0;        // see raft::AppendEntries::round
   std::uint32_t withhold_ms = 0;  // how long the follower promises not to vote
   Index conflict_index;
   bool success = false;  // AppendEntriesReply::success or RequestVoteReply::granted
@@ -83,8 +83,8 @@ struct MessageScalars {
   Index compactable_index;
   Index configuration_index;
   bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
-  std::uint32_t held_us = 0;  // how long the follower took to reply
-  std::uint32_t sync_us = 0;  // how long the follower's disk sync took
+  std::uint32_t held_us = 0;    // how long the follower took to reply
+  std::uint32_t sync_us = 0;    // how long the follower's disk sync took
   Index catch_up_index;
   bool is_empty = false;  // the follower has no data and needs a snapshot
 };
@@ -96,11 +96,11 @@ struct FlatMessage : MessageScalars {
   Entries entries = {};
   Configuration configuration = {};
 };
-using WrittenMessage = FlatMessage<std::span<const raft::Entry>, const raft::Configuration*>;
-using ReadMessage = FlatMessage<std::vector<raft::Entry>, raft::Configuration>;
+using FlatMessageView = FlatMessage<std::span<const raft::Entry>, const raft::Configuration*>;
+using OwnedFlatMessage = FlatMessage<std::vector<raft::Entry>, raft::Configuration>;
 
 template <class Message>
-  requires Is<Message, WrittenMessage> || Is<Message, ReadMessage>
+  requires Is<Message, FlatMessageView> || Is<Message, OwnedFlatMessage>
 void describe(auto& field, Message& message) {
   proto::RaftMessage::describe(field, message);
 }
@@ -110,7 +110,7 @@ namespace detail {
 // Calls visit_pair(wire field, member) for each scalar member of `body`. The wire field is the
 // matching field of `flat`. Returns the type of the message.
 template <class Body>
-MessageType pair_fields([[maybe_unused]] auto visit_pair, MessageScalars& flat, Body& body) {
+MessageType visit_field_pairs([[maybe_unused]] auto visit_pair, MessageScalars& flat, Body& body) {
   if constexpr (Is<Body, raft::RequestVote>) {
     visit_pair(flat.log_index, body.last_log_index);
     visit_pair(flat.log_term, body.last_log_term);
@@ -151,12 +151,13 @@ MessageType pair_fields([[maybe_unused]] auto visit_pair, MessageScalars& flat, 
 }
 
 // Converts `message` to its wire layout. The result refers to `message`.
-inline WrittenMessage flat(const PeerMessage& message) {
+inline FlatMessageView flat(const PeerMessage& message) {
   const auto& [from, to, term, body] = message.message;
-  WrittenMessage out;
+  FlatMessageView out;
   std::tie(out.group, out.from, out.to, out.term) = std::tie(message.group, from, to, term);
   const auto write = [](auto& field, const auto& member) { field = member; };
-  out.type = std::visit([&](const auto& each) { return pair_fields(write, out, each); }, body);
+  out.type =
+      std::visit([&](const auto& each) { return visit_field_pairs(write, out, each); }, body);
   if (const auto* append = std::get_if<raft::AppendEntries>(&body)) out.entries = append->entries;
   if (const auto* install = std::get_if<raft::InstallSnapshot>(&body))
     out.configuration = &install->snapshot.configuration;
@@ -164,31 +165,31 @@ inline WrittenMessage flat(const PeerMessage& message) {
 }
 
 template <class Body>
-bool take_as(ReadMessage& in, PeerMessage& message) {
+bool unflatten_as(OwnedFlatMessage& in, PeerMessage& message) {
   auto& [from, to, term, any] = message.message;
   std::tie(message.group, from, to, term) = std::tie(in.group, in.from, in.to, in.term);
   Body& body = any.emplace<Body>();
-  pair_fields([](const auto& field, auto& member) { member = field; }, in, body);
+  visit_field_pairs([](const auto& field, auto& member) { member = field; }, in, body);
   if constexpr (Is<Body, raft::AppendEntries>) body.entries = std::move(in.entries);
   if constexpr (Is<Body, raft::InstallSnapshot>) body.snapshot.configuration = in.configuration;
   return true;
 }
 
 // Moves a decoded message into `message`. Returns false if this release does not know its type.
-inline bool take_message(ReadMessage& in, PeerMessage& message) {
+inline bool unflatten_message(OwnedFlatMessage& in, PeerMessage& message) {
   switch (in.type) {
     case MessageType::kRequestVote:
-      return take_as<raft::RequestVote>(in, message);
+      return unflatten_as<raft::RequestVote>(in, message);
     case MessageType::kRequestVoteReply:
-      return take_as<raft::RequestVoteReply>(in, message);
+      return unflatten_as<raft::RequestVoteReply>(in, message);
     case MessageType::kAppendEntries:
-      return take_as<raft::AppendEntries>(in, message);
+      return unflatten_as<raft::AppendEntries>(in, message);
     case MessageType::kAppendEntriesReply:
-      return take_as<raft::AppendEntriesReply>(in, message);
+      return unflatten_as<raft::AppendEntriesReply>(in, message);
     case MessageType::kTimeoutNow:
-      return take_as<raft::TimeoutNow>(in, message);
+      return unflatten_as<raft::TimeoutNow>(in, message);
     case MessageType::kInstallSnapshot:
-      return take_as<raft::InstallSnapshot>(in, message);
+      return unflatten_as<raft::InstallSnapshot>(in, message);
     default:
       return false;
   }
@@ -199,7 +200,7 @@ inline bool take_message(ReadMessage& in, PeerMessage& message) {
 // ---- Frames -------------------------------------------------------------------------------------
 
 template <class Out>
-WrittenMessage record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
+FlatMessageView record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
   return detail::flat(message);
 }
 
@@ -207,9 +208,9 @@ WrittenMessage record_to_encode(const PeerMessage& message, const FieldWriter<Ou
 // types from newer nodes are skipped; the protocol version says which types both nodes know.
 inline bool read_into(std::vector<PeerMessage>& messages, std::string_view bytes,
                       const FieldReader& /*by*/) {
-  ReadMessage in;
+  OwnedFlatMessage in;
   if (!read(bytes, in)) return false;
-  if (!detail::take_message(in, messages.emplace_back())) messages.pop_back();
+  if (!detail::unflatten_message(in, messages.emplace_back())) messages.pop_back();
   return true;
 }
 
@@ -232,19 +233,19 @@ void describe(auto& field, Record& frame) {
   nanopb_field<proto::HelloReply>(field, 2, frame.hello_reply);
   field(3, frame.messages);
   nanopb_field<proto::NodeStatus>(field, 4, frame.status);
-  field(5, frame.forwarded, kMaxForwarded);
-  field(6, frame.forwarded_replies, kMaxForwarded);
+  field(5, frame.forwarded, kMaxItemsPerFrame);
+  field(6, frame.forwarded_replies, kMaxItemsPerFrame);
   field(7, frame.heard);
   field(8, frame.body_size_bytes);
   field(9, frame.piece);
-  field(10, frame.published, kMaxForwarded);
+  field(10, frame.published, kMaxItemsPerFrame);
   if constexpr (std::is_const_v<Record>) {
     for (const auto& [kind, bytes] : frame.encoded) field.encoded(number_of(kind), bytes);
   } else {
     field.encoded(number_of(MessageKind::kFirst), number_of(MessageKind::kLast),
                   [&](std::uint32_t number, std::string_view bytes) {
                     frame.encoded.push_back({static_cast<MessageKind>(number), std::string(bytes)});
-                    return frame.encoded.size() <= kMaxForwarded;
+                    return frame.encoded.size() <= kMaxItemsPerFrame;
                   });
   }
   field(18, frame.stream_token);
@@ -270,7 +271,7 @@ inline void encode(const Frame& frame, std::string& out) { append(out, frame); }
 inline Result<Frame> decode_frame(std::string_view bytes) {
   Frame frame;
   if (!read(bytes, frame) || !detail::is_valid(frame)) {
-    return detail::undecodable("Frame", "it is incomplete or damaged");
+    return detail::damaged_record_error("Frame", "it is incomplete or damaged");
   }
   // Skip published messages of kinds that only newer releases know.
   std::erase_if(frame.published,
@@ -287,12 +288,12 @@ inline void encode(const CallRequest& request, std::string& out) {
 inline Result<CallRequest> decode_call_request(std::string_view bytes) {
   CallRequest request;
   if (!protobuf::decode<proto::CallRequest>(bytes, request)) {
-    return detail::undecodable("CallRequest", "it is incomplete or damaged");
+    return detail::damaged_record_error("CallRequest", "it is incomplete or damaged");
   }
   const AdminAction action = request.admin ? request.admin->action : AdminAction::kLeave;
   if (action < AdminAction::kLeave || action > AdminAction::kNoteBackup ||
       action == AdminAction::kCompact) {
-    return detail::undecodable("CallRequest", "its action is unknown");
+    return detail::damaged_record_error("CallRequest", "its action is unknown");
   }
   return request;
 }
@@ -305,10 +306,10 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
   CallReply reply;
   if (!protobuf::decode<proto::CallReply>(bytes, reply) || (reply.map && !is_valid(*reply.map)) ||
       (reply.membership && !is_valid(*reply.membership))) {
-    return detail::undecodable("CallReply", "it is incomplete or damaged");
+    return detail::damaged_record_error("CallReply", "it is incomplete or damaged");
   }
   if (reply.status <= CallStatus::kInProgress) return reply;
-  return detail::undecodable("CallReply", "its status is unknown");
+  return detail::damaged_record_error("CallReply", "its status is unknown");
 }
 
 // ---- Snapshots ----------------------------------------------------------------------------------
@@ -325,7 +326,7 @@ struct FlatSnapshotFrame {
 };
 
 inline void encode(const SnapshotOffer& offer, std::string& out) {
-  const WrittenMessage message = detail::flat(offer.message);
+  const FlatMessageView message = detail::flat(offer.message);
   FlatOffer flat{{message}, offer.cluster_id, offer.metadata};
   if (message.configuration != nullptr) flat.message.configuration = *message.configuration;
   out += protobuf::encode<proto::SnapshotFrame>(FlatSnapshotFrame{std::move(flat), {}});
@@ -338,17 +339,18 @@ inline void encode(const SnapshotChunk& chunk, std::string& out) {
 inline Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes) {
   FlatSnapshotFrame in;
   if (!protobuf::decode<proto::SnapshotFrame>(bytes, in))
-    return detail::undecodable("SnapshotFrame", "it is incomplete or damaged");
+    return detail::damaged_record_error("SnapshotFrame", "it is incomplete or damaged");
   if (in.offer.has_value() == in.chunk.has_value()) {
-    return detail::undecodable("SnapshotFrame", "it must contain either an offer or a chunk");
+    return detail::damaged_record_error("SnapshotFrame",
+                                        "it must contain either an offer or a chunk");
   }
   if (in.chunk) return SnapshotFrame(*std::move(in.chunk));
   SnapshotOffer offer{{}, std::move(in.offer->cluster_id), std::move(in.offer->metadata)};
-  ReadMessage message{
+  OwnedFlatMessage message{
       in.offer->message, {}, in.offer->message.configuration.value_or(raft::Configuration{})};
   if (message.type != MessageType::kInstallSnapshot ||
-      !detail::take_message(message, offer.message)) {
-    return detail::undecodable("SnapshotFrame", "its offer is not an InstallSnapshot");
+      !detail::unflatten_message(message, offer.message)) {
+    return detail::damaged_record_error("SnapshotFrame", "its offer is not an InstallSnapshot");
   }
   const auto fault =
       detail::record_error("SnapshotMetadata", offer.metadata.version, is_valid(offer.metadata));
@@ -363,10 +365,10 @@ inline void encode(const SnapshotReply& reply, std::string& out) {
 inline Result<SnapshotReply> decode_snapshot_reply(std::string_view bytes) {
   SnapshotReply reply;
   if (!protobuf::decode<proto::SnapshotReply>(bytes, reply)) {
-    return detail::undecodable("SnapshotReply", "it is incomplete or damaged");
+    return detail::damaged_record_error("SnapshotReply", "it is incomplete or damaged");
   }
   if (reply.status <= SnapshotReply::Status::kRefused) return reply;
-  return detail::undecodable("SnapshotReply", "its status is unknown");
+  return detail::damaged_record_error("SnapshotReply", "its status is unknown");
 }
 
 }  // namespace seshat::codec

@@ -47,7 +47,7 @@
 
 namespace seshat::peer_detail {
 
-inline constexpr const char* kMethod = "/seshat.Peer/Stream";
+inline constexpr const char* kStreamMethod = "/seshat.Peer/Stream";
 inline constexpr const char* kCallMethod = "/seshat.Peer/Call";
 inline constexpr const char* kSnapshotMethod = "/seshat.Peer/Snapshot";
 inline constexpr const char* kHeartbeatsMethod = "/seshat.Peer/Heartbeats";
@@ -66,7 +66,7 @@ inline constexpr int kConnectTimeoutMs = 1000;
 inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2 minutes
 inline constexpr int kKeepaliveTimeMs = 10'000;
 inline constexpr int kKeepaliveTimeoutMs = 5000;
-inline constexpr std::uint64_t kShutdownMs = 500;
+inline constexpr std::uint64_t kShutdownTimeoutMs = 500;
 // The period of the timer thread, in ticks, while all streams are up and nothing else is in
 // progress.
 inline constexpr std::uint64_t kIdlePeriodTicks = 8;
@@ -117,17 +117,17 @@ inline std::size_t max_chunk_size_bytes(const PeerQueueLimits& limits) {
 
 // ---- What the streams share ---------------------------------------------------------------------
 
-class Incoming;
+class IncomingPeerStream;
 class IncomingCall;
 class IncomingHeartbeats;
 class IncomingSnapshotStream;
-class Outgoing;
+class OutgoingPeerStream;
 class OutgoingSnapshot;
 
 // A stream or call to another node that this node started and gRPC may still use.
-class Dialed {
+class OutgoingRpc {
  public:
-  virtual ~Dialed() = default;
+  virtual ~OutgoingRpc() = default;
   virtual void tick() = 0;
   // Cancels the stream or call. Any thread may call it. Only the first reason is kept.
   virtual void abort_call(std::string reason) = 0;
@@ -149,17 +149,17 @@ struct Peer {
   const std::string addr;
   mutable std::mutex mutex;  // guards everything below, and the state of `stream`
   PeerLink link;
-  std::shared_ptr<Outgoing> stream;  // the stream that is being dialed or is up
-  bool dropped = false;              // the peer was removed or replaced, and is never dialed again
+  std::shared_ptr<OutgoingPeerStream> stream;  // the stream that is being dialed or is up
+  bool is_removed = false;  // the peer was removed or replaced, and is never dialed again
 
-  [[nodiscard]] std::shared_ptr<Outgoing> current() const {
+  [[nodiscard]] std::shared_ptr<OutgoingPeerStream> current_stream() const {
     const std::lock_guard lock(mutex);
     return stream;
   }
 };
 
 // Records which stream uses a SnapshotWriter.
-struct WriterUse {
+struct SnapshotWriterUse {
   std::weak_ptr<IncomingSnapshotStream> holder;
   bool is_closed = false;  // the writer has finished or failed, and can't be used again
 };
@@ -189,25 +189,26 @@ struct Core : std::enable_shared_from_this<Core> {
 
   // Guards everything below. It is never held together with the mutex of a peer or a stream.
   std::mutex mutex;
-  std::condition_variable changed;
-  bool timer_wanted = false;  // the timer thread must wake up, to dial or to tick more often
-  bool accepting = false;     // gRPC waits for the next incoming call
-  bool ended = false;         // run_callbacks() has finished
+  std::condition_variable state_changed;
+  bool should_wake_timer = false;   // the timer thread must wake up, to dial or to tick more often
+  bool is_accepting_calls = false;  // gRPC waits for the next incoming call
+  bool has_callback_thread_ended = false;  // run_callbacks() has finished
   std::optional<Hello> hello;
   std::shared_ptr<const PeerMap> peers;  // the peers to dial; the map is replaced, never modified
   // These maps keep streams and calls alive until gRPC has released them.
-  std::map<Dialed*, std::shared_ptr<Dialed>> outgoing;
-  std::map<Incoming*, std::shared_ptr<Incoming>> incoming;
-  std::map<IncomingHeartbeats*, std::shared_ptr<IncomingHeartbeats>> heartbeats;
+  std::map<OutgoingRpc*, std::shared_ptr<OutgoingRpc>> outgoing_rpcs;
+  std::map<IncomingPeerStream*, std::shared_ptr<IncomingPeerStream>> incoming_streams;
+  std::map<IncomingHeartbeats*, std::shared_ptr<IncomingHeartbeats>> heartbeat_streams;
   std::map<IncomingCall*, std::shared_ptr<IncomingCall>> calls;
-  std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> sending;
-  std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> receiving;
-  std::map<std::weak_ptr<SnapshotWriter>, WriterUse, std::owner_less<>> writers;
+  std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> outgoing_snapshots;
+  std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
+  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterUse, std::owner_less<>> snapshot_writers;
   std::shared_ptr<WorkPool> disk_threads;  // threads for disk I/O; null after shutdown
-  std::map<NodeId, Incoming*> accepted;    // the newest accepted stream from each peer
+  std::map<NodeId, IncomingPeerStream*>
+      accepted_streams;  // the newest accepted stream from each peer
   std::optional<std::uint64_t> fault_logged_at_ms;
   std::uint64_t suppressed_faults = 0;
-  std::map<std::string, std::uint64_t> repeated_faults_at_ms;
+  std::map<std::string, std::uint64_t> repeated_fault_log_times_ms;
 
   [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
     const std::lock_guard lock(mutex);
@@ -232,11 +233,11 @@ struct Core : std::enable_shared_from_this<Core> {
   }
   // Wakes the timer thread. The caller holds `mutex`.
   void wake_timer_locked() {
-    timer_wanted = true;
-    changed.notify_all();
+    should_wake_timer = true;
+    state_changed.notify_all();
   }
   // Keeps an outgoing stream or call alive until forget(). Returns false during shutdown.
-  [[nodiscard]] bool register_outgoing(const std::shared_ptr<Dialed>& call);
+  [[nodiscard]] bool register_outgoing(const std::shared_ptr<OutgoingRpc>& call);
   // Removes the stream `ended` from `kept`, which may destroy the stream. Call it when gRPC has
   // released the stream.
   template <class Stream>
@@ -258,7 +259,7 @@ struct Core : std::enable_shared_from_this<Core> {
   // Returns how long a snapshot's sender may be silent: the liveness timeout, plus the time to send
   // a value of maximum size at 4 MB/s.
   [[nodiscard]] std::uint64_t max_chunk_silence_ms() const {
-    return options.liveness_timeout_ms + options.limits.usual_message_size_bytes / 4096;
+    return options.liveness_timeout_ms + options.limits.configured_message_size_bytes / 4096;
   }
   // Logs a fault of another node, at most one line a second.
   void log_fault(std::string_view what, NodeId peer, std::string_view from);
@@ -274,7 +275,7 @@ struct Core : std::enable_shared_from_this<Core> {
     if (dropped != 0) log_fault("dropped messages that are not this peer's to us", from, "");
   }
 
-  // Returns the streams in a map such as `outgoing` or `incoming`, copied under the lock.
+  // Returns the streams in a map such as `outgoing_rpcs` or `incoming_streams`, copied under the lock.
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
@@ -291,14 +292,14 @@ struct Core : std::enable_shared_from_this<Core> {
   // Waits until no notify_owner() or run_completion() is running. Call stop_notifying() first.
   void wait_for_notifications() {
     std::unique_lock lock(mutex);
-    changed.wait(lock, [&] { return running_notifications_ == 0; });
+    state_changed.wait(lock, [&] { return running_notifications_ == 0; });
   }
 
  private:
   void end_notification() {
     if (--running_notifications_ > 0 || !stopping_) return;
     const std::lock_guard lock(mutex);
-    changed.notify_all();
+    state_changed.notify_all();
   }
 
   PeerClock clock_;
@@ -343,10 +344,10 @@ inline Core::Core(PeerOptions peer_options, PeerEvents& events, const Logger& lo
       events_(events),
       log_(logger) {}
 
-inline bool Core::register_outgoing(const std::shared_ptr<Dialed>& call) {
+inline bool Core::register_outgoing(const std::shared_ptr<OutgoingRpc>& call) {
   const std::lock_guard lock(mutex);
   if (stopping()) return false;
-  outgoing.emplace(call.get(), call);
+  outgoing_rpcs.emplace(call.get(), call);
   wake_timer_locked();
   return true;
 }
@@ -367,7 +368,7 @@ inline void Core::stop_notifying() {
   {
     const std::lock_guard lock(mutex);
     stopping_ = true;
-    changed.notify_all();
+    state_changed.notify_all();
   }
   wait_for_notifications();
 }
@@ -391,15 +392,15 @@ inline void Core::log_fault(std::string_view what, NodeId peer, std::string_view
 
 inline void Core::log_repeated_fault(std::string_view what, const std::string& from) {
   constexpr std::uint64_t kRepeatIntervalMs = 60'000;
-  constexpr std::size_t kMaxKept = 64;
+  constexpr std::size_t kMaxRememberedFaults = 64;
   const std::string host = from.substr(0, from.rfind(':'));  // without the port
   {
     const std::lock_guard lock(mutex);
-    auto& logged_at_ms = repeated_faults_at_ms;
+    auto& logged_at_ms = repeated_fault_log_times_ms;
     const std::uint64_t time_ms = now_ms();
     std::erase_if(logged_at_ms,
                   [&](const auto& each) { return time_ms >= each.second + kRepeatIntervalMs; });
-    if (logged_at_ms.size() >= kMaxKept) return;
+    if (logged_at_ms.size() >= kMaxRememberedFaults) return;
     if (!logged_at_ms.emplace(host + " " + std::string(what), time_ms).second) return;
   }
   notify_owner([&](PeerEvents&, const Logger& log) {

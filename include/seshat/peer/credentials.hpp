@@ -56,7 +56,7 @@
 namespace seshat::peer_detail {
 
 // The metadata key of the shared secret. The suffix "-bin" lets gRPC accept any bytes as its value.
-inline constexpr const char* kSecretName = "seshat-secret-bin";
+inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 
 // Opens a gRPC channel to `addr`, with TLS if `security` configures it.
 [[nodiscard]] std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
@@ -77,7 +77,7 @@ using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
                                                       const PeerSecurity& security);
 
 // Returns gRPC's reason for a failed connection, with advice added if it points to a TLS problem.
-[[nodiscard]] std::string with_explanation(const std::string& reason, const PeerSecurity& security);
+[[nodiscard]] std::string with_tls_advice(const std::string& reason, const PeerSecurity& security);
 
 // Starts to collect gRPC's log lines about handshakes and errors, instead of writing them to
 // stderr. A listener learns about failed handshakes only this way. Does nothing if GRPC_VERBOSITY
@@ -160,12 +160,12 @@ inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
 }
 
 inline void add_secret(grpc::ClientContext& context, const PeerSecurity& security) {
-  if (!security.secrets.empty()) context.AddMetadata(kSecretName, security.secrets.front());
+  if (!security.secrets.empty()) context.AddMetadata(kSecretMetadataKey, security.secrets.front());
 }
 
 inline std::optional<std::string> why_rejected(const Metadata& metadata,
                                                const PeerSecurity& security) {
-  const auto sent_secret = metadata.find(kSecretName);
+  const auto sent_secret = metadata.find(kSecretMetadataKey);
   if (sent_secret == metadata.end()) {
     if (security.secrets.empty()) return std::nullopt;
     return "the calling node sent no secret, but this cluster has one: set cluster.secret or "
@@ -187,12 +187,12 @@ inline std::optional<std::string> why_rejected(const Metadata& metadata,
 
 // ---- Explanations -------------------------------------------------------------------------------
 
-struct Explanation {
+struct TlsErrorAdvice {
   std::string_view pattern;  // a substring of gRPC's error text, in lower case
   std::string_view advice;
 };
 
-inline constexpr auto kExplanations = std::to_array<Explanation>({
+inline constexpr auto kTlsErrorAdvice = std::to_array<TlsErrorAdvice>({
     {"is not in peer certificate",
      "the other node's certificate does not contain the host that was dialed: create certificates "
      "that do, or set peer_tls.server_name to a name that all of them contain"},
@@ -208,23 +208,23 @@ inline constexpr auto kExplanations = std::to_array<Explanation>({
 
 // Returns `text` in lower case and with spaces for underscores, because TLS libraries spell the
 // same error in both ways.
-inline std::string normalised(std::string_view text) {
+inline std::string normalize_error_text(std::string_view text) {
   std::string out = to_lower(text);
   std::ranges::replace(out, '_', ' ');
   return out;
 }
 
 // Returns the explanation for an error text of gRPC, or "" if there is none.
-inline std::string_view explanation_of(std::string_view text) {
-  const std::string normal = normalised(text);
-  for (const Explanation& each : kExplanations) {
+inline std::string_view tls_advice_for(std::string_view text) {
+  const std::string normal = normalize_error_text(text);
+  for (const TlsErrorAdvice& each : kTlsErrorAdvice) {
     if (normal.find(each.pattern) != std::string::npos) return each.advice;
   }
   return {};
 }
 
-inline std::string with_explanation(const std::string& reason, const PeerSecurity& security) {
-  if (const std::string_view advice = explanation_of(reason); !advice.empty()) {
+inline std::string with_tls_advice(const std::string& reason, const PeerSecurity& security) {
+  if (const std::string_view advice = tls_advice_for(reason); !advice.empty()) {
     return std::string(advice) + " (" + reason + ")";
   }
   // A node that rejects a certificate or requires TLS often just closes the connection.
@@ -237,7 +237,7 @@ inline std::string with_explanation(const std::string& reason, const PeerSecurit
 }
 
 struct GrpcLog {
-  static constexpr std::size_t kMax = 16;
+  static constexpr std::size_t kMaxLines = 16;
   std::mutex mutex;
   std::set<GrpcLogLine> lines;
 };
@@ -259,8 +259,8 @@ inline std::string quoted_after(std::string_view text, std::string_view name) {
 
 // Converts gRPC's log line about a failed TLS handshake into a readable one. The input looks like:
 // Handshaking failed: UNKNOWN:<reason> {created_time:..., target_address:"<address>"}
-inline GrpcLogLine handshake_line(std::string_view text) {
-  std::string why(explanation_of(text));
+inline GrpcLogLine parse_handshake_failure(std::string_view text) {
+  std::string why(tls_advice_for(text));
   if (why.empty() && text.find("Socket closed") != std::string_view::npos) {
     why =
         "it closed the connection; perhaps it does not accept this node's certificate (see its "
@@ -282,11 +282,11 @@ inline void collect_grpc_line(gpr_log_func_args* record) {
   // reports the same failure.
   const bool is_redundant = file.ends_with("ssl_transport_security.cc");
   if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
-  GrpcLogLine line =
-      is_handshake ? handshake_line(text) : GrpcLogLine{"gRPC says: " + std::string(text), ""};
+  GrpcLogLine line = is_handshake ? parse_handshake_failure(text)
+                                  : GrpcLogLine{"gRPC says: " + std::string(text), ""};
   GrpcLog& kept = grpc_log();
   const std::lock_guard lock(kept.mutex);
-  if (kept.lines.size() < GrpcLog::kMax) kept.lines.insert(std::move(line));
+  if (kept.lines.size() < GrpcLog::kMaxLines) kept.lines.insert(std::move(line));
 }
 
 inline void collect_grpc_log(const PeerSecurity& security) {

@@ -19,11 +19,11 @@
 
 namespace seshat::peer_detail {
 
-inline constexpr std::size_t kMessageHeadBytes = 64;
+inline constexpr std::size_t kMessageOverheadBytes = 64;
 
 // Returns the approximate size of a message, in memory and on the wire.
 [[nodiscard]] inline std::size_t message_size_bytes(const raft::Message& message) {
-  std::size_t size_bytes = kMessageHeadBytes;
+  std::size_t size_bytes = kMessageOverheadBytes;
   if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
     for (const raft::Entry& entry : append->entries) size_bytes += entry.size_bytes();
   }
@@ -32,7 +32,7 @@ inline constexpr std::size_t kMessageHeadBytes = 64;
 
 class EntryQueue {
  public:
-  struct Queued {
+  struct QueuedAppend {
     PeerMessage message;
     std::size_t size_bytes = 0;  // the result of message_size_bytes()
 
@@ -44,25 +44,25 @@ class EntryQueue {
   [[nodiscard]] bool empty() const { return queue_.empty(); }
   [[nodiscard]] std::size_t size() const { return queue_.size(); }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
-  [[nodiscard]] const Queued& front() const { return queue_.front(); }
+  [[nodiscard]] const QueuedAppend& front() const { return queue_.front(); }
   [[nodiscard]] bool has(GroupId group) const {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
 
   // Queues `next`, which must have entries. If they directly follow the entries of the group's last
   // queued message, the two messages are merged.
-  void push(Queued next) {
+  void push(QueuedAppend next) {
     size_bytes_ += next.size_bytes;
     const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
-    if (last == queue_.rend() || !continues(*last, next)) return queue_.push_back(std::move(next));
+    if (last == queue_.rend() || !can_merge(*last, next)) return queue_.push_back(std::move(next));
     raft::AppendEntries merged = std::exchange(last->append(), std::move(next.append()));
     raft::AppendEntries& newest = last->append();
     std::ranges::move(newest.entries, std::back_inserter(merged.entries));
     newest.entries = std::move(merged.entries);
     newest.prev_log_index = merged.prev_log_index;
     newest.prev_log_term = merged.prev_log_term;
-    last->size_bytes += next.size_bytes - kMessageHeadBytes;
-    size_bytes_ -= kMessageHeadBytes;
+    last->size_bytes += next.size_bytes - kMessageOverheadBytes;
+    size_bytes_ -= kMessageOverheadBytes;
   }
   [[nodiscard]] PeerMessage pop() {
     size_bytes_ -= front().size_bytes;
@@ -71,22 +71,22 @@ class EntryQueue {
     return message;
   }
   // Splits the first message, so that it has at most `max_size_bytes`, or only one entry.
-  void fit_front(std::size_t max_size_bytes) {
+  void split_front_to_fit(std::size_t max_size_bytes) {
     if (empty() || front().size_bytes <= max_size_bytes ||
         queue_.front().append().entries.size() == 1)
       return;
-    Queued rest = std::move(queue_.front());
+    QueuedAppend rest = std::move(queue_.front());
     queue_.pop_front();
-    Queued first = split_off(rest, max_size_bytes);
+    QueuedAppend first = split_off(rest, max_size_bytes);
     const auto later = std::ranges::find(queue_, group_of(rest), group_of);
     queue_.insert(later, std::move(rest));
     queue_.push_front(std::move(first));
-    size_bytes_ += kMessageHeadBytes;
+    size_bytes_ += kMessageOverheadBytes;
   }
 
  private:
-  [[nodiscard]] static GroupId group_of(const Queued& queued) { return queued.message.group; }
-  [[nodiscard]] static bool continues(Queued& last, Queued& next) {
+  [[nodiscard]] static GroupId group_of(const QueuedAppend& queued) { return queued.message.group; }
+  [[nodiscard]] static bool can_merge(QueuedAppend& last, QueuedAppend& next) {
     const raft::Entry& end = last.append().entries.back();
     return last.message.message.term == next.message.message.term &&
            !last.append().asks_for_times && end.index == next.append().prev_log_index &&
@@ -94,9 +94,9 @@ class EntryQueue {
   }
   // Removes and returns the first entries of `rest`: as many as fit into `max_size_bytes`, but at
   // least one. `rest` must be larger than `max_size_bytes`.
-  [[nodiscard]] static Queued split_off(Queued& rest, std::size_t max_size_bytes) {
+  [[nodiscard]] static QueuedAppend split_off(QueuedAppend& rest, std::size_t max_size_bytes) {
     std::vector<raft::Entry> entries = std::exchange(rest.append().entries, {});
-    Queued first{rest.message, kMessageHeadBytes};
+    QueuedAppend first{rest.message, kMessageOverheadBytes};
     auto next = entries.begin();
     do {
       first.size_bytes += next->size_bytes();
@@ -106,11 +106,11 @@ class EntryQueue {
     rest.append().entries = std::move(entries);
     rest.append().prev_log_index = first.append().entries.back().index;
     rest.append().prev_log_term = first.append().entries.back().term;
-    rest.size_bytes -= first.size_bytes - kMessageHeadBytes;
+    rest.size_bytes -= first.size_bytes - kMessageOverheadBytes;
     return first;
   }
 
-  std::deque<Queued> queue_;
+  std::deque<QueuedAppend> queue_;
   std::size_t size_bytes_ = 0;
 };
 

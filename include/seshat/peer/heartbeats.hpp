@@ -6,7 +6,7 @@
 //
 // TCP delivers in order, so on a slow or lossy link a heartbeat can wait seconds behind entries.
 // While the stream has load, this connection carries copies of heartbeats, acknowledgements, votes
-// and the status (PeerLink::take_copies). Raft accepts duplicates, in any order.
+// and the status (PeerLink::take_urgent_copies). Raft accepts duplicates, in any order.
 //
 // Its first frame has the token of the stream's handshake. It ends with the stream. If it fails
 // alone, the stream continues, and dials it again.
@@ -24,7 +24,7 @@
 
 namespace seshat::peer_detail {
 
-class OutgoingHeartbeats final : public DialedStream, public Dialed {
+class OutgoingHeartbeats final : public DialedStream, public OutgoingRpc {
  public:
   OutgoingHeartbeats(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
       : DialedStream(core->callbacks), core_(std::move(core)), peer_(std::move(peer)) {}
@@ -32,13 +32,13 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   void start(std::uint64_t stream_token) {
     Frame frame;
     frame.stream_token = stream_token;
-    out_ = to_buffer(encoded(frame));
+    write_buffer_ = to_buffer(encoded(frame));
     // Keep this object alive for writes from other threads. on_read() or on_written() releases it.
     hold();
     begin(
         connect(*core_, peer_->addr, core_->addresses->candidates(peer_->addr), context_,
                 channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
-        kHeartbeatsMethod, out_, in_);
+        kHeartbeatsMethod, write_buffer_, read_buffer_);
   }
   // Sends the pending duplicates of heartbeats, votes and replies. On an idle connection, it sends
   // an empty frame now and then, so that firewalls keep the connection open. Any thread may call
@@ -47,14 +47,14 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
     std::unique_lock lock(peer_->mutex);
     if (is_writing_ || has_ended_) return;
     const std::uint64_t now_ms = core_->now_ms();
-    std::optional<Frame> frame = peer_->link.take_copies(now_ms);
-    if (!frame && now_ms - wrote_at_ms_ >= kKeepaliveTimeMs) frame.emplace();
+    std::optional<Frame> frame = peer_->link.take_urgent_copies(now_ms);
+    if (!frame && now_ms - last_write_at_ms_ >= kKeepaliveTimeMs) frame.emplace();
     if (!frame) return;
     is_writing_ = true;
-    wrote_at_ms_ = now_ms;
+    last_write_at_ms_ = now_ms;
     lock.unlock();
-    out_ = to_buffer(encoded(*frame));
-    write(out_);
+    write_buffer_ = to_buffer(encoded(*frame));
+    write(write_buffer_);
   }
   void abort_call(std::string /*reason*/) override {
     {
@@ -74,7 +74,7 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   void on_read(bool /*ok*/) override {
     abort_call({});
     std::unique_lock lock(peer_->mutex);
-    is_lost_ = true;
+    has_read_ended_ = true;
     if (is_writing_) return;
     lock.unlock();
     release();
@@ -82,23 +82,23 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   void on_written(bool /*ok*/) override {
     std::unique_lock lock(peer_->mutex);
     is_writing_ = false;
-    if (!is_lost_) return;
+    if (!has_read_ended_) return;
     lock.unlock();
     release();
   }
   void on_done(const grpc::Status& /*status*/) override {
-    core_->forget<Dialed>(core_->outgoing, this);
+    core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
 
   const std::shared_ptr<Core> core_;
   const std::shared_ptr<Peer> peer_;
-  grpc::ByteBuffer in_;
-  grpc::ByteBuffer out_;
+  grpc::ByteBuffer read_buffer_;
+  grpc::ByteBuffer write_buffer_;
   // The peer's mutex guards the members below.
   bool is_writing_ = true;  // true at first, because start() writes the first frame
   bool has_ended_ = false;
-  bool is_lost_ = false;  // on_read() was called, so the call is over
-  std::uint64_t wrote_at_ms_ = core_->now_ms();
+  bool has_read_ended_ = false;  // on_read() was called, so the call is over
+  std::uint64_t last_write_at_ms_ = core_->now_ms();
 };
 
 }  // namespace seshat::peer_detail

@@ -26,15 +26,15 @@ namespace seshat::peer_detail {
 class IncomingStream : public AcceptedStream {
  public:
   // Starts to read the next message.
-  void start() { read(in_); }
+  void start() { read(read_buffer_); }
   // Ends the stream with this status. Any thread may call it. Only the first reason is kept.
   void end(std::string reason, grpc::StatusCode code) {
     if (!claim()) return;
     {
       const std::lock_guard lock(mutex_);
-      if (!std::exchange(ending_, true)) {
-        reason_ = std::move(reason);
-        code_ = code;
+      if (!std::exchange(is_ending_, true)) {
+        end_reason_ = std::move(reason);
+        end_status_code_ = code;
       }
     }
     on_ending();
@@ -45,7 +45,7 @@ class IncomingStream : public AcceptedStream {
   IncomingStream(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
       : AcceptedStream(core->callbacks, std::move(arrival)),
         core_(std::move(core)),
-        from_(context().peer()),
+        remote_addr_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
 
   // Called when the stream begins to end. gRPC's Finish may be called as soon as this returns.
@@ -55,17 +55,17 @@ class IncomingStream : public AcceptedStream {
   // false if the stream has already finished.
   [[nodiscard]] bool claim() {
     const std::lock_guard lock(mutex_);
-    if (finished_) return false;
-    ++claims_;
+    if (is_finished_) return false;
+    ++claim_count_;
     return true;
   }
   void release_claim() {
     grpc::Status status;
     {
       const std::lock_guard lock(mutex_);
-      if (--claims_ > 0 || !ending_ || finished_) return;
-      finished_ = true;
-      if (code_ != grpc::StatusCode::OK) status = {code_, reason_};
+      if (--claim_count_ > 0 || !is_ending_ || is_finished_) return;
+      is_finished_ = true;
+      if (end_status_code_ != grpc::StatusCode::OK) status = {end_status_code_, end_reason_};
     }
     finish(status);
   }
@@ -79,20 +79,20 @@ class IncomingStream : public AcceptedStream {
   }
 
   const std::shared_ptr<Core> core_;
-  const std::string from_;
-  grpc::ByteBuffer in_;   // buffer of the read in progress
-  grpc::ByteBuffer out_;  // buffer of the write in progress
+  const std::string remote_addr_;
+  grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
+  grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
 
   std::mutex mutex_;  // guards the members below, and the marked members of derived classes
-  int claims_ = 0;
-  bool writing_ = false;
-  bool ending_ = false;
-  bool finished_ = false;
-  std::string reason_;
-  grpc::StatusCode code_ = grpc::StatusCode::OK;
+  int claim_count_ = 0;
+  bool is_writing_ = false;
+  bool is_ending_ = false;
+  bool is_finished_ = false;
+  std::string end_reason_;
+  grpc::StatusCode end_status_code_ = grpc::StatusCode::OK;
   std::uint64_t began_at_ms_;
-  std::uint64_t received_at_ms_ = 0;
-  std::uint64_t wrote_at_ms_ = 0;
+  std::uint64_t last_received_at_ms_ = 0;
+  std::uint64_t last_write_at_ms_ = 0;
 };
 
 }  // namespace seshat::peer_detail

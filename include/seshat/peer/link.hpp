@@ -104,25 +104,26 @@ class FrameAssembler {
 
  private:
   const std::size_t max_body_size_bytes_;
-  std::optional<Frame> waiting_;  // the frame whose body is still incomplete
+  std::optional<Frame> incomplete_frame_;  // the frame whose body is still incomplete
   std::string body_;
 };
 
 inline Result<std::optional<Frame>> FrameAssembler::take(Frame frame) {
   if (frame.body_size_bytes != 0) {
-    const bool fits = !waiting_ && frame.body_size_bytes <= max_body_size_bytes_;
+    const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_body_size_bytes_;
     if (!fits || !attach_body(frame, {})) return Error{"a frame with a body that it can't have"};
     body_.reserve(frame.body_size_bytes);  // reserved pages take no memory until they are filled
-    waiting_ = std::move(frame);
+    incomplete_frame_ = std::move(frame);
     return std::optional<Frame>{};
   }
   if (frame.piece.empty()) return std::optional(std::move(frame));
-  if (!waiting_ || body_.size() + frame.piece.size() > waiting_->body_size_bytes) {
+  if (!incomplete_frame_ ||
+      body_.size() + frame.piece.size() > incomplete_frame_->body_size_bytes) {
     return Error{"a piece that belongs to no frame"};
   }
   body_ += frame.piece;
-  if (body_.size() < waiting_->body_size_bytes) return std::optional<Frame>{};
-  std::optional<Frame> complete = std::exchange(waiting_, std::nullopt);
+  if (body_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
+  std::optional<Frame> complete = std::exchange(incomplete_frame_, std::nullopt);
   complete->body_size_bytes = 0;
   static_cast<void>(attach_body(*complete, std::exchange(body_, {})));
   return complete;
@@ -151,7 +152,7 @@ struct PeerQueueLimits {
   std::size_t max_message_size_bytes = 2040u << 20;
   // The size of the largest message that the settings of all nodes allow. A peer that runs release
   // 1.0 accepts no larger one.
-  std::size_t usual_message_size_bytes = 32u << 20;
+  std::size_t configured_message_size_bytes = 32u << 20;
   // The target size of a frame. Each kind of message may fill a quarter of it, or a quarter of the
   // send window if that is smaller. A value that exceeds this quota is sent in pieces.
   std::size_t frame_size_bytes = 1u << 20;
@@ -304,13 +305,13 @@ class PeerLink {
   // Stops repeating the heartbeat of `group`. Call it when this node no longer leads the group.
   void forget_heartbeat(GroupId group) {
     heartbeats_.erase(group);
-    std::erase_if(copies_, [group](const PeerMessage& each) { return each.group == group; });
+    std::erase_if(urgent_copies_, [group](const PeerMessage& each) { return each.group == group; });
   }
 
   // ---- flow control, and duplicates for the heartbeat connection
   // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
   // it after up(), unless the peer runs release 1.0, which supports neither.
-  void open_window() { window_.emplace(limits_.min_window_bytes); }
+  void enable_send_window() { window_.emplace(limits_.min_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
   // in the send window, so take() may return another frame.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
@@ -320,43 +321,43 @@ class PeerLink {
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return window_ ? window_->stalled_ms(now_ms) : 0;
   }
-  // Updates the send window and is_loaded(). Call it at least once a second.
+  // Updates the send window and is_busy(). Call it at least once a second.
   void tick(std::uint64_t now_ms);
   // Returns whether the stream has recently carried bulk data, which may delay heartbeats and
   // votes.
-  [[nodiscard]] bool is_loaded() const { return is_loaded_; }
-  [[nodiscard]] bool has_copies() const {
-    return is_loaded_ && (!copies_.empty() || copied_status_number_ != status_number_);
+  [[nodiscard]] bool is_busy() const { return is_busy_; }
+  [[nodiscard]] bool has_urgent_copies() const {
+    return is_busy_ && (!urgent_copies_.empty() || copied_status_number_ != status_number_);
   }
   // Returns a frame for the heartbeat connection. It has a duplicate of the newest urgent message
   // (heartbeat, vote or reply) of each group and type, and the node's status if that has changed.
   // Returns nullopt if there is nothing to send, or within kCopyIntervalMs of the previous frame.
-  [[nodiscard]] std::optional<Frame> take_copies(std::uint64_t now_ms);
+  [[nodiscard]] std::optional<Frame> take_urgent_copies(std::uint64_t now_ms);
 
   // ---- the dialing schedule
-  [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= dial_at_ms_; }
-  void dial_at_once() { dial_at_ms_ = 0; }
-  void dialed(std::uint64_t now_ms) { dialed_at_ms_ = now_ms; }
+  [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= next_dial_at_ms_; }
+  void dial_at_once() { next_dial_at_ms_ = 0; }
+  void dialed(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
   // Marks the stream as established. `protocol_version` is the highest that the peer supports.
   void up(std::uint64_t now_ms, std::uint32_t protocol_version = kProtocolVersion);
   // Marks the stream as down, drops all queued messages, and schedules the next dial.
   void down(std::uint64_t now_ms);
   // Delays the next dial by kMaxDialDelayMs. Call it after a refusal or a deliberate disconnect.
-  void hold_off(std::uint64_t now_ms) { dial_at_ms_ = now_ms + kMaxDialDelayMs; }
+  void delay_next_dial(std::uint64_t now_ms) { next_dial_at_ms_ = now_ms + kMaxDialDelayMs; }
   // Records a failed dial and schedules the next one. The delay counts from the start of the failed
   // attempt, so a slow failure is retried at once. Returns whether to log the failure. An outage is
   // logged once, after `grace_period_ms`, because nodes that start together miss each other at
   // first.
   [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
-    dial_at_ms_ = dialed_at_ms_ + next_delay_ms();
-    ++failures_;
-    if (now_ms < down_at_ms_ + grace_period_ms) return false;
-    return !std::exchange(unreachable_logged_, true);
+    next_dial_at_ms_ = last_dial_at_ms_ + next_dial_delay_ms();
+    ++failed_attempts_;
+    if (now_ms < disconnected_at_ms_ + grace_period_ms) return false;
+    return !std::exchange(is_outage_logged_, true);
   }
   // Records that the peer refused the stream. Returns whether to log it: only if the reason is new.
   [[nodiscard]] bool refused(std::uint64_t now_ms, const std::string& reason) {
-    hold_off(now_ms);
-    return std::exchange(refusal_logged_, reason) != reason;
+    delay_next_dial(now_ms);
+    return std::exchange(last_logged_refusal_, reason) != reason;
   }
 
   // Records that a frame has arrived from the peer. The next frame with a status confirms the
@@ -365,7 +366,7 @@ class PeerLink {
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
  private:
-  using Queued = peer_detail::EntryQueue::Queued;
+  using QueuedAppend = peer_detail::EntryQueue::QueuedAppend;
   using Item = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
   // A queue of messages other than Raft's. The first lane has forwarded requests and replies, the
   // last has published messages, and each of the others has one MessageKind.
@@ -374,31 +375,33 @@ class PeerLink {
     std::size_t size_bytes = 0;
   };
   static constexpr std::size_t kLanes = 9;
-  static constexpr std::size_t kEntriesLane = kLanes;  // the lane number that represents queue_
+  static constexpr std::size_t kEntriesLane =
+      kLanes;  // the lane number that represents entry_queue_
   struct Heartbeat {
     PeerMessage message;
-    std::optional<std::uint64_t> since_ms = {};  // when repeat_heartbeats() first saw `message`
-    std::uint64_t sent_at_ms = 0;                // roughly when `message` was last sent
+    std::optional<std::uint64_t> first_seen_at_ms =
+        {};                        // when repeat_heartbeats() first saw `message`
+    std::uint64_t sent_at_ms = 0;  // roughly when `message` was last sent
   };
 
-  static constexpr std::size_t kFrameHeadBytes = 64;  // estimated overhead of a frame
+  static constexpr std::size_t kFrameOverheadBytes = 64;  // estimated overhead of a frame
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   static constexpr std::uint64_t kCopyIntervalMs = 40;
-  // How long is_loaded() stays true after the last bulk data was sent.
-  static constexpr std::uint64_t kLoadedDurationMs = 3000;
+  // How long is_busy() stays true after the last bulk data was sent.
+  static constexpr std::uint64_t kBusyDurationMs = 3000;
   // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
   static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
   // Returns how many bytes each lane (message queue) may put into one frame.
-  [[nodiscard]] std::size_t share_bytes() const {
+  [[nodiscard]] std::size_t lane_quota_bytes() const {
     return std::min(limits_.frame_size_bytes, window_ ? window_->size_bytes() : SIZE_MAX) / 4;
   }
   [[nodiscard]] bool is_too_large(std::size_t size_bytes) const {
     return size_bytes > (protocol_version_ >= kProtocolWithLargeMessages
                              ? limits_.max_message_size_bytes
-                             : limits_.usual_message_size_bytes);
+                             : limits_.configured_message_size_bytes);
   }
-  [[nodiscard]] bool needs_splitting(const Queued& queued) const;
+  [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;
   [[nodiscard]] static std::size_t lane_of(MessageKind kind) {
     return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
   }
@@ -409,21 +412,21 @@ class PeerLink {
     return std::get<EncodedMessage>(item).bytes;
   }
   PushResult push(Lane& lane, std::size_t max_size_bytes, Item item);
-  static void move_first(Lane& lane, Frame& frame);
+  static void move_first_to_frame(Lane& lane, Frame& frame);
   // Returns whether the next message in the queue `lane` is so large that it must be sent in
   // pieces. `lane` may be kEntriesLane.
-  [[nodiscard]] bool has_large(std::size_t lane) const {
-    if (lane == kEntriesLane) return !queue_.empty() && needs_splitting(queue_.front());
-    return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > share_bytes();
+  [[nodiscard]] bool has_large_message(std::size_t lane) const {
+    if (lane == kEntriesLane) return !entry_queue_.empty() && needs_splitting(entry_queue_.front());
+    return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > lane_quota_bytes();
   }
   // Returns whether the next message in the queue `lane` can be sent now in one frame. Returns
   // false while a large value from the same queue is being sent.
-  [[nodiscard]] bool has_small(std::size_t lane) const {
-    const bool is_empty = lane == kEntriesLane ? queue_.empty() : lanes_[lane].items.empty();
-    return !is_empty && !(body_ && body_lane_ == lane) && !has_large(lane);
+  [[nodiscard]] bool has_small_message(std::size_t lane) const {
+    const bool is_empty = lane == kEntriesLane ? entry_queue_.empty() : lanes_[lane].items.empty();
+    return !is_empty && !(body_ && body_lane_ == lane) && !has_large_message(lane);
   }
   [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
-    return (body_ && body_lane_ == kEntriesLane) || queue_.has(message.group);
+    return (body_ && body_lane_ == kEntriesLane) || entry_queue_.has(message.group);
   }
   // Returns `heartbeat` with prev_log_index 0, which matches every log. A heartbeat that overtakes
   // entries would otherwise fail the follower's consistency check.
@@ -433,55 +436,58 @@ class PeerLink {
     append.prev_log_term = {};
     return heartbeat;
   }
-  void count_queued() {
-    stats_.queued_messages = urgent_.size() + queue_.size();
-    stats_.queued_size_bytes = queue_.size_bytes();
+  void update_queue_stats() {
+    stats_.queued_messages = urgent_messages_.size() + entry_queue_.size();
+    stats_.queued_size_bytes = entry_queue_.size_bytes();
   }
-  void copy_urgent(const PeerMessage& message);
-  [[nodiscard]] Frame take_large(std::size_t& size_bytes) {
-    if (!body_) return begin_body();
+  void duplicate_urgent_message(const PeerMessage& message);
+  [[nodiscard]] Frame take_large_value_frame(std::size_t& size_bytes) {
+    if (!body_) return begin_large_value();
     Frame frame;
-    frame.piece = body_->substr(body_sent_bytes_, share_bytes());
+    frame.piece = body_->substr(body_sent_bytes_, lane_quota_bytes());
     size_bytes += frame.piece.size();
     body_sent_bytes_ += frame.piece.size();
     if (body_sent_bytes_ == body_->size()) body_.reset();
     return frame;
   }
-  [[nodiscard]] Frame begin_body();
-  [[nodiscard]] Frame take_small(std::size_t& size_bytes, bool is_only_urgent);
-  void take_urgent(Frame& frame, std::size_t& size_bytes);
-  // Moves queued AppendEntries into `frame`, up to share_bytes(), and returns their size.
+  [[nodiscard]] Frame begin_large_value();
+  [[nodiscard]] Frame take_small_messages(std::size_t& size_bytes, bool is_only_urgent);
+  void take_urgent_messages(Frame& frame, std::size_t& size_bytes);
+  // Moves queued AppendEntries into `frame`, up to lane_quota_bytes(), and returns their size.
   [[nodiscard]] std::size_t take_entries(Frame& frame) {
     std::size_t size_bytes = 0;
-    while (has_small(kEntriesLane) &&
-           (size_bytes == 0 || size_bytes + queue_.front().size_bytes <= share_bytes())) {
-      size_bytes += queue_.front().size_bytes;
-      frame.messages.push_back(queue_.pop());
+    while (
+        has_small_message(kEntriesLane) &&
+        (size_bytes == 0 || size_bytes + entry_queue_.front().size_bytes <= lane_quota_bytes())) {
+      size_bytes += entry_queue_.front().size_bytes;
+      frame.messages.push_back(entry_queue_.pop());
     }
     return size_bytes;
   }
-  // Moves messages of `lane` into `frame`, up to share_bytes(), and returns their size.
-  [[nodiscard]] std::size_t take_share(std::size_t lane, Frame& frame) {
+  // Moves messages of `lane` into `frame`, up to lane_quota_bytes(), and returns their size.
+  [[nodiscard]] std::size_t take_lane_messages(std::size_t lane, Frame& frame) {
     std::size_t size_bytes = 0;
-    for (; has_small(lane); move_first(lanes_[lane], frame)) {
+    for (; has_small_message(lane); move_first_to_frame(lanes_[lane], frame)) {
       const std::size_t next_bytes = lanes_[lane].items.front().second;
-      if (size_bytes != 0 && kFrameHeadBytes + size_bytes + next_bytes > share_bytes()) break;
+      if (size_bytes != 0 && kFrameOverheadBytes + size_bytes + next_bytes > lane_quota_bytes())
+        break;
       size_bytes += next_bytes;
     }
     return size_bytes;
   }
 
   // Returns the delay before the next dial: exponential backoff, minus a jitter of up to a fifth.
-  [[nodiscard]] std::uint64_t next_delay_ms() {
-    const std::uint64_t doubled_ms = kMinDialDelayMs << std::min<std::uint32_t>(failures_, 10);
+  [[nodiscard]] std::uint64_t next_dial_delay_ms() {
+    const std::uint64_t doubled_ms = kMinDialDelayMs
+                                     << std::min<std::uint32_t>(failed_attempts_, 10);
     const std::uint64_t delay_ms = std::min(kMaxDialDelayMs, doubled_ms);
     return delay_ms - delay_ms * (random_() % 200) / 1000;
   }
 
   PeerQueueLimits limits_;
   std::uint32_t protocol_version_ = kProtocolVersion;  // the peer's version
-  std::deque<PeerMessage> urgent_;                     // Raft messages without entries
-  peer_detail::EntryQueue queue_;                      // Raft messages with entries
+  std::deque<PeerMessage> urgent_messages_;            // Raft messages without entries
+  peer_detail::EntryQueue entry_queue_;                // Raft messages with entries
   std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest heartbeat of each group
 
@@ -489,7 +495,7 @@ class PeerLink {
   std::shared_ptr<const std::string> body_;
   std::size_t body_sent_bytes_ = 0;
   std::size_t body_lane_ = kEntriesLane;
-  bool small_goes_next_ = true;
+  bool sends_small_messages_next_ = true;
   std::optional<NodeStatus> status_;
   bool is_status_due_ = false;
   // Whether a frame has arrived from the peer whose receipt this node has not confirmed yet.
@@ -497,22 +503,22 @@ class PeerLink {
   std::uint64_t status_number_ = 0;
 
   std::optional<peer_detail::SendWindow> window_;
-  bool is_loaded_ = false;
+  bool is_busy_ = false;
   bool has_sent_data_ = false;  // bulk data (any non-urgent message) was sent since tick()
-  std::uint64_t loaded_at_ms_ = 0;
-  std::vector<PeerMessage> copies_;
+  std::uint64_t last_busy_at_ms_ = 0;
+  std::vector<PeerMessage> urgent_copies_;
   std::uint64_t copied_status_number_ = 0;
-  std::uint64_t copy_at_ms_ = 0;
+  std::uint64_t next_copies_at_ms_ = 0;
 
   PeerStats stats_;
 
-  std::uint64_t dial_at_ms_ = 0;
-  std::uint64_t dialed_at_ms_ = 0;
-  std::uint64_t up_at_ms_ = 0;
-  std::uint64_t down_at_ms_ = 0;
-  std::uint32_t failures_ = 0;       // failed dials since the last stable connection
-  bool unreachable_logged_ = false;  // the current outage was logged
-  std::string refusal_logged_;       // the last refusal that was logged in this outage
+  std::uint64_t next_dial_at_ms_ = 0;
+  std::uint64_t last_dial_at_ms_ = 0;
+  std::uint64_t connected_at_ms_ = 0;
+  std::uint64_t disconnected_at_ms_ = 0;
+  std::uint32_t failed_attempts_ = 0;  // failed dials since the last stable connection
+  bool is_outage_logged_ = false;      // the current outage was logged
+  std::string last_logged_refusal_;    // the last refusal that was logged in this outage
   std::mt19937_64 random_;
 };
 
@@ -527,8 +533,8 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
   const bool urgent = append == nullptr || append->entries.empty();
   const bool too_large = is_too_large(size_bytes);
-  const bool full = urgent ? urgent_.size() >= limits_.max_messages
-                           : queue_.size() >= limits_.max_messages ||
+  const bool full = urgent ? urgent_messages_.size() >= limits_.max_messages
+                           : entry_queue_.size() >= limits_.max_messages ||
                                  stats_.queued_size_bytes >= limits_.max_size_bytes;
   if (!stats_.up || too_large || full) {
     ++stats_.dropped_messages;
@@ -536,29 +542,29 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   }
   if (append != nullptr && urgent) {
     Heartbeat& last = heartbeats_[message.group] = {without_log_check(message)};
-    copy_urgent(last.message);
-    urgent_.push_back(overtakes_entries(message) ? last.message : std::move(message));
+    duplicate_urgent_message(last.message);
+    urgent_messages_.push_back(overtakes_entries(message) ? last.message : std::move(message));
   } else if (urgent) {
-    copy_urgent(message);
-    urgent_.push_back(std::move(message));
+    duplicate_urgent_message(message);
+    urgent_messages_.push_back(std::move(message));
   } else {
-    queue_.push({std::move(message), size_bytes});
+    entry_queue_.push({std::move(message), size_bytes});
   }
-  count_queued();
+  update_queue_stats();
   return PushResult::kQueued;
 }
 
 inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   if (!stats_.up) return;
   for (auto& [group, heartbeat] : heartbeats_) {
-    if (!heartbeat.since_ms) heartbeat.since_ms = heartbeat.sent_at_ms = now_ms;
+    if (!heartbeat.first_seen_at_ms) heartbeat.first_seen_at_ms = heartbeat.sent_at_ms = now_ms;
     const bool overdue = now_ms - heartbeat.sent_at_ms >= kHeartbeatOverdueMs;
-    if (!overdue || now_ms - *heartbeat.since_ms > kMaxHeartbeatRepeatMs) continue;
+    if (!overdue || now_ms - *heartbeat.first_seen_at_ms > kMaxHeartbeatRepeatMs) continue;
     heartbeat.sent_at_ms = now_ms;
-    urgent_.push_back(heartbeat.message);
-    copy_urgent(heartbeat.message);
+    urgent_messages_.push_back(heartbeat.message);
+    duplicate_urgent_message(heartbeat.message);
   }
-  count_queued();
+  update_queue_stats();
 }
 
 inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_bytes, Item item) {
@@ -574,62 +580,63 @@ inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_byte
 
 // ---- The next frame -----------------------------------------------------------------------------
 
-inline bool PeerLink::needs_splitting(const Queued& queued) const {
-  if (queued.size_bytes <= share_bytes()) return false;
+inline bool PeerLink::needs_splitting(const QueuedAppend& queued) const {
+  if (queued.size_bytes <= lane_quota_bytes()) return false;
   return peer_detail::body_of(queued.message.message) != nullptr;
 }
 
 inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
-  size_bytes = kFrameHeadBytes;
+  size_bytes = kFrameOverheadBytes;
   if (!stats_.up) return std::nullopt;
   const bool has_room = !window_ || !window_->is_full();
-  if (has_room) queue_.fit_front(share_bytes());
+  if (has_room) entry_queue_.split_front_to_fit(lane_quota_bytes());
   bool large = has_room && body_ != nullptr;
   bool small = false;
   for (std::size_t lane = 0; has_room && lane <= kEntriesLane; ++lane) {
-    large = large || has_large(lane);
-    small = small || has_small(lane);
+    large = large || has_large_message(lane);
+    small = small || has_small_message(lane);
   }
-  if (window_ && (large || small)) is_loaded_ = has_sent_data_ = true;
-  small = small || !urgent_.empty() || is_status_due_;
+  if (window_ && (large || small)) is_busy_ = has_sent_data_ = true;
+  small = small || !urgent_messages_.empty() || is_status_due_;
   if (!large && !small) return std::nullopt;
-  small_goes_next_ = small && (!large || small_goes_next_);
-  std::optional<Frame> frame = std::exchange(small_goes_next_, !small_goes_next_)
-                                   ? take_small(size_bytes, !has_room)
-                                   : take_large(size_bytes);
-  if (window_) frame->sent_bytes = window_->sent(size_bytes, share_bytes() / 2);
-  count_queued();
+  sends_small_messages_next_ = small && (!large || sends_small_messages_next_);
+  std::optional<Frame> frame =
+      std::exchange(sends_small_messages_next_, !sends_small_messages_next_)
+          ? take_small_messages(size_bytes, !has_room)
+          : take_large_value_frame(size_bytes);
+  if (window_) frame->sent_bytes = window_->sent(size_bytes, lane_quota_bytes() / 2);
+  update_queue_stats();
   return frame;
 }
 
-inline Frame PeerLink::take_small(std::size_t& size_bytes, bool is_only_urgent) {
+inline Frame PeerLink::take_small_messages(std::size_t& size_bytes, bool is_only_urgent) {
   Frame frame;
-  take_urgent(frame, size_bytes);
+  take_urgent_messages(frame, size_bytes);
   if (std::exchange(is_status_due_, false)) {
     frame.status = status_;
     if (window_) frame.status_number = status_number_;
     frame.heard = std::exchange(has_unreported_receipt_, false);
   }
   if (is_only_urgent) return frame;
-  for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_share(lane, frame);
+  for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_lane_messages(lane, frame);
   size_bytes += take_entries(frame);
   return frame;
 }
 
 // Returns a frame with the next large message, without its value. The value moves to body_, to be
 // sent in pieces.
-inline Frame PeerLink::begin_body() {
+inline Frame PeerLink::begin_large_value() {
   Frame frame;
   do {
     body_lane_ = (body_lane_ + 1) % (kLanes + 1);  // round robin over the lanes
-  } while (!has_large(body_lane_));
+  } while (!has_large_message(body_lane_));
   if (body_lane_ != kEntriesLane) {
     Lane& lane = lanes_[body_lane_];
     body_ =
         std::make_shared<const std::string>(std::exchange(value_of(lane.items.front().first), {}));
-    move_first(lane, frame);
+    move_first_to_frame(lane, frame);
   } else {
-    frame.messages.push_back(queue_.pop());
+    frame.messages.push_back(entry_queue_.pop());
     auto& append = std::get<raft::AppendEntries>(frame.messages.front().message.body);
     body_ = std::exchange(append.entries.front().data, nullptr);
   }
@@ -638,16 +645,16 @@ inline Frame PeerLink::begin_body() {
   return frame;
 }
 
-inline void PeerLink::take_urgent(Frame& frame, std::size_t& size_bytes) {
-  frame.messages.reserve(std::min<std::size_t>(urgent_.size() + queue_.size(), 64));
-  for (PeerMessage& message : urgent_) {
+inline void PeerLink::take_urgent_messages(Frame& frame, std::size_t& size_bytes) {
+  frame.messages.reserve(std::min<std::size_t>(urgent_messages_.size() + entry_queue_.size(), 64));
+  for (PeerMessage& message : urgent_messages_) {
     size_bytes += peer_detail::message_size_bytes(message.message);
     frame.messages.push_back(std::move(message));
   }
-  urgent_.clear();
+  urgent_messages_.clear();
 }
 
-inline void PeerLink::move_first(Lane& lane, Frame& frame) {
+inline void PeerLink::move_first_to_frame(Lane& lane, Frame& frame) {
   auto& [item, size_bytes] = lane.items.front();
   if (auto* each = std::get_if<ForwardedRequest>(&item))
     frame.forwarded.push_back(std::move(*each));
@@ -664,29 +671,29 @@ inline void PeerLink::move_first(Lane& lane, Frame& frame) {
 inline void PeerLink::tick(std::uint64_t now_ms) {
   if (!window_) return;
   window_->tick(now_ms);
-  if (std::exchange(has_sent_data_, false) || window_->awaits_delivery()) loaded_at_ms_ = now_ms;
-  if (now_ms < loaded_at_ms_ + kLoadedDurationMs) return;
-  is_loaded_ = false;
-  copies_.clear();
+  if (std::exchange(has_sent_data_, false) || window_->awaits_delivery()) last_busy_at_ms_ = now_ms;
+  if (now_ms < last_busy_at_ms_ + kBusyDurationMs) return;
+  is_busy_ = false;
+  urgent_copies_.clear();
 }
 
 // Keeps a duplicate of an urgent message for the heartbeat connection, if the main stream is busy.
 // A rejection of AppendEntries is not duplicated, because the leader would resend its entries.
-inline void PeerLink::copy_urgent(const PeerMessage& message) {
+inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
-  if (!is_loaded_ || (reply != nullptr && !reply->success)) return;
-  const auto older = std::ranges::find_if(copies_, [&](const PeerMessage& each) {
+  if (!is_busy_ || (reply != nullptr && !reply->success)) return;
+  const auto older = std::ranges::find_if(urgent_copies_, [&](const PeerMessage& each) {
     return each.group == message.group && each.message.body.index() == message.message.body.index();
   });
-  if (older == copies_.end()) return copies_.push_back(message);
+  if (older == urgent_copies_.end()) return urgent_copies_.push_back(message);
   *older = message;
 }
 
-inline std::optional<Frame> PeerLink::take_copies(std::uint64_t now_ms) {
-  if (!has_copies() || now_ms < copy_at_ms_) return std::nullopt;
-  copy_at_ms_ = now_ms + kCopyIntervalMs;
+inline std::optional<Frame> PeerLink::take_urgent_copies(std::uint64_t now_ms) {
+  if (!has_urgent_copies() || now_ms < next_copies_at_ms_) return std::nullopt;
+  next_copies_at_ms_ = now_ms + kCopyIntervalMs;
   Frame frame;
-  frame.messages = std::exchange(copies_, {});
+  frame.messages = std::exchange(urgent_copies_, {});
   if (std::exchange(copied_status_number_, status_number_) == status_number_) return frame;
   frame.status = status_;
   frame.status_number = status_number_;
@@ -698,28 +705,28 @@ inline std::optional<Frame> PeerLink::take_copies(std::uint64_t now_ms) {
 inline void PeerLink::up(std::uint64_t now_ms, std::uint32_t protocol_version) {
   protocol_version_ = protocol_version;
   stats_.up = true;
-  up_at_ms_ = now_ms;
-  unreachable_logged_ = false;
-  refusal_logged_.clear();
+  connected_at_ms_ = now_ms;
+  is_outage_logged_ = false;
+  last_logged_refusal_.clear();
   is_status_due_ = status_.has_value();
 }
 
 inline void PeerLink::down(std::uint64_t now_ms) {
   stats_.up = false;
-  stats_.dropped_messages += urgent_.size() + queue_.size();
+  stats_.dropped_messages += urgent_messages_.size() + entry_queue_.size();
   stats_.queued_messages = stats_.queued_size_bytes = 0;
-  urgent_.clear();
+  urgent_messages_.clear();
   heartbeats_.clear();
-  queue_ = {};
+  entry_queue_ = {};
   window_.reset();
-  copies_.clear();
-  is_loaded_ = false;
+  urgent_copies_.clear();
+  is_busy_ = false;
   body_.reset();
   lanes_.fill(Lane());
-  down_at_ms_ = now_ms;
+  disconnected_at_ms_ = now_ms;
   // A connection that breaks right after it is up counts as a failure.
-  failures_ = now_ms - up_at_ms_ < kMaxDialDelayMs ? failures_ + 1 : 0;
-  dial_at_ms_ = now_ms + next_delay_ms();
+  failed_attempts_ = now_ms - connected_at_ms_ < kMaxDialDelayMs ? failed_attempts_ + 1 : 0;
+  next_dial_at_ms_ = now_ms + next_dial_delay_ms();
 }
 
 }  // namespace seshat

@@ -49,20 +49,21 @@ namespace seshat::peer_detail {
 //   kAwaitingHello ── Hello ──> kAwaitingOwner ── answer() ──> kAccepted or kRefused
 //
 // A refused stream ends when its reply is sent. Every stream ends with finish(), then on_done().
-class Incoming final : public IncomingStream, public std::enable_shared_from_this<Incoming> {
+class IncomingPeerStream final : public IncomingStream,
+                                 public std::enable_shared_from_this<IncomingPeerStream> {
  public:
-  Incoming(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
+  IncomingPeerStream(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)),
         assembler_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
   [[nodiscard]] std::uint64_t token() const { return token_; }
-  [[nodiscard]] std::string source_ip() const { return host_port_of(from_).host; }
+  [[nodiscard]] std::string source_ip() const { return host_port_of(remote_addr_).host; }
   // Delivers a frame of the peer's heartbeat connection. Returns false if this stream has ended.
-  [[nodiscard]] bool receive_copies(Frame copies) {
+  [[nodiscard]] bool receive_urgent_copies(Frame copies) {
     {
       const std::lock_guard lock(mutex_);
-      if (state_ != State::kAccepted || ending_) return false;
+      if (state_ != State::kAccepted || is_ending_) return false;
       copies_received_at_ms_ = core_->now_ms();
     }
     deliver(std::move(copies));
@@ -71,7 +72,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   // Returns whether the stream was accepted and is not ending.
   [[nodiscard]] bool is_established() {
     const std::lock_guard lock(mutex_);
-    return state_ == State::kAccepted && !ending_;
+    return state_ == State::kAccepted && !is_ending_;
   }
 
  private:
@@ -80,8 +81,8 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_read(bool ok) override {
     if (!ok) return on_cancelled();
-    if (const std::optional<std::string> fault = receive(in_)) {
-      core_->log_fault("ended a stream from a peer: " + *fault, peer_, from_);
+    if (const std::optional<std::string> fault = receive(read_buffer_)) {
+      core_->log_fault("ended a stream from a peer: " + *fault, peer_, remote_addr_);
       return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
     }
     if (!claim()) return;
@@ -96,15 +97,15 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   void deliver(Frame frame);
   // Acknowledges Frame::sent_bytes to the peer, now or after the current write. If `sent_bytes` is
   // 0, it sends only an earlier acknowledgement that is still pending.
-  void confirm(std::uint64_t sent_bytes);
+  void acknowledge_bytes(std::uint64_t sent_bytes);
   void note_received() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
-      dialed_ = core_->peer(peer_);
+      outgoing_peer_ = core_->peer(peer_);
       peers_version_ = version;
     }
-    if (!dialed_) return;
-    const std::lock_guard lock(dialed_->mutex);
-    dialed_->link.note_received();
+    if (!outgoing_peer_) return;
+    const std::lock_guard lock(outgoing_peer_->mutex);
+    outgoing_peer_->link.note_received();
   }
   // Returns whether this node's outgoing stream has recently confirmed to the peer that the peer's
   // frames arrive. If so, this incoming stream need not send a keepalive.
@@ -115,22 +116,22 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
       from = peer_;
     }
     const std::shared_ptr<Peer> peer = core_->peer(from);
-    const std::shared_ptr<Outgoing> ours = peer ? peer->current() : nullptr;
+    const std::shared_ptr<OutgoingPeerStream> ours = peer ? peer->current_stream() : nullptr;
     return ours && ours->has_confirmed_receipt();
   }
   void answer(HelloReply reply);
-  void register_accepted();
-  // Writes `frame`. The caller must have incremented claims_ and set writing_; on_written() undoes
+  void register_accepted_stream();
+  // Writes `frame`. The caller must have incremented claim_count_ and set is_writing_; on_written() undoes
   // both.
   void send(const Frame& frame) {
-    out_ = to_buffer(encoded(frame));
-    write(out_);
+    write_buffer_ = to_buffer(encoded(frame));
+    write(write_buffer_);
   }
 
   FrameAssembler assembler_;  // reassembles large values; used only by read callbacks
   // The state of the outgoing link to the same peer; null if this node does not dial it. It is
   // looked up again when the set of peers changes. Used by read callbacks only.
-  std::shared_ptr<Peer> dialed_;
+  std::shared_ptr<Peer> outgoing_peer_;
   std::uint64_t peers_version_ = 0;
   // The highest sequence number of a status from the peer. Only read callbacks use it.
   std::uint64_t status_number_ = 0;
@@ -142,72 +143,72 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   NodeId peer_;
   std::uint64_t incarnation_ = 0;
   std::uint64_t copies_received_at_ms_ = 0;
-  std::uint64_t to_confirm_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
+  std::uint64_t pending_ack_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
 
-inline void Incoming::tick() {
+inline void IncomingPeerStream::tick() {
   const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
   const bool is_confirmed = is_receipt_confirmed();
-  const char* broken = nullptr;
+  const char* failure_reason = nullptr;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     const bool accepted = state_ == State::kAccepted;
     if (!accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
-      broken = "its handshake took too long";
-    } else if (accepted && now_ms - received_at_ms_ > core_->max_stall_ms()) {
-      broken = "its heartbeats arrive, but its data does not";
+      failure_reason = "its handshake took too long";
+    } else if (accepted && now_ms - last_received_at_ms_ > core_->max_stall_ms()) {
+      failure_reason = "its heartbeats arrive, but its data does not";
     } else if (accepted &&
-               now_ms - std::max(received_at_ms_, copies_received_at_ms_) > liveness_ms) {
-      broken = "it sent nothing within the liveness timeout";
-    } else if (writing_ && now_ms - wrote_at_ms_ > liveness_ms) {
-      broken = "a write did not complete within the liveness timeout";
-    } else if (!accepted || ending_ || writing_ || is_confirmed ||
-               now_ms - wrote_at_ms_ < core_->keepalive_ms) {
+               now_ms - std::max(last_received_at_ms_, copies_received_at_ms_) > liveness_ms) {
+      failure_reason = "it sent nothing within the liveness timeout";
+    } else if (is_writing_ && now_ms - last_write_at_ms_ > liveness_ms) {
+      failure_reason = "a write did not complete within the liveness timeout";
+    } else if (!accepted || is_ending_ || is_writing_ || is_confirmed ||
+               now_ms - last_write_at_ms_ < core_->keepalive_ms) {
       return;
     } else {
-      wrote_at_ms_ = now_ms;
-      writing_ = true;
-      ++claims_;
+      last_write_at_ms_ = now_ms;
+      is_writing_ = true;
+      ++claim_count_;
     }
   }
-  broken != nullptr ? cancel(broken) : send({});
+  failure_reason != nullptr ? cancel(failure_reason) : send({});
 }
 
 // Completes a write and sends any pending acknowledgement. A failed write needs no handling,
 // because the read fails, too.
-inline void Incoming::on_written(bool) {
+inline void IncomingPeerStream::on_written(bool) {
   {
     const std::lock_guard lock(mutex_);
-    writing_ = false;
-    if (state_ == State::kRefused) ending_ = true;
+    is_writing_ = false;
+    if (state_ == State::kRefused) is_ending_ = true;
   }
-  confirm(0);
+  acknowledge_bytes(0);
   release_claim();
 }
 
-inline void Incoming::confirm(std::uint64_t sent_bytes) {
+inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
   Frame frame;
   {
     const std::lock_guard lock(mutex_);
-    to_confirm_bytes_ = std::max(to_confirm_bytes_, sent_bytes);
-    if (to_confirm_bytes_ == 0 || ending_ || writing_) return;
-    frame.delivered_bytes = std::exchange(to_confirm_bytes_, 0);
-    wrote_at_ms_ = core_->now_ms();
-    writing_ = true;
-    ++claims_;
+    pending_ack_bytes_ = std::max(pending_ack_bytes_, sent_bytes);
+    if (pending_ack_bytes_ == 0 || is_ending_ || is_writing_) return;
+    frame.delivered_bytes = std::exchange(pending_ack_bytes_, 0);
+    last_write_at_ms_ = core_->now_ms();
+    is_writing_ = true;
+    ++claim_count_;
   }
   send(frame);
 }
 
-inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) {
+inline std::optional<std::string> IncomingPeerStream::receive(const grpc::ByteBuffer& in) {
   State state{};
   {
     const std::lock_guard lock(mutex_);
-    received_at_ms_ = core_->now_ms();
+    last_received_at_ms_ = core_->now_ms();
     state = state_;
     // Drop the frame if this stream is ending: a newer stream may have delivered later frames.
-    if (ending_) return std::nullopt;
+    if (is_ending_) return std::nullopt;
   }
   if (state == State::kAwaitingOwner || state == State::kRefused)
     return "a frame before it was accepted";
@@ -218,10 +219,11 @@ inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) 
   if (state == State::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
   note_received();
-  if (frame->heard && dialed_) {
-    if (const std::shared_ptr<Outgoing> ours = dialed_->current()) ours->note_receipt_confirmed();
+  if (frame->heard && outgoing_peer_) {
+    if (const std::shared_ptr<OutgoingPeerStream> ours = outgoing_peer_->current_stream())
+      ours->note_receipt_confirmed();
   }
-  if (frame->sent_bytes != 0) confirm(frame->sent_bytes);
+  if (frame->sent_bytes != 0) acknowledge_bytes(frame->sent_bytes);
   Result<std::optional<Frame>> complete = assembler_.take(std::move(*frame));
   if (!complete) return complete.error().text;
   // A frame with a large value is delivered only when the value's last piece has arrived.
@@ -229,7 +231,7 @@ inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) 
   return std::nullopt;
 }
 
-inline void Incoming::deliver(Frame frame) {
+inline void IncomingPeerStream::deliver(Frame frame) {
   if (frame.status_number < status_number_) frame.status.reset();
   status_number_ = std::max(status_number_, frame.status_number);
   core_->drop_misaddressed(peer_, frame);
@@ -239,7 +241,7 @@ inline void Incoming::deliver(Frame frame) {
   });
 }
 
-inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
+inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame) {
   const bool only_hello = frame.hello && !frame.hello_reply && frame.messages.empty() &&
                           frame.forwarded.empty() && frame.forwarded_replies.empty();
   if (!only_hello) return "a frame before Hello";
@@ -262,16 +264,16 @@ inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
   return std::nullopt;
 }
 
-inline void Incoming::answer(HelloReply reply) {
+inline void IncomingPeerStream::answer(HelloReply reply) {
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kAwaitingOwner || ending_) return;
+    if (state_ != State::kAwaitingOwner || is_ending_) return;
     state_ = reply.accepted ? State::kAccepted : State::kRefused;
-    received_at_ms_ = wrote_at_ms_ = core_->now_ms();
-    writing_ = true;
-    ++claims_;
+    last_received_at_ms_ = last_write_at_ms_ = core_->now_ms();
+    is_writing_ = true;
+    ++claim_count_;
   }
-  if (reply.accepted) register_accepted();
+  if (reply.accepted) register_accepted_stream();
   if (reply.self.node_id == NodeId{}) reply.self = core_->current_hello().value_or(Hello{});
   Frame frame;
   if (reply.accepted) frame.stream_token = token_;
@@ -282,11 +284,11 @@ inline void Incoming::answer(HelloReply reply) {
 // Registers this stream as the current one from its peer, and ends the previous one. It also dials
 // the peer now, because the peer is evidently up. If two processes run on copies of one data
 // directory, they keep replacing each other's streams here.
-inline void Incoming::register_accepted() {
-  std::shared_ptr<Incoming> older;
+inline void IncomingPeerStream::register_accepted_stream() {
+  std::shared_ptr<IncomingPeerStream> older;
   {
     const std::lock_guard lock(core_->mutex);
-    Incoming*& place = core_->accepted[peer_];
+    IncomingPeerStream*& place = core_->accepted_streams[peer_];
     if (place != nullptr) older = place->shared_from_this();
     place = this;
   }
@@ -305,21 +307,21 @@ inline void Incoming::register_accepted() {
   core_->wake_timer();
 }
 
-inline void Incoming::on_done() {
+inline void IncomingPeerStream::on_done() {
   bool was_up = false;
   {
     const std::lock_guard lock(core_->mutex);
-    const auto place = core_->accepted.find(peer_);
-    was_up = place != core_->accepted.end() && place->second == this;
-    if (was_up) core_->accepted.erase(place);
+    const auto place = core_->accepted_streams.find(peer_);
+    was_up = place != core_->accepted_streams.end() && place->second == this;
+    if (was_up) core_->accepted_streams.erase(place);
   }
   if (was_up) {
     core_->notify_owner([&](PeerEvents& events, const Logger& log) {
-      log.debug("a stream from a peer ended", {{"peer", peer_}, {"reason", reason_}});
-      events.on_peer_down(peer_, reason_);
+      log.debug("a stream from a peer ended", {{"peer", peer_}, {"reason", end_reason_}});
+      events.on_peer_down(peer_, end_reason_);
     });
   }
-  core_->forget(core_->incoming, this);
+  core_->forget(core_->incoming_streams, this);
 }
 
 // ---- A peer's heartbeat connection (peer/heartbeats.hpp) ----------------------------------------
@@ -330,31 +332,34 @@ class IncomingHeartbeats final : public IncomingStream {
       : IncomingStream(std::move(core), std::move(arrival)) {}
 
   void tick() {
-    if (core_->now_ms() - began_at_ms_ > core_->options.rpc_timeout_ms && !stream_with(token_))
+    if (core_->now_ms() - began_at_ms_ > core_->options.rpc_timeout_ms &&
+        !find_stream_by_token(token_))
       cancel("its stream has ended");
   }
 
  private:
-  [[nodiscard]] std::shared_ptr<Incoming> stream_with(std::uint64_t token) const {
+  [[nodiscard]] std::shared_ptr<IncomingPeerStream> find_stream_by_token(
+      std::uint64_t token) const {
     const std::lock_guard lock(core_->mutex);
-    for (const auto& [peer, stream] : core_->accepted) {
+    for (const auto& [peer, stream] : core_->accepted_streams) {
       if (stream->token() == token) return stream->shared_from_this();
     }
     return nullptr;
   }
   void on_read(bool ok) override {
     if (!ok) return on_cancelled();
-    Result<Frame> frame = to_frame(in_);
+    Result<Frame> frame = to_frame(read_buffer_);
     if (frame && token_ == 0) token_ = frame->stream_token;
-    const std::shared_ptr<Incoming> stream = frame ? stream_with(token_) : nullptr;
-    if (!stream || !stream->receive_copies(*std::move(frame)))
+    const std::shared_ptr<IncomingPeerStream> stream =
+        frame ? find_stream_by_token(token_) : nullptr;
+    if (!stream || !stream->receive_urgent_copies(*std::move(frame)))
       return end("there is no such stream", grpc::StatusCode::NOT_FOUND);
     if (!claim()) return;
     start();
     release_claim();
   }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
-  void on_done() override { core_->forget(core_->heartbeats, this); }
+  void on_done() override { core_->forget(core_->heartbeat_streams, this); }
 
   std::atomic<std::uint64_t> token_ = 0;
 };
@@ -396,32 +401,33 @@ class Listener final {
   // Asks gRPC for the next incoming call. Call CallbackQueue::enter() first; the matching leave()
   // happens when the incoming call ends.
   void accept() {
-    next_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
+    next_call_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
     grpc::ServerCompletionQueue* queue = core_->callbacks->queue();
-    service_.RequestCall(&next_->context, &next_->stream, queue, queue, next_->arrived.tag());
+    service_.RequestCall(&next_call_->context, &next_call_->stream, queue, queue,
+                         next_call_->arrival_callback.tag());
   }
   void dispatch_call(bool ok);
   void end_accepting() {
     core_->callbacks->leave();
     const std::lock_guard lock(core_->mutex);
-    core_->accepting = false;
-    core_->changed.notify_all();
+    core_->is_accepting_calls = false;
+    core_->state_changed.notify_all();
   }
   template <class Stream>
-  void take(std::unique_ptr<ServerCall> arrival, std::map<Stream*, std::shared_ptr<Stream>>& kept,
-            StreamLimit limit);
+  void start_stream(std::unique_ptr<ServerCall> arrival,
+                    std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit);
   void reject(std::unique_ptr<ServerCall> arrival, const grpc::Status& why) {
     new RejectedCall(core_->callbacks, std::move(arrival), why);  // deletes itself
   }
-  [[nodiscard]] std::size_t accepted() const {
+  [[nodiscard]] std::size_t accepted_stream_count() const {
     const std::lock_guard lock(core_->mutex);
-    return core_->accepted.size();
+    return core_->accepted_streams.size();
   }
 
   const std::shared_ptr<Core> core_;
   grpc::AsyncGenericService service_;
   // The slot for the next incoming call. After start(), only the callback thread uses it.
-  std::unique_ptr<ServerCall> next_;
+  std::unique_ptr<ServerCall> next_call_;
   std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;
   PeerPort port_;
 };
@@ -450,7 +456,7 @@ inline Result<void> Listener::start() {
     core_->callbacks->run();
     return Error{"gRPC gives no reason"};
   }
-  core_->accepting = true;
+  core_->is_accepting_calls = true;
   core_->callbacks->enter();
   accept();
   start_port();
@@ -494,13 +500,13 @@ inline void Listener::stop() {
   port_.stop();
   if (!core_->server) return;
   core_->server->Shutdown(std::chrono::system_clock::now() +
-                          std::chrono::milliseconds(kShutdownMs));
+                          std::chrono::milliseconds(kShutdownTimeoutMs));
   std::unique_lock lock(core_->mutex);
-  core_->changed.wait(lock, [&] { return !core_->accepting; });
+  core_->state_changed.wait(lock, [&] { return !core_->is_accepting_calls; });
 }
 
 inline void Listener::dispatch_call(bool ok) {
-  std::unique_ptr<ServerCall> arrival = std::move(next_);
+  std::unique_ptr<ServerCall> arrival = std::move(next_call_);
   if (!ok) return end_accepting();
   core_->callbacks->enter();
   accept();
@@ -510,25 +516,28 @@ inline void Listener::dispatch_call(bool ok) {
     return reject(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
   }
   port_.trust(context.peer());
-  if (context.method() == kMethod) {
-    take(std::move(arrival), core_->incoming,
-         {accepted() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
+  if (context.method() == kStreamMethod) {
+    start_stream(
+        std::move(arrival), core_->incoming_streams,
+        {accepted_stream_count() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
   } else if (context.method() == kHeartbeatsMethod) {
-    take(std::move(arrival), core_->heartbeats,
-         {accepted() + kMaxPendingHandshakes, "too many connections for heartbeats"});
+    start_stream(
+        std::move(arrival), core_->heartbeat_streams,
+        {accepted_stream_count() + kMaxPendingHandshakes, "too many connections for heartbeats"});
   } else if (context.method() == kCallMethod) {
-    take(std::move(arrival), core_->calls, {kMaxCalls, "too many calls are under way there"});
+    start_stream(std::move(arrival), core_->calls,
+                 {kMaxCalls, "too many calls are under way there"});
   } else if (context.method() == kSnapshotMethod) {
-    take(std::move(arrival), core_->receiving,
-         {kMaxIncomingSnapshots, "too many snapshots are being received there"});
+    start_stream(std::move(arrival), core_->incoming_snapshots,
+                 {kMaxIncomingSnapshots, "too many snapshots are being received there"});
   } else {
     reject(std::move(arrival), {grpc::StatusCode::UNIMPLEMENTED, ""});
   }
 }
 
 template <class Stream>
-void Listener::take(std::unique_ptr<ServerCall> arrival,
-                    std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit) {
+void Listener::start_stream(std::unique_ptr<ServerCall> arrival,
+                            std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit) {
   std::shared_ptr<Stream> stream;
   const char* refusal = nullptr;
   {

@@ -64,7 +64,7 @@ class PeerPort {
   // Listens on all addresses of host:port. A wildcard host means IPv4 and IPv6. The error says why
   // none of them can be used.
   [[nodiscard]] Result<void> listen(const std::string& addr);
-  [[nodiscard]] int number() const { return number_; }
+  [[nodiscard]] int number() const { return port_number_; }
   void start(Options options) {
     options_ = std::move(options);
     acceptors_.start("peer-port", [this] { return make_room(); });
@@ -88,17 +88,17 @@ class PeerPort {
     bool is_disconnected = false;
   };
 
-  void take(int listener, Acceptors::Socket& socket);
+  void adopt_connection(int listener, Acceptors::Socket& socket);
   [[nodiscard]] bool make_room();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
   // deadline.
-  void end_overdue();
+  void close_overdue_connections();
   void disconnect(UnauthenticatedConnections::Id id);
 
   Options options_;
   Acceptors acceptors_;
   std::optional<asio::steady_timer> timer_;  // fires at the next authentication deadline
-  int number_ = 0;
+  int port_number_ = 0;
 
   std::mutex mutex_;  // guards everything below
   std::map<UnauthenticatedConnections::Id, Connection> connections_;
@@ -114,8 +114,8 @@ class PeerPort {
 
 // Returns `host` without its IPv6 zone ("%eth0"). An IPv4-mapped address becomes plain IPv4.
 [[nodiscard]] inline std::string plain_host(std::string_view host) {
-  constexpr std::string_view kMapped = "::ffff:";
-  if (host.starts_with(kMapped)) host.remove_prefix(kMapped.size());
+  constexpr std::string_view kIpv4MappedPrefix = "::ffff:";
+  if (host.starts_with(kIpv4MappedPrefix)) host.remove_prefix(kIpv4MappedPrefix.size());
   return std::string(host.substr(0, host.find('%')));
 }
 
@@ -145,18 +145,19 @@ inline Result<void> PeerPort::listen(const std::string& addr) {
   if (host.size() > 2 && host.front() == '[') host = host.substr(1, host.size() - 2);
   const std::string port = addr.substr(colon + 1);
   const bool is_wildcard = is_wildcard_host(host);
-  const auto take = std::bind_front(&PeerPort::take, this);
-  Result<std::uint16_t> number = acceptors_.listen_tcp(is_wildcard ? "::" : host, port, take);
-  if (!number && is_wildcard) number = acceptors_.listen_tcp("0.0.0.0", port, take);
+  const auto adopt_connection = std::bind_front(&PeerPort::adopt_connection, this);
+  Result<std::uint16_t> number =
+      acceptors_.listen_tcp(is_wildcard ? "::" : host, port, adopt_connection);
+  if (!number && is_wildcard) number = acceptors_.listen_tcp("0.0.0.0", port, adopt_connection);
   if (!number) return number.error();
-  number_ = *number;
+  port_number_ = *number;
   timer_.emplace(acceptors_.context());
   return {};
 }
 
 // ---- Accepting ----------------------------------------------------------------------------------
 
-inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
+inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) {
   asio::error_code error;
   const asio::ip::tcp::endpoint peer = Acceptors::as_tcp(socket.remote_endpoint(error));
   if (!error) socket.native_non_blocking(true, error);
@@ -174,7 +175,7 @@ inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
     unauthenticated_.add(last_id_, from.host);
   }
   options_.on_accepted(listener, fd);
-  end_overdue();
+  close_overdue_connections();
 }
 
 // Returns whether another connection can be accepted now. If the port is three quarters full, it
@@ -203,7 +204,7 @@ inline bool PeerPort::make_room() {
   return has_room;
 }
 
-inline void PeerPort::end_overdue() {
+inline void PeerPort::close_overdue_connections() {
   const std::lock_guard lock(mutex_);
   const Clock::time_point now = Clock::now();
   for (const auto& [id, connection] : connections_) {
@@ -211,7 +212,7 @@ inline void PeerPort::end_overdue() {
     if (connection.auth_deadline > now) {
       timer_->expires_at(connection.auth_deadline);
       return timer_->async_wait([this](asio::error_code aborted) {
-        if (!aborted) end_overdue();
+        if (!aborted) close_overdue_connections();
       });
     }
     disconnect(id);

@@ -89,15 +89,16 @@ class CallbackQueue {
   void close() { leave(); }
 
  private:
-  void run_posted();
+  void run_posted_callbacks();
 
   const std::unique_ptr<grpc::ServerCompletionQueue> queue_;
   std::atomic<int> active_calls_ = 1;  // calls in progress, plus one until close()
-  Callback on_alarm_{[this](bool) { run_posted(); }};
+  Callback on_alarm_{[this](bool) { run_posted_callbacks(); }};
 
   std::mutex posted_mutex_;  // guards the members below
-  std::vector<std::pair<Callback*, bool>> posted_;
-  std::optional<grpc::Alarm> alarm_;  // wakes the callback thread; set while posted_ is not empty
+  std::vector<std::pair<Callback*, bool>> posted_callbacks_;
+  std::optional<grpc::Alarm>
+      alarm_;  // wakes the callback thread; set while posted_callbacks_ is not empty
 };
 
 // ---- Reactors -----------------------------------------------------------------------------------
@@ -138,11 +139,11 @@ class StreamReactor : public Reactor {
   virtual void on_read(bool /*ok*/) {}
   virtual void on_written(bool /*ok*/) {}
 
-  Callback read_done_{[this](bool ok) { ended(&StreamReactor::on_read, ok); }};
-  Callback write_done_{[this](bool ok) { ended(&StreamReactor::on_written, ok); }};
+  Callback read_callback_{[this](bool ok) { complete_operation(&StreamReactor::on_read, ok); }};
+  Callback write_callback_{[this](bool ok) { complete_operation(&StreamReactor::on_written, ok); }};
 
  private:
-  void ended(void (StreamReactor::*react)(bool), bool ok) {
+  void complete_operation(void (StreamReactor::*react)(bool), bool ok) {
     (this->*react)(ok);
     release();
   }
@@ -162,30 +163,30 @@ class DialedStream : public StreamReactor {
   void read(grpc::ByteBuffer& in) {
     hold();
     const std::lock_guard lock(metadata_mutex_);
-    call_->Read(&in, read_done_.tag());
+    call_->Read(&in, read_callback_.tag());
   }
   void write(const grpc::ByteBuffer& out) {
     hold();
-    call_->Write(out, write_done_.tag());
+    call_->Write(out, write_callback_.tag());
   }
 
   // Writes `out`, and returns true if the write has already completed; on_written() is then not
   // called. The caller must hold() the object. A large write always completes on the callback
   // thread, so that a long series of large writes does not occupy the caller.
-  [[nodiscard]] bool write_at_once(const grpc::ByteBuffer& out) {
+  [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& out) {
     constexpr std::size_t kLargeBytes = 128 << 10;
     if (out.Length() > kLargeBytes) {
       write(out);
       return false;
     }
-    if (!callbacks_->completes_inline(write_done_, [this, &out] { write(out); })) return false;
+    if (!callbacks_->completes_inline(write_callback_, [this, &out] { write(out); })) return false;
     release();
     return true;
   }
-  // Schedules on_written() for a write that write_at_once() has reported as complete.
-  void report_written() {
+  // Schedules on_written() for a write that try_write_inline() has reported as complete.
+  void post_write_completion() {
     hold();
-    callbacks_->post(write_done_, true);
+    callbacks_->post(write_callback_, true);
   }
 
   grpc::ClientContext context_;
@@ -198,7 +199,7 @@ class DialedStream : public StreamReactor {
   std::mutex metadata_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status status_;
-  Callback finish_done_{[this](bool) { release(); }};
+  Callback finish_callback_{[this](bool) { release(); }};
 };
 
 // A unary call that this node makes.
@@ -212,29 +213,30 @@ class DialedCall : public Reactor {
                     const grpc::ByteBuffer& request);
 
   grpc::ClientContext context_;
-  grpc::ByteBuffer answer_;  // the reply; valid in on_done() if the status is OK
+  grpc::ByteBuffer reply_buffer_;  // the reply; valid in on_done() if the status is OK
 
  private:
   void on_released() override { on_done(status_); }
 
   std::unique_ptr<grpc::ClientAsyncResponseReader<grpc::ByteBuffer>> call_;
   grpc::Status status_;
-  Callback finish_done_{[this](bool) { release(); }};
+  Callback finish_callback_{[this](bool) { release(); }};
 };
 
 class AcceptedStream;
 
 // The gRPC state of an incoming call. It is allocated before the call arrives.
 struct ServerCall {
-  explicit ServerCall(std::function<void(bool ok)> on_arrived) : arrived(std::move(on_arrived)) {
-    context.AsyncNotifyWhenDone(ended.tag());
+  explicit ServerCall(std::function<void(bool ok)> on_arrived)
+      : arrival_callback(std::move(on_arrived)) {
+    context.AsyncNotifyWhenDone(end_callback.tag());
   }
 
   grpc::GenericServerContext context;
   grpc::GenericServerAsyncReaderWriter stream{&context};
   AcceptedStream* reactor = nullptr;  // the call's handler; set before the call can end
-  Callback arrived;
-  Callback ended{[this](bool) { on_ended(); }};
+  Callback arrival_callback;
+  Callback end_callback{[this](bool) { on_ended(); }};
 
  private:
   void on_ended();
@@ -251,31 +253,33 @@ class AcceptedStream : public StreamReactor {
 
   void read(grpc::ByteBuffer& in) {
     hold();
-    arrival_->stream.Read(&in, read_done_.tag());
+    server_call_->stream.Read(&in, read_callback_.tag());
   }
   void write(const grpc::ByteBuffer& out) {
     hold();
-    arrival_->stream.Write(out, write_done_.tag());
+    server_call_->stream.Write(out, write_callback_.tag());
   }
   // Ends the call with `status`. Call it once, while no write is in progress. No read or write may
   // follow; on_done() is called later.
-  void finish(const grpc::Status& status) { arrival_->stream.Finish(status, finish_done_.tag()); }
+  void finish(const grpc::Status& status) {
+    server_call_->stream.Finish(status, finish_callback_.tag());
+  }
   void write_and_finish(const grpc::ByteBuffer& out) {
-    arrival_->stream.WriteAndFinish(out, {}, grpc::Status::OK, finish_done_.tag());
+    server_call_->stream.WriteAndFinish(out, {}, grpc::Status::OK, finish_callback_.tag());
   }
 
-  [[nodiscard]] grpc::GenericServerContext& context() { return arrival_->context; }
+  [[nodiscard]] grpc::GenericServerContext& context() { return server_call_->context; }
 
  private:
   friend ServerCall;
   void call_ended() {
-    if (arrival_->context.IsCancelled()) on_cancelled();
+    if (server_call_->context.IsCancelled()) on_cancelled();
     release();
   }
   void on_released() override { on_done(); }
 
-  const std::unique_ptr<ServerCall> arrival_;
-  Callback finish_done_{[this](bool) { release(); }};
+  const std::unique_ptr<ServerCall> server_call_;
+  Callback finish_callback_{[this](bool) { release(); }};
 };
 
 // =================================================================================================
@@ -313,14 +317,14 @@ inline bool CallbackQueue::completes_inline(const Callback& done,
 inline void CallbackQueue::post(Callback& callback, bool ok) {
   const std::lock_guard lock(posted_mutex_);
   static_cast<void>(callback.tag());
-  posted_.emplace_back(&callback, ok);
+  posted_callbacks_.emplace_back(&callback, ok);
   if (alarm_) return;
   alarm_.emplace().Set(queue_.get(), gpr_time_0(GPR_CLOCK_MONOTONIC), on_alarm_.tag());
 }
 
-inline void CallbackQueue::run_posted() {
+inline void CallbackQueue::run_posted_callbacks() {
   std::unique_lock lock(posted_mutex_);
-  const auto posted = std::exchange(posted_, {});
+  const auto posted = std::exchange(posted_callbacks_, {});
   alarm_.reset();
   lock.unlock();
   for (const auto& [callback, ok] : posted) (*callback)(ok);
@@ -339,7 +343,7 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
   write(out);
   read(in);
   // Ask for the status now, so that it is not lost if this node cancels the call.
-  call_->Finish(&status_, finish_done_.tag());
+  call_->Finish(&status_, finish_callback_.tag());
 }
 
 inline void DialedCall::send_request(const std::shared_ptr<grpc::Channel>& channel,
@@ -349,15 +353,15 @@ inline void DialedCall::send_request(const std::shared_ptr<grpc::Channel>& chann
   call_ =
       grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, request, callbacks_->queue());
   call_->StartCall();
-  call_->Finish(&answer_, &status_, finish_done_.tag());
+  call_->Finish(&reply_buffer_, &status_, finish_callback_.tag());
 }
 
 // ---- Incoming calls -----------------------------------------------------------------------------
 
 inline AcceptedStream::AcceptedStream(std::shared_ptr<CallbackQueue> callbacks,
                                       std::unique_ptr<ServerCall> arrival)
-    : StreamReactor(std::move(callbacks)), arrival_(std::move(arrival)) {
-  arrival_->reactor = this;
+    : StreamReactor(std::move(callbacks)), server_call_(std::move(arrival)) {
+  server_call_->reactor = this;
   hold();  // keeps this object alive until the call has ended
   hold();  // keeps this object alive until gRPC's Finish completes
 }

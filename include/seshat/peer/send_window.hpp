@@ -26,14 +26,16 @@ class SendWindow {
  public:
   explicit SendWindow(std::size_t min_size_bytes) : min_size_bytes_(min_size_bytes) {}
 
-  [[nodiscard]] std::size_t size_bytes() const { return std::max(min_size_bytes_, recent_bytes_); }
+  [[nodiscard]] std::size_t size_bytes() const {
+    return std::max(min_size_bytes_, recently_delivered_bytes_);
+  }
   [[nodiscard]] bool is_full() const {
     return ack_requested_bytes_ - delivered_bytes_ >= size_bytes();
   }
   [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < ack_requested_bytes_; }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
-    return now_ms - waiting_since_ms_.value_or(now_ms);
+    return now_ms - ack_awaited_since_ms_.value_or(now_ms);
   }
 
   // Counts a frame as sent. Once per `interval_bytes`, it returns the total of sent bytes, which
@@ -47,21 +49,24 @@ class SendWindow {
   // acknowledgement, and one for more bytes than the peer was asked to acknowledge.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= delivered_bytes_ || total_bytes > ack_requested_bytes_) return;
-    recent_.push_back({now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
-    recent_bytes_ += recent_.back().size_bytes;
-    waiting_since_ms_.reset();
+    recent_deliveries_.push_back(
+        {now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
+    recently_delivered_bytes_ += recent_deliveries_.back().size_bytes;
+    ack_awaited_since_ms_.reset();
     tick(now_ms);
   }
   void tick(std::uint64_t now_ms) {
-    for (; !recent_.empty() && recent_.front().at_ms + kPeriodMs < now_ms; recent_.pop_front())
-      recent_bytes_ -= recent_.front().size_bytes;
-    if (awaits_delivery() && !waiting_since_ms_) waiting_since_ms_ = now_ms;
+    for (; !recent_deliveries_.empty() &&
+           recent_deliveries_.front().at_ms + kMeasurementPeriodMs < now_ms;
+         recent_deliveries_.pop_front())
+      recently_delivered_bytes_ -= recent_deliveries_.front().size_bytes;
+    if (awaits_delivery() && !ack_awaited_since_ms_) ack_awaited_since_ms_ = now_ms;
   }
 
  private:
   // The period over which acknowledged bytes are summed to give the window's size. It spans several
   // round trips, so that TCP has data to send while it repairs a loss.
-  static constexpr std::uint64_t kPeriodMs = 500;
+  static constexpr std::uint64_t kMeasurementPeriodMs = 500;
 
   struct Delivery {
     std::uint64_t at_ms;
@@ -72,9 +77,9 @@ class SendWindow {
   std::uint64_t sent_bytes_ = 0;
   std::uint64_t ack_requested_bytes_ = 0;  // the last total that the peer was asked to acknowledge
   std::uint64_t delivered_bytes_ = 0;
-  std::deque<Delivery> recent_;  // deliveries within the last kPeriodMs
-  std::size_t recent_bytes_ = 0;
-  std::optional<std::uint64_t> waiting_since_ms_;
+  std::deque<Delivery> recent_deliveries_;  // deliveries within the last kMeasurementPeriodMs
+  std::size_t recently_delivered_bytes_ = 0;
+  std::optional<std::uint64_t> ack_awaited_since_ms_;
 };
 
 }  // namespace seshat::peer_detail

@@ -3,7 +3,7 @@
 //
 //   kAwaitingOffer       until the offer arrives
 //   kAwaitingOwner       until the owner answers; it may refuse, or have the snapshot already
-//   kWaiting             until no other stream uses the writer
+//   kAwaitingWriter             until no other stream uses the writer
 //   kReceiving           until the last chunk is written
 //   kFinishing           until the writer has finished
 //   kComplete            the owner's reply ends the stream; it may also break in any earlier state
@@ -63,27 +63,27 @@ class IncomingSnapshotStream final : public IncomingStream,
     bool offered = false;
     {
       const std::lock_guard lock(mutex_);
-      received_at_ms_ = core_->now_ms();
+      last_received_at_ms_ = core_->now_ms();
       offered = state_ != State::kAwaitingOffer;
     }
     const auto fault = offered ? receive_chunk() : receive_offer();
-    if (fault) refuse_violation(*fault);
+    if (fault) refuse_protocol_violation(*fault);
   }
   void on_written(bool ok) override;
   void on_cancelled() override { end("the sender has disconnected", grpc::StatusCode::CANCELLED); }
-  void on_done() override { core_->forget(core_->receiving, this); }
+  void on_done() override { core_->forget(core_->incoming_snapshots, this); }
   enum class State : std::uint8_t {
     kAwaitingOffer,
     kAwaitingOwner,
-    kWaiting,
+    kAwaitingWriter,
     kReceiving,
     kFinishing,
     kComplete
   };
 
   void on_ending() override { release_writer_if_ending(); }
-  void refuse_violation(const std::string& fault) {
-    core_->log_fault("ended a snapshot's stream: " + fault, {}, from_);
+  void refuse_protocol_violation(const std::string& fault) {
+    core_->log_fault("ended a snapshot's stream: " + fault, {}, remote_addr_);
     refuse(fault);
   }
 
@@ -93,16 +93,16 @@ class IncomingSnapshotStream final : public IncomingStream,
     {
       const std::lock_guard lock(mutex_);
       if (state_ != State::kAwaitingOwner) return;
-      state_ = is_accepted && answer.writer ? State::kWaiting : State::kComplete;
+      state_ = is_accepted && answer.writer ? State::kAwaitingWriter : State::kComplete;
       if (is_accepted) writer_ = answer.writer;
     }
     if (!is_accepted) return reply(std::move(answer.reply));
     if (!answer.writer) return refuse("it can't store the snapshot");
     answer.writer = nullptr;
     release_writer_if_ending();  // in case the stream has ended in the meantime
-    begin();
+    begin_receiving();
   }
-  void begin();
+  void begin_receiving();
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
   // The result of acquire_writer(). kBusy means that another stream still uses the writer, and
@@ -112,21 +112,21 @@ class IncomingSnapshotStream final : public IncomingStream,
   // writer.
   [[nodiscard]] AcquireResult acquire_writer(const std::shared_ptr<SnapshotWriter>& writer);
   // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
-  [[nodiscard]] bool release(const std::shared_ptr<SnapshotWriter>& writer) {
+  [[nodiscard]] bool release_writer(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    const auto use = core_->writers.find(writer);
-    if (use == core_->writers.end()) return true;
+    const auto use = core_->snapshot_writers.find(writer);
+    if (use == core_->snapshot_writers.end()) return true;
     if (use->second.holder.lock().get() == this) use->second.holder.reset();
     return !use->second.is_closed;
   }
   // Marks `writer` as unusable, because it has finished or failed.
   void mark_writer_closed(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    core_->writers[writer].is_closed = true;
+    core_->snapshot_writers[writer].is_closed = true;
   }
 
   // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread. The
-  // caller must have incremented claims_ and set is_using_writer_.
+  // caller must have incremented claim_count_ and set is_using_writer_.
   void store_chunk(const SnapshotChunk& chunk) {
     const bool written = write_rows(chunk);
     if (written && chunk.last) finish();
@@ -138,7 +138,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   void acknowledge_chunk(std::uint64_t number) {
     {
       const std::lock_guard lock(mutex_);
-      if (ending_) return;
+      if (is_ending_) return;
       received_chunks_ = number;
     }
     reply({SnapshotReply::Status::kContinue, "", "", {}, number});
@@ -162,7 +162,7 @@ class IncomingSnapshotStream final : public IncomingStream,
       const std::lock_guard lock(mutex_);
       is_using_writer_ = false;
       // Restart the silence timeout, because the stream was not read while the writer was busy.
-      received_at_ms_ = core_->now_ms();
+      last_received_at_ms_ = core_->now_ms();
     }
     release_writer_if_ending();
   }
@@ -174,8 +174,8 @@ class IncomingSnapshotStream final : public IncomingStream,
       const std::lock_guard lock(mutex_);
       if (has_final_reply_) return;
       has_final_reply_ = reply.status != SnapshotReply::Status::kContinue;
-      if (has_final_reply_) reason_ = reply.reason;
-      reply_ = std::move(reply);
+      if (has_final_reply_) end_reason_ = reply.reason;
+      pending_reply_ = std::move(reply);
     }
     write_next();
   }
@@ -188,20 +188,20 @@ class IncomingSnapshotStream final : public IncomingStream,
     std::string bytes;
     {
       const std::lock_guard lock(mutex_);
-      if (ending_ || writing_ || !reply_) return;
-      bytes = encoded(*reply_);
-      reply_.reset();
-      writing_ = true;
-      wrote_at_ms_ = core_->now_ms();
-      ++claims_;
+      if (is_ending_ || is_writing_ || !pending_reply_) return;
+      bytes = encoded(*pending_reply_);
+      pending_reply_.reset();
+      is_writing_ = true;
+      last_write_at_ms_ = core_->now_ms();
+      ++claim_count_;
     }
-    out_ = to_buffer(std::move(bytes));
-    write(out_);
+    write_buffer_ = to_buffer(std::move(bytes));
+    write(write_buffer_);
   }
 
   // The bytes of partial chunks that are not written yet. Only the thread that has set
   // is_using_writer_ uses them.
-  std::string rows_;
+  std::string buffered_rows_;
 
   // mutex_ guards the members below.
   State state_ = State::kAwaitingOffer;
@@ -210,13 +210,13 @@ class IncomingSnapshotStream final : public IncomingStream,
   bool is_using_writer_ = false;            // a thread is using the writer
   bool is_replaced_ = false;
   std::uint64_t received_chunks_ = 0;
-  std::optional<SnapshotReply> reply_;
-  bool has_final_reply_ = false;  // reply_, or the reply being written, is the final one
+  std::optional<SnapshotReply> pending_reply_;
+  bool has_final_reply_ = false;  // pending_reply_, or the reply being written, is the final one
 };
 
 // Returns what is wrong with `rows`, or nullopt. `last_key` is the key of the preceding row.
-[[nodiscard]] inline std::optional<std::string> fault_of(std::string_view rows,
-                                                         std::string_view last_key) {
+[[nodiscard]] inline std::optional<std::string> validate_rows(std::string_view rows,
+                                                              std::string_view last_key) {
   std::string_view key;
   std::string_view value;
   while (take_row(rows, key, value)) {
@@ -239,28 +239,29 @@ inline void IncomingSnapshotStream::end_as_replaced() {
 
 inline void IncomingSnapshotStream::tick() {
   const PeerOptions& options = core_->options;
-  const char* broken = nullptr;
+  const char* failure_reason = nullptr;
   bool waiting = false;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
-    if (ending_) return;
+    if (is_ending_) return;
     const bool is_receiving = state_ >= State::kReceiving;
     const bool reading = state_ == State::kReceiving && !is_using_writer_;
-    waiting = state_ == State::kWaiting;
+    waiting = state_ == State::kAwaitingWriter;
     if (!is_receiving && !has_final_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
-      broken = "its offer took too long";
-    } else if (reading && now_ms - received_at_ms_ > core_->max_chunk_silence_ms()) {
-      broken = "nothing was heard from it in time";
-    } else if (writing_ && now_ms - wrote_at_ms_ > options.liveness_timeout_ms) {
-      broken = "a write did not complete within the liveness timeout";
-    } else if (is_receiving && !writing_ && !reply_ && !has_final_reply_ &&
-               now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
-      reply_ = SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunks_};
+      failure_reason = "its offer took too long";
+    } else if (reading && now_ms - last_received_at_ms_ > core_->max_chunk_silence_ms()) {
+      failure_reason = "nothing was heard from it in time";
+    } else if (is_writing_ && now_ms - last_write_at_ms_ > options.liveness_timeout_ms) {
+      failure_reason = "a write did not complete within the liveness timeout";
+    } else if (is_receiving && !is_writing_ && !pending_reply_ && !has_final_reply_ &&
+               now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
+      pending_reply_ =
+          SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunks_};
     }
   }
-  if (broken != nullptr) return cancel(broken);
-  waiting ? begin() : write_next();
+  if (failure_reason != nullptr) return cancel(failure_reason);
+  waiting ? begin_receiving() : write_next();
 }
 
 // ---- Replies ------------------------------------------------------------------------------------
@@ -269,8 +270,8 @@ inline void IncomingSnapshotStream::tick() {
 inline void IncomingSnapshotStream::on_written(bool) {
   {
     const std::lock_guard lock(mutex_);
-    writing_ = false;
-    if (has_final_reply_ && !reply_) ending_ = true;
+    is_writing_ = false;
+    if (has_final_reply_ && !pending_reply_) is_ending_ = true;
   }
   write_next();
   release_writer_if_ending();
@@ -280,9 +281,9 @@ inline void IncomingSnapshotStream::on_written(bool) {
 // ---- The offer ----------------------------------------------------------------------------------
 
 inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
-  if (in_.Length() > kMaxOfferSizeBytes) return "no offer, or one that is too large";
-  Result<SnapshotFrame> frame = decoded(in_, codec::decode_snapshot_frame);
-  in_.Clear();
+  if (read_buffer_.Length() > kMaxOfferSizeBytes) return "no offer, or one that is too large";
+  Result<SnapshotFrame> frame = decoded(read_buffer_, codec::decode_snapshot_frame);
+  read_buffer_.Clear();
   if (!frame) return frame.error().text;
   auto* offer = std::get_if<SnapshotOffer>(&*frame);
   if (offer == nullptr) return "a chunk before the offer";
@@ -303,11 +304,11 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
 }
 
 // Asks the sender for the rows after the writer's last key, once no other stream uses the writer.
-inline void IncomingSnapshotStream::begin() {
+inline void IncomingSnapshotStream::begin_receiving() {
   std::shared_ptr<SnapshotWriter> writer;
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kWaiting || ending_) return;
+    if (state_ != State::kAwaitingWriter || is_ending_) return;
     writer = writer_;
   }
   const AcquireResult acquired = acquire_writer(writer);
@@ -318,15 +319,15 @@ inline void IncomingSnapshotStream::begin() {
   bool late = false;
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kWaiting) return;
-    late = ending_;
+    if (state_ != State::kAwaitingWriter) return;
+    late = is_ending_;
     if (!late) {
       state_ = State::kReceiving;
       is_using_writer_ = true;
-      ++claims_;
+      ++claim_count_;
     }
   }
-  if (late) return static_cast<void>(release(writer));
+  if (late) return static_cast<void>(release_writer(writer));
   SnapshotReply first;
   first.status = SnapshotReply::Status::kContinue;
   first.after_key = writer->last_key();
@@ -345,8 +346,8 @@ inline IncomingSnapshotStream::AcquireResult IncomingSnapshotStream::acquire_wri
   std::shared_ptr<IncomingSnapshotStream> holder;
   {
     const std::lock_guard lock(core_->mutex);
-    std::erase_if(core_->writers, [](const auto& each) { return each.first.expired(); });
-    WriterUse& use = core_->writers[writer];
+    std::erase_if(core_->snapshot_writers, [](const auto& each) { return each.first.expired(); });
+    SnapshotWriterUse& use = core_->snapshot_writers[writer];
     if (use.is_closed) return AcquireResult::kClosed;
     holder = use.holder.lock();
     if (!holder) use.holder = weak_from_this();
@@ -359,17 +360,17 @@ inline IncomingSnapshotStream::AcquireResult IncomingSnapshotStream::acquire_wri
 // ---- Chunks -------------------------------------------------------------------------------------
 
 inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
-  Result<SnapshotFrame> frame = decoded(in_, codec::decode_snapshot_frame);
-  in_.Clear();
+  Result<SnapshotFrame> frame = decoded(read_buffer_, codec::decode_snapshot_frame);
+  read_buffer_.Clear();
   if (!frame) return frame.error().text;
   auto* chunk = std::get_if<SnapshotChunk>(&*frame);
   if (chunk == nullptr) return "a second offer";
   {
     const std::lock_guard lock(mutex_);
     if (chunk->number != received_chunks_ + 1) return "a chunk out of order";
-    if (ending_ || has_final_reply_) return std::nullopt;
+    if (is_ending_ || has_final_reply_) return std::nullopt;
     is_using_writer_ = true;
-    ++claims_;
+    ++claim_count_;
   }
   const bool posted = core_->post_disk_work(
       [self = shared_from_this(), chunk = std::move(*chunk)] { self->store_chunk(chunk); });
@@ -382,18 +383,19 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
 inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   // No lock is needed: no other thread uses writer_ while is_using_writer_ is set.
   SnapshotWriter& writer = *writer_;
-  rows_ += chunk.rows;
+  buffered_rows_ += chunk.rows;
   std::optional<std::string> fault;
   if (fnv1a(chunk.rows) != chunk.checksum) fault = "a chunk has a wrong checksum";
-  if (rows_.size() > max_chunk_size_bytes(core_->options.limits)) fault = "a row is too large";
+  if (buffered_rows_.size() > max_chunk_size_bytes(core_->options.limits))
+    fault = "a row is too large";
   if (!fault && chunk.is_partial && !chunk.last) return true;
-  if (!fault) fault = fault_of(rows_, writer.last_key());
+  if (!fault) fault = validate_rows(buffered_rows_, writer.last_key());
   if (fault) {
-    refuse_violation(*fault);
+    refuse_protocol_violation(*fault);
     return false;
   }
-  if (rows_.empty()) return true;
-  const Result<void> done = writer.write(std::exchange(rows_, {}));
+  if (buffered_rows_.empty()) return true;
+  const Result<void> done = writer.write(std::exchange(buffered_rows_, {}));
   if (!done) fail(done.error().text);
   return static_cast<bool>(done);
 }
@@ -404,7 +406,7 @@ inline void IncomingSnapshotStream::finish() {
   std::shared_ptr<SnapshotWriter> writer;
   {
     const std::lock_guard lock(mutex_);
-    if (ending_) return;
+    if (is_ending_) return;
     state_ = State::kFinishing;
     ++received_chunks_;
     writer = writer_;
@@ -431,12 +433,13 @@ inline void IncomingSnapshotStream::release_writer_if_ending() {
   std::string reason;
   {
     const std::lock_guard lock(mutex_);
-    if (!ending_ || is_using_writer_ || !writer_) return;
+    if (!is_ending_ || is_using_writer_ || !writer_) return;
     writer = std::move(writer_);
     should_notify = !is_replaced_;
-    reason = reason_;
+    reason = end_reason_;
   }
-  if (!release(writer) || !should_notify) return core_->destroy_on_disk_thread(std::move(writer));
+  if (!release_writer(writer) || !should_notify)
+    return core_->destroy_on_disk_thread(std::move(writer));
   core_->notify_owner([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_broken(group_, std::move(writer), reason);
   });

@@ -11,7 +11,7 @@
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues
 //           after the last row that the receiver has.
 // Reader:   used by one thread at a time, never by a gRPC thread.
-// Memory:   the rows of at most kWindow + 1 reads for each transfer.
+// Memory:   the rows of at most kMaxReadsInFlight + 1 reads for each transfer.
 // Liveness: after it has answered the offer, the receiver sends something about twice per
 //           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
@@ -43,10 +43,10 @@
 
 namespace seshat::peer_detail {
 
-inline constexpr std::size_t kWindow = 4;
+inline constexpr std::size_t kMaxReadsInFlight = 4;
 // The size of the chunks into which a batch of rows is split, so that both ends see progress on a
 // slow link.
-inline constexpr std::size_t kPartSizeBytes = 128 << 10;
+inline constexpr std::size_t kPartialChunkSizeBytes = 128 << 10;
 // The size limit of a SnapshotReply, which may contain the key to resume after.
 inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;
 
@@ -76,10 +76,10 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void note_resume_key(const std::string& after_key);
   void note_progress() {
     const std::lock_guard lock(mutex_);
-    progress_at_ms_ = core_->now_ms();
-    failures_ = 0;
+    last_progress_at_ms_ = core_->now_ms();
+    failed_attempts_ = 0;
   }
-  void count_sent(std::size_t size_bytes) {
+  void count_sent_bytes(std::size_t size_bytes) {
     const std::lock_guard lock(mutex_);
     progress_.sent_bytes += size_bytes;
   }
@@ -95,7 +95,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void end_reading() {
     std::shared_ptr<SnapshotReader> reader;
     const std::lock_guard lock(mutex_);
-    reading_ = false;
+    is_reading_rows_ = false;
     if (is_end_reported_) reader = std::move(reader_);
   }
   // Refills the token bucket of the rate limit. It holds up to two ticks' worth of bytes, so that
@@ -105,9 +105,9 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     const std::uint64_t now_ms = core_->now_ms();
     const std::uint64_t max_budget_bytes =
         std::max<std::uint64_t>(rate * 2 * core_->tick_ms / 1000, 1);
-    budget_bytes_ += static_cast<std::int64_t>(rate * (now_ms - refilled_at_ms_) / 1000);
+    budget_bytes_ += static_cast<std::int64_t>(rate * (now_ms - budget_refilled_at_ms_) / 1000);
     budget_bytes_ = std::min(budget_bytes_, static_cast<std::int64_t>(max_budget_bytes));
-    refilled_at_ms_ = now_ms;
+    budget_refilled_at_ms_ = now_ms;
   }
   [[nodiscard]] Error failure(const std::string& reason) const {
     return {"sending a snapshot to the node at " + addr_ + " failed: " + reason};
@@ -121,24 +121,24 @@ class OutgoingSnapshot final : public SnapshotTransfer,
 
   // Guards the members below. A SnapshotStream's mutex may be locked while this one is held.
   mutable std::mutex mutex_;
-  SnapshotDone done_;         // the caller's callback; empty after it was called
+  SnapshotDone on_result_;  // the caller's callback; empty after it was called
   std::shared_ptr<SnapshotReader> reader_;
   bool is_end_reported_ = false;
-  bool reading_ = false;
+  bool is_reading_rows_ = false;
   std::shared_ptr<SnapshotStream> stream_;  // the stream of the current attempt, or null
-  std::uint64_t dial_at_ms_ = 0;
-  std::uint64_t failures_ = 0;  // failed attempts since the last progress
-  std::uint64_t progress_at_ms_;
-  std::string furthest_key_;  // the highest key after which the receiver has asked to resume
+  std::uint64_t next_dial_at_ms_ = 0;
+  std::uint64_t failed_attempts_ = 0;  // failed attempts since the last progress
+  std::uint64_t last_progress_at_ms_;
+  std::string highest_resume_key_;  // the highest key after which the receiver has asked to resume
   std::string last_failure_ = "nothing was heard from it";
   std::int64_t budget_bytes_;  // bytes that the rate limit allows now
-  std::uint64_t refilled_at_ms_;
+  std::uint64_t budget_refilled_at_ms_;
   SnapshotProgress progress_;
 };
 
 // The gRPC stream of one attempt to send a snapshot. A failed read reveals its end, as in
 // `Outgoing` (peer/stream.hpp).
-class SnapshotStream final : public DialedStream, public Dialed {
+class SnapshotStream final : public DialedStream, public OutgoingRpc {
  public:
   SnapshotStream(std::shared_ptr<Core> core, std::shared_ptr<OutgoingSnapshot> transfer)
       : DialedStream(core->callbacks),
@@ -153,24 +153,24 @@ class SnapshotStream final : public DialedStream, public Dialed {
   // Returns the key after which the next rows must be read, or nullopt if none are needed now.
   [[nodiscard]] std::optional<std::string> next_read_position() const {
     const std::lock_guard lock(mutex_);
-    const bool wanted = answered_ && !ended_at_ms_ && !all_queued_ &&
-                        chunks_in_flight() <= (kWindow - 1) * parts_per_read();
-    return wanted ? std::optional(position_) : std::nullopt;
+    const bool wanted = is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
+                        chunks_in_flight() <= (kMaxReadsInFlight - 1) * chunks_per_read();
+    return wanted ? std::optional(last_queued_key_) : std::nullopt;
   }
   void push(SnapshotRows rows);
 
  private:
   void on_read(bool ok) override {
     if (!ok) return on_stream_lost();
-    Result<SnapshotReply> reply = decoded(in_, codec::decode_snapshot_reply);
+    Result<SnapshotReply> reply = decoded(read_buffer_, codec::decode_snapshot_reply);
     reply ? handle_reply(*reply) : abort_call(reply.error().text);
-    read(in_);  // fails at once if the stream was canceled
+    read(read_buffer_);  // fails at once if the stream was canceled
   }
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override {
     const std::string& reason = status.error_message();
     report_end(reason.empty() ? "it ended the stream" : reason);
-    core_->forget<Dialed>(core_->outgoing, this);
+    core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
   void write_next();
   void handle_reply(const SnapshotReply& reply) {
@@ -189,9 +189,9 @@ class SnapshotStream final : public DialedStream, public Dialed {
     bool idle = false;
     {
       const std::lock_guard lock(mutex_);
-      lost_ = true;
+      has_read_failed_ = true;
       if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
-      idle = !writing_;
+      idle = !is_writing_;
     }
     context_.TryCancel();  // ends a write that is still in progress
     if (idle) release();
@@ -202,13 +202,13 @@ class SnapshotStream final : public DialedStream, public Dialed {
     {
       const std::lock_guard lock(mutex_);
       if (std::exchange(is_end_reported_, true)) return;
-      first = reason_.empty() ? reason : reason_;
+      first = end_reason_.empty() ? reason : end_reason_;
       queue_.clear();
     }
     transfer_->on_stream_lost(*this, first);
   }
-  [[nodiscard]] std::size_t parts_per_read() const {
-    return splits_rows_ ? kSnapshotChunkSizeBytes / kPartSizeBytes : 1;
+  [[nodiscard]] std::size_t chunks_per_read() const {
+    return splits_rows_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
   }
   [[nodiscard]] std::size_t chunks_in_flight() const {
     return queue_.size() + sent_chunks_ - acknowledged_chunks_;
@@ -216,24 +216,24 @@ class SnapshotStream final : public DialedStream, public Dialed {
 
   const std::shared_ptr<Core> core_;
   const std::shared_ptr<OutgoingSnapshot> transfer_;
-  grpc::ByteBuffer in_;   // buffer of the read in progress
-  grpc::ByteBuffer out_;  // buffer of the write in progress
+  grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
+  grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
 
   // Whether the receiver accepts rows that are split over several chunks. Release 1.0 does not.
   std::atomic<bool> splits_rows_ = false;
-  mutable std::mutex mutex_;               // guards everything below
-  bool answered_ = false;
-  bool writing_ = true;  // true at first, because start() writes the offer
-  bool lost_ = false;
+  mutable std::mutex mutex_;  // guards everything below
+  bool is_offer_answered_ = false;
+  bool is_writing_ = true;  // true at first, because start() writes the offer
+  bool has_read_failed_ = false;
   bool is_end_reported_ = false;
-  std::string reason_;
+  std::string end_reason_;
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
-  std::uint64_t received_at_ms_ = 0;
-  std::uint64_t wrote_at_ms_ = 0;
-  std::string position_;                   // the next read of rows starts after this key
-  bool all_queued_ = false;                // the last rows are queued or sent
-  std::deque<SnapshotChunk> queue_;        // unsent chunks; write_next() numbers them
+  std::uint64_t last_received_at_ms_ = 0;
+  std::uint64_t last_write_at_ms_ = 0;
+  std::string last_queued_key_;       // the next read of rows starts after this key
+  bool are_all_rows_queued_ = false;  // the last rows are queued or sent
+  std::deque<SnapshotChunk> queue_;   // unsent chunks; write_next() numbers them
   std::uint64_t sent_chunks_ = 0;
   std::uint64_t acknowledged_chunks_ = 0;
 };
@@ -257,11 +257,11 @@ inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<Core> core, std::strin
       offer_(encoded(offer)),
       options_(options),
       chunk_size_bytes_(chunk_size_bytes(options)),
-      done_(std::move(done)),
+      on_result_(std::move(done)),
       reader_(std::move(reader)),
-      progress_at_ms_(core_->now_ms()),
+      last_progress_at_ms_(core_->now_ms()),
       budget_bytes_(static_cast<std::int64_t>(chunk_size_bytes_)),
-      refilled_at_ms_(core_->now_ms()) {}
+      budget_refilled_at_ms_(core_->now_ms()) {}
 
 inline void OutgoingSnapshot::tick() {
   std::shared_ptr<SnapshotStream> new_stream;
@@ -271,8 +271,8 @@ inline void OutgoingSnapshot::tick() {
     const std::uint64_t now_ms = core_->now_ms();
     if (is_end_reported_) return;
     refill_budget();
-    if (now_ms - progress_at_ms_ > options_.progress_timeout_ms) stuck = last_failure_;
-    if (!stuck && !stream_ && now_ms >= dial_at_ms_) {
+    if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms) stuck = last_failure_;
+    if (!stuck && !stream_ && now_ms >= next_dial_at_ms_) {
       new_stream = stream_ = std::make_shared<SnapshotStream>(core_, shared_from_this());
       ++progress_.connections;
     }
@@ -290,11 +290,11 @@ inline void OutgoingSnapshot::read_more() {
   std::optional<std::string> after_key;
   {
     const std::lock_guard lock(mutex_);
-    if (is_end_reported_ || reading_ || !stream_) return;
+    if (is_end_reported_ || is_reading_rows_ || !stream_) return;
     if (options_.max_bytes_per_second != 0 && budget_bytes_ <= 0) return;
     after_key = stream_->next_read_position();
     if (!after_key) return;
-    reading_ = true;
+    is_reading_rows_ = true;
     stream = stream_;
   }
   const bool posted = core_->post_disk_work(
@@ -324,10 +324,10 @@ inline void OutgoingSnapshot::read(const std::shared_ptr<SnapshotStream>& stream
 
 inline void OutgoingSnapshot::note_resume_key(const std::string& after_key) {
   const std::lock_guard lock(mutex_);
-  if (after_key <= furthest_key_) return;
-  furthest_key_ = after_key;
-  progress_at_ms_ = core_->now_ms();
-  failures_ = 0;
+  if (after_key <= highest_resume_key_) return;
+  highest_resume_key_ = after_key;
+  last_progress_at_ms_ = core_->now_ms();
+  failed_attempts_ = 0;
 }
 
 inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
@@ -336,9 +336,9 @@ inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
     const std::lock_guard lock(mutex_);
     if (stream_.get() != &stream) return;
     const std::uint64_t doubled_ms = PeerLink::kMinDialDelayMs
-                                     << std::min<std::uint64_t>(failures_, 10);
-    dial_at_ms_ = core_->now_ms() + std::min(PeerLink::kMaxDialDelayMs, doubled_ms);
-    ++failures_;
+                                     << std::min<std::uint64_t>(failed_attempts_, 10);
+    next_dial_at_ms_ = core_->now_ms() + std::min(PeerLink::kMaxDialDelayMs, doubled_ms);
+    ++failed_attempts_;
     last_failure_ = reason;
     stream_ = nullptr;
   }
@@ -352,16 +352,16 @@ inline void OutgoingSnapshot::report_end(Result<Index> result) {
     {
       const std::lock_guard lock(mutex_);
       if (std::exchange(is_end_reported_, true)) return;
-      done = std::exchange(done_, nullptr);
+      done = std::exchange(on_result_, nullptr);
       stream = std::move(stream_);
-      if (!reading_) reader = std::move(reader_);
+      if (!is_reading_rows_) reader = std::move(reader_);
     }
     if (done) done(std::move(result));
   });
   if (stream) stream->abort_call("its transfer has ended");
   if (reader) core_->destroy_on_disk_thread(std::move(reader));
   const std::lock_guard lock(core_->mutex);
-  core_->sending.erase(this);
+  core_->outgoing_snapshots.erase(this);
 }
 
 // ---- An attempt ---------------------------------------------------------------------------------
@@ -370,39 +370,39 @@ inline void SnapshotStream::start(const std::string& addr, std::string offer) {
   const auto channel = connect(
       *core_, addr, core_->addresses->candidates(addr), context_,
       channel_arguments(kMaxSnapshotReplySizeBytes, max_chunk_size_bytes(core_->options.limits)));
-  out_ = to_buffer(std::move(offer));
+  write_buffer_ = to_buffer(std::move(offer));
   // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
   // it.
   hold();
-  begin(channel, kSnapshotMethod, out_, in_);
+  begin(channel, kSnapshotMethod, write_buffer_, read_buffer_);
 }
 
 inline void SnapshotStream::tick() {
-  const char* broken = nullptr;
+  const char* failure_reason = nullptr;
   bool overdue = false;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
       overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_ms;
-    } else if (!answered_) {
+    } else if (!is_offer_answered_) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
-      if (late) broken = "no answer to the offer";
-    } else if (now_ms - received_at_ms_ > core_->options.liveness_timeout_ms) {
-      broken = "it sent nothing within the liveness timeout";
-    } else if (!writing_ && !all_queued_ && chunks_in_flight() == 0 &&
-               now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
-      queue_.push_back({0, "", kFnv1aStart, false});
+      if (late) failure_reason = "no answer to the offer";
+    } else if (now_ms - last_received_at_ms_ > core_->options.liveness_timeout_ms) {
+      failure_reason = "it sent nothing within the liveness timeout";
+    } else if (!is_writing_ && !are_all_rows_queued_ && chunks_in_flight() == 0 &&
+               now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
+      queue_.push_back({0, "", kFnv1aOffsetBasis, false});
     }
   }
   if (overdue) return report_end("it broke");
-  broken != nullptr ? abort_call(broken) : write_next();
+  failure_reason != nullptr ? abort_call(failure_reason) : write_next();
 }
 
 inline void SnapshotStream::abort_call(std::string reason) {
   {
     const std::lock_guard lock(mutex_);
-    if (reason_.empty()) reason_ = std::move(reason);
+    if (end_reason_.empty()) end_reason_ = std::move(reason);
     if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
   }
   context_.TryCancel();
@@ -412,15 +412,16 @@ inline void SnapshotStream::push(SnapshotRows rows) {
   std::vector<SnapshotChunk> chunks;
   std::string_view rest = rows.rows;
   do {
-    const std::string_view part = rest.substr(0, splits_rows_ ? kPartSizeBytes : rest.size());
+    const std::string_view part =
+        rest.substr(0, splits_rows_ ? kPartialChunkSizeBytes : rest.size());
     rest.remove_prefix(part.size());
     chunks.push_back({0, std::string(part), fnv1a(part), rows.last && rest.empty(), !rest.empty()});
   } while (!rest.empty());
   {
     const std::lock_guard lock(mutex_);
     if (ended_at_ms_) return;
-    if (!rows.last_key.empty()) position_ = std::move(rows.last_key);
-    all_queued_ = rows.last;
+    if (!rows.last_key.empty()) last_queued_key_ = std::move(rows.last_key);
+    are_all_rows_queued_ = rows.last;
     std::ranges::move(chunks, std::back_inserter(queue_));
   }
   write_next();
@@ -430,17 +431,17 @@ inline void SnapshotStream::write_next() {
   SnapshotChunk chunk;
   {
     const std::lock_guard lock(mutex_);
-    if (ended_at_ms_ || writing_ || queue_.empty()) return;
+    if (ended_at_ms_ || is_writing_ || queue_.empty()) return;
     chunk = std::move(queue_.front());
     queue_.pop_front();
     chunk.number = ++sent_chunks_;
-    writing_ = true;
-    wrote_at_ms_ = core_->now_ms();
+    is_writing_ = true;
+    last_write_at_ms_ = core_->now_ms();
   }
   std::string bytes = encoded(chunk, chunk.rows.size() + 64);
-  transfer_->count_sent(bytes.size());
-  out_ = to_buffer(std::move(bytes));
-  write(out_);
+  transfer_->count_sent_bytes(bytes.size());
+  write_buffer_ = to_buffer(std::move(bytes));
+  write(write_buffer_);
 }
 
 // Continues with the next chunk. A failed write needs no handling, because the read fails, too.
@@ -448,8 +449,8 @@ inline void SnapshotStream::on_written(bool) {
   bool last = false;
   {
     const std::lock_guard lock(mutex_);
-    writing_ = false;
-    last = lost_;
+    is_writing_ = false;
+    last = has_read_failed_;
   }
   last ? release() : write_next();
 }
@@ -460,15 +461,15 @@ inline bool SnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
   bool has_progressed = false;
   {
     const std::lock_guard lock(mutex_);
-    received_at_ms_ = core_->now_ms();
+    last_received_at_ms_ = core_->now_ms();
     if (reply.received_chunk > sent_chunks_) return false;
-    first = !std::exchange(answered_, true);
-    if (first) position_ = reply.after_key;
+    first = !std::exchange(is_offer_answered_, true);
+    if (first) last_queued_key_ = reply.after_key;
     if (first) splits_rows_ = reply.takes_partial_chunks;
     // Once all chunks are acknowledged, any reply counts as progress, because the receiver may take
     // long to install the snapshot.
-    has_progressed =
-        reply.received_chunk > acknowledged_chunks_ || (all_queued_ && chunks_in_flight() == 0);
+    has_progressed = reply.received_chunk > acknowledged_chunks_ ||
+                     (are_all_rows_queued_ && chunks_in_flight() == 0);
     acknowledged_chunks_ = std::max(acknowledged_chunks_, reply.received_chunk);
   }
   if (first) transfer_->note_resume_key(reply.after_key);

@@ -47,13 +47,13 @@ namespace peer_detail {
 // A read is always in progress, and its failure reveals the end of the stream. abort_call() only
 // cancels the call. gRPC may keep a canceled call for a long time if the connection accepts no
 // data. After two ticks, the end is therefore reported without waiting for gRPC.
-class Outgoing final : public DialedStream, public Dialed {
+class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
  public:
-  Outgoing(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
+  OutgoingPeerStream(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
       : DialedStream(core->callbacks),
         core_(std::move(core)),
-        kept_peer_(std::move(peer)),
-        peer_(*kept_peer_),
+        shared_peer_(std::move(peer)),
+        peer_(*shared_peer_),
         began_at_ms_(core_->now_ms()) {}
 
   void start(const Hello& hello, const IpAddresses& candidates);
@@ -67,13 +67,13 @@ class Outgoing final : public DialedStream, public Dialed {
   // the stream in the opposite direction.
   void note_receipt_confirmed() {
     const std::lock_guard lock(peer_.mutex);
-    received_at_ms_ = core_->now_ms();
+    last_received_at_ms_ = core_->now_ms();
   }
   // Returns whether this stream has recently confirmed to the peer that the peer's frames arrive.
   // Returns false while this stream is busy with bulk data, which may delay the confirmation.
   [[nodiscard]] bool has_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_loaded() && confirmed_receipt_at_ms_ &&
+    return !peer_.link.is_busy() && confirmed_receipt_at_ms_ &&
            core_->now_ms() - *confirmed_receipt_at_ms_ < core_->keepalive_ms;
   }
   [[nodiscard]] bool is_established() const override {
@@ -81,7 +81,7 @@ class Outgoing final : public DialedStream, public Dialed {
     return state_ == State::kUp && !ended_at_ms_;
   }
   [[nodiscard]] bool blocks_dial_to(NodeId peer) const override {
-    return peer_.id == peer && peer_.current().get() == this;
+    return peer_.id == peer && peer_.current_stream().get() == this;
   }
 
  private:
@@ -99,10 +99,10 @@ class Outgoing final : public DialedStream, public Dialed {
     bool idle = false;
     {
       const std::lock_guard lock(peer_.mutex);
-      lost_ = true;
+      has_read_failed_ = true;
       if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
       if (state_ == State::kUp && !is_end_reported_) peer_.link.down(core_->now_ms());
-      idle = !writing_;
+      idle = !is_writing_;
     }
     core_->wake_timer();
     context_.TryCancel();  // ends a write that is still in progress
@@ -114,111 +114,111 @@ class Outgoing final : public DialedStream, public Dialed {
   [[nodiscard]] bool schedule_redial() {
     const std::uint64_t now_ms = core_->now_ms();
     bool log_it = true;
-    if (state_ == State::kUp && !lost_) peer_.link.down(now_ms);
+    if (state_ == State::kUp && !has_read_failed_) peer_.link.down(now_ms);
     if (state_ == State::kRefused || state_ == State::kUnauthenticated) {
-      log_it = peer_.link.refused(now_ms, reason_);
+      log_it = peer_.link.refused(now_ms, end_reason_);
     }
     if (state_ == State::kDialing) {
       log_it = peer_.link.failed(now_ms, core_->options.liveness_timeout_ms);
     }
-    if (hold_off_) peer_.link.hold_off(now_ms);
-    return log_it && (state_ == State::kUp || !peer_.dropped);
+    if (should_delay_redial_) peer_.link.delay_next_dial(now_ms);
+    return log_it && (state_ == State::kUp || !peer_.is_removed);
   }
 
   const std::shared_ptr<Core> core_;
-  const std::shared_ptr<Peer> kept_peer_;
+  const std::shared_ptr<Peer> shared_peer_;
   Peer& peer_;
-  grpc::ByteBuffer in_;   // buffer of the read in progress
-  grpc::ByteBuffer out_;  // buffer of the write in progress
+  grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
+  grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
 
   // The peer's mutex guards the members below.
   State state_ = State::kDialing;
-  bool writing_ = true;  // true at first, because start() writes the Hello
-  bool lost_ = false;
+  bool is_writing_ = true;  // true at first, because start() writes the Hello
+  bool has_read_failed_ = false;
   bool is_end_reported_ = false;
-  bool hold_off_ = false;
-  std::string reason_;  // why the stream ended; the first reason is kept
-  HelloReply refusal_;  // the peer's handshake reply; on_peer_refused() gets it with reason_
+  bool should_delay_redial_ = false;
+  std::string end_reason_;  // why the stream ended; the first reason is kept
+  HelloReply refusal_;  // the peer's handshake reply; on_peer_refused() gets it with end_reason_
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
-  std::uint64_t received_at_ms_ = 0;
-  std::uint64_t wrote_at_ms_ = 0;
+  std::uint64_t last_received_at_ms_ = 0;
+  std::uint64_t last_write_at_ms_ = 0;
   std::optional<std::uint64_t> confirmed_receipt_at_ms_;
   // The id by which the heartbeat connection refers to this stream. It is 0 if the peer accepts no
   // heartbeat connection.
   std::uint64_t stream_token_ = 0;
-  std::weak_ptr<OutgoingHeartbeats> heartbeats_;
-  std::uint64_t dial_heartbeats_at_ms_ = 0;
+  std::weak_ptr<OutgoingHeartbeats> heartbeat_stream_;
+  std::uint64_t next_heartbeat_dial_at_ms_ = 0;
 };
 
-inline void Outgoing::start(const Hello& hello, const IpAddresses& candidates) {
+inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& candidates) {
   const std::size_t max_frame = max_frame_size_bytes(core_->options.limits);
   const auto channel = connect(*core_, peer_.addr, candidates, context_,
                                channel_arguments(kMaxHelloSizeBytes, max_frame));
   Frame frame;
   frame.hello = hello;
   frame.hello->to = peer_.id;
-  out_ = to_buffer(encoded(frame));
+  write_buffer_ = to_buffer(encoded(frame));
   // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
   // it.
   hold();
-  begin(channel, kMethod, out_, in_);
+  begin(channel, kStreamMethod, write_buffer_, read_buffer_);
 }
 
-inline void Outgoing::keep_heartbeats_connected() {
+inline void OutgoingPeerStream::keep_heartbeats_connected() {
   std::unique_lock lock(peer_.mutex);
-  if (stream_token_ == 0 || ended_at_ms_ || !heartbeats_.expired() ||
-      core_->now_ms() < dial_heartbeats_at_ms_)
+  if (stream_token_ == 0 || ended_at_ms_ || !heartbeat_stream_.expired() ||
+      core_->now_ms() < next_heartbeat_dial_at_ms_)
     return;
-  dial_heartbeats_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
-  const auto heartbeats = std::make_shared<OutgoingHeartbeats>(core_, kept_peer_);
-  heartbeats_ = heartbeats;
+  next_heartbeat_dial_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
+  const auto heartbeats = std::make_shared<OutgoingHeartbeats>(core_, shared_peer_);
+  heartbeat_stream_ = heartbeats;
   lock.unlock();
   if (core_->register_outgoing(heartbeats)) heartbeats->start(stream_token_);
 }
 
-inline void Outgoing::write_next() {
+inline void OutgoingPeerStream::write_next() {
   std::unique_lock lock(peer_.mutex);
-  if (auto heartbeats = peer_.link.has_copies() ? heartbeats_.lock() : nullptr) {
+  if (auto heartbeats = peer_.link.has_urgent_copies() ? heartbeat_stream_.lock() : nullptr) {
     lock.unlock();
     std::exchange(heartbeats, nullptr)->tick();
     lock.lock();
   }
-  for (int frames = 0; state_ == State::kUp && !ended_at_ms_ && !writing_;) {
+  for (int frames = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
     std::size_t size_bytes = 0;
     const std::optional<Frame> frame = peer_.link.take(size_bytes);
     if (!frame) return;
-    writing_ = true;
-    wrote_at_ms_ = core_->now_ms();
-    if (frame->heard) confirmed_receipt_at_ms_ = wrote_at_ms_;
+    is_writing_ = true;
+    last_write_at_ms_ = core_->now_ms();
+    if (frame->heard) confirmed_receipt_at_ms_ = last_write_at_ms_;
     lock.unlock();
-    out_ = to_buffer(encoded(*frame, size_bytes));
-    if (!write_at_once(out_)) return;
+    write_buffer_ = to_buffer(encoded(*frame, size_bytes));
+    if (!try_write_inline(write_buffer_)) return;
     lock.lock();
     // After a few frames, leave the writing to the callback thread. Other threads may keep the
     // queue filled, and the calling thread has other work.
     constexpr int kMaxFramesPerCall = 4;
-    writing_ = lost_ || ++frames == kMaxFramesPerCall;
-    if (!writing_) continue;
+    is_writing_ = has_read_failed_ || ++frames == kMaxFramesPerCall;
+    if (!is_writing_) continue;
     lock.unlock();
-    return report_written();
+    return post_write_completion();
   }
 }
 
 // Continues with the next frame. A failed write needs no handling, because the read fails, too.
-inline void Outgoing::on_written(bool) {
+inline void OutgoingPeerStream::on_written(bool) {
   bool last = false;
   {
     const std::lock_guard lock(peer_.mutex);
-    writing_ = false;
-    last = lost_;
+    is_writing_ = false;
+    last = has_read_failed_;
   }
   last ? release() : write_next();
 }
 
-inline void Outgoing::tick() {
+inline void OutgoingPeerStream::tick() {
   const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
-  const char* broken = nullptr;
+  const char* failure_reason = nullptr;
   bool overdue = false;
   {
     const std::lock_guard lock(peer_.mutex);
@@ -227,51 +227,51 @@ inline void Outgoing::tick() {
       overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_ms;
     } else if (state_ != State::kUp) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
-      if (late) broken = "no answer to the handshake";
-    } else if (now_ms - received_at_ms_ > liveness_ms) {
-      broken = "it sent nothing within the liveness timeout";
-    } else if (std::max(writing_ ? now_ms - wrote_at_ms_ : 0, peer_.link.stalled_ms(now_ms)) >
-               core_->max_stall_ms()) {
-      broken = "it answers, but no data has reached it for a long time";
-    } else if (now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
+      if (late) failure_reason = "no answer to the handshake";
+    } else if (now_ms - last_received_at_ms_ > liveness_ms) {
+      failure_reason = "it sent nothing within the liveness timeout";
+    } else if (std::max(is_writing_ ? now_ms - last_write_at_ms_ : 0,
+                        peer_.link.stalled_ms(now_ms)) > core_->max_stall_ms()) {
+      failure_reason = "it answers, but no data has reached it for a long time";
+    } else if (now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
       peer_.link.request_keepalive();
     }
     peer_.link.tick(now_ms);
     if (core_->options.repeats_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
   if (overdue) return report_end("it broke");
-  if (broken != nullptr) return abort_call(broken);
+  if (failure_reason != nullptr) return abort_call(failure_reason);
   keep_heartbeats_connected();
   write_next();
 }
 
-inline void Outgoing::abort_call(std::string reason) {
+inline void OutgoingPeerStream::abort_call(std::string reason) {
   {
     const std::lock_guard lock(peer_.mutex);
-    if (reason_.empty()) reason_ = std::move(reason);
+    if (end_reason_.empty()) end_reason_ = std::move(reason);
     if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
   }
   core_->wake_timer();  // tick() reports the stream's end if gRPC is slow to do so
   context_.TryCancel();
 }
 
-inline void Outgoing::abort_and_back_off(std::string reason) {
+inline void OutgoingPeerStream::abort_and_back_off(std::string reason) {
   {
     const std::lock_guard lock(peer_.mutex);
-    hold_off_ = true;
+    should_delay_redial_ = true;
   }
   abort_call(std::move(reason));
 }
 
-inline void Outgoing::on_read(bool ok) {
+inline void OutgoingPeerStream::on_read(bool ok) {
   if (!ok) return on_stream_lost();
   State state{};
   {
     const std::lock_guard lock(peer_.mutex);
-    received_at_ms_ = core_->now_ms();
+    last_received_at_ms_ = core_->now_ms();
     state = state_;
   }
-  const Result<Frame> frame = to_frame(in_);
+  const Result<Frame> frame = to_frame(read_buffer_);
   if (!frame) {
     abort_call(frame.error().text);
   } else if ((state == State::kDialing) != frame->hello_reply.has_value()) {
@@ -286,12 +286,12 @@ inline void Outgoing::on_read(bool ok) {
     }
     write_next();
   }
-  read(in_);  // fails at once if the stream was canceled
+  read(read_buffer_);  // fails at once if the stream was canceled
 }
 
-inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
+inline void OutgoingPeerStream::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
   const std::string ip = host_port_of(context_.peer()).host;
-  if (reply.self.node_id != peer_.id && !core_->addresses->is_listed(peer_.addr, ip))
+  if (reply.self.node_id != peer_.id && !core_->addresses->resolves_to(peer_.addr, ip))
     return abort_call("another node answers at " + ip);
   std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
@@ -305,16 +305,16 @@ inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_tok
   }
   {
     const std::lock_guard lock(peer_.mutex);
-    if (!reason_.empty()) return;  // the stream was canceled during the handshake
-    reason_ = refusal;
+    if (!end_reason_.empty()) return;  // the stream was canceled during the handshake
+    end_reason_ = refusal;
     refusal_ = reply;
     if (!refusal.empty()) ended_at_ms_ = core_->now_ms();
     state_ = refusal.empty() ? State::kUp : State::kRefused;
-    wrote_at_ms_ = core_->now_ms();
+    last_write_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
       peer_.link.up(core_->now_ms(), reply.self.max_protocol_version);
       stream_token_ = stream_token;
-      if (stream_token != 0) peer_.link.open_window();
+      if (stream_token != 0) peer_.link.enable_send_window();
     }
   }
   if (!refusal.empty()) return context_.TryCancel();
@@ -327,7 +327,7 @@ inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_tok
   write_next();
 }
 
-inline void Outgoing::on_done(const grpc::Status& status) {
+inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
   bool dialing = false;
   {
     const std::lock_guard lock(peer_.mutex);
@@ -339,44 +339,45 @@ inline void Outgoing::on_done(const grpc::Status& status) {
   if (reason.empty()) {
     report_end("it ended the stream");
   } else {
-    report_end(dialing ? with_explanation(reason, *core_->security.get()) : reason);
+    report_end(dialing ? with_tls_advice(reason, *core_->security.get()) : reason);
   }
-  core_->forget<Dialed>(core_->outgoing, this);
+  core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
 }
 
 // The reason for ending the stream to a node that has left the cluster. This is not a fault.
 inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
 
 // Reports how the stream ended, and allows the next dial. Later calls do nothing.
-inline void Outgoing::report_end(const std::string& reason) {
+inline void OutgoingPeerStream::report_end(const std::string& reason) {
   State state{};
   bool log_it = false;
   std::shared_ptr<OutgoingHeartbeats> heartbeats;
   {
     const std::lock_guard lock(peer_.mutex);
     if (std::exchange(is_end_reported_, true)) return;
-    if (reason_.empty()) reason_ = reason;
+    if (end_reason_.empty()) end_reason_ = reason;
     state = state_;
     log_it = schedule_redial();
-    heartbeats = heartbeats_.lock();
+    heartbeats = heartbeat_stream_.lock();
   }
   if (heartbeats) heartbeats->abort_call(reason);
   if (state != State::kUp) core_->addresses->failed(peer_.addr);
-  const std::string dns = state == State::kDialing ? core_->addresses->problem(peer_.addr) : "";
+  const std::string dns =
+      state == State::kDialing ? core_->addresses->lookup_error(peer_.addr) : "";
   core_->notify_owner([&](PeerEvents& events, const Logger& log) {
     const char* what = state == State::kUp ? "peer is down"
                        : state == State::kDialing
                            ? "can't reach peer; still trying"
                            : "a peer refuses this node; trying again each second";
     // A refused handshake is logged by the PeerEvents handler, which knows whether it is temporary.
-    if (log_it && state != State::kRefused && reason_ != kNoLongerPeer) {
+    if (log_it && state != State::kRefused && end_reason_ != kNoLongerPeer) {
       log.warn(what, {{"peer", peer_.id},
                       {"addr", peer_.addr},
-                      {"reason", dns.empty() ? reason_ : reason_ + "; " + dns}});
+                      {"reason", dns.empty() ? end_reason_ : end_reason_ + "; " + dns}});
     }
-    if (state == State::kUp) events.on_peer_down(peer_.id, reason_);
+    if (state == State::kUp) events.on_peer_down(peer_.id, end_reason_);
     if (state != State::kRefused) return;
-    refusal_.reason = reason_;
+    refusal_.reason = end_reason_;
     events.on_peer_refused(peer_.id, refusal_);
   });
   const std::lock_guard lock(peer_.mutex);

@@ -71,15 +71,15 @@ class Arena {
   // counts nothing, if there is no room.
   [[nodiscard]] bool hold(std::size_t bytes) {
     if (!has_room(bytes)) return false;
-    held_bytes_ += bytes;
+    external_bytes_ += bytes;
     return true;
   }
-  void release_held(std::size_t bytes) { held_bytes_ -= bytes; }
-  // Returns the pages above kKeptBytes to the operating system, if the last script has used any.
+  void release_held(std::size_t bytes) { external_bytes_ -= bytes; }
+  // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has used any.
   // Call restore() before the arena is used again.
   void return_to_system() {
-    if (std::exchange(peak_bytes_, 0) <= kKeptBytes) return;
-    (void)madvise(base_ + kKeptBytes, kMaxBytes - kKeptBytes, MADV_DONTNEED);
+    if (std::exchange(peak_bytes_, 0) <= kRetainedMemoryBytes) return;
+    (void)madvise(base_ + kRetainedMemoryBytes, kMaxBytes - kRetainedMemoryBytes, MADV_DONTNEED);
   }
 
   // A saved copy of the arena's memory.
@@ -94,27 +94,27 @@ class Arena {
  private:
   using Offset = std::uint32_t;  // distance from base_; 0: none
 
-  // The granularity of small blocks. Blocks up to kMaxSmall are carved out of chunks, and have one
-  // free list per size class. Larger blocks are multiples of kPage, and share one free list that is
+  // The granularity of small blocks. Blocks up to kMaxSmallBlockBytes are carved out of chunks, and have one
+  // free list per size class. Larger blocks are multiples of kPageBytes, and share one free list that is
   // sorted by address.
-  static constexpr std::size_t kUnit = 16;
-  static constexpr std::size_t kLinearClasses = 32;  // the size classes 16, 32, ... 512
-  static constexpr std::size_t kMaxSmall = 32 << 10;
-  // The number of size classes: the linear ones, plus four for each doubling up to kMaxSmall.
-  static constexpr std::size_t kSizeClasses = kLinearClasses + 4 * 6;
-  static constexpr std::size_t kChunk = 64 << 10;
-  static constexpr std::size_t kPage = 4096;
+  static constexpr std::size_t kSizeUnitBytes = 16;
+  static constexpr std::size_t kLinearSizeClasses = 32;  // the size classes 16, 32, ... 512
+  static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;
+  // The number of size classes: the linear ones, plus four for each doubling up to kMaxSmallBlockBytes.
+  static constexpr std::size_t kSizeClasses = kLinearSizeClasses + 4 * 6;
+  static constexpr std::size_t kChunkBytes = 64 << 10;
+  static constexpr std::size_t kPageBytes = 4096;
   // How much memory the arena keeps between scripts. The rest is returned to the operating system.
-  static constexpr std::size_t kKeptBytes = 2 << 20;
+  static constexpr std::size_t kRetainedMemoryBytes = 2 << 20;
 
   // The allocator's state, which is stored at the start of the arena.
   struct Head {
-    Offset end = 0;        // the end of the last block
-    Offset chunk = 0;      // the start of the unused part of the current chunk
-    Offset chunk_end = 0;  // the end of the current chunk
-    Offset large = 0;      // the first free large block
+    Offset end = 0;              // the end of the last block
+    Offset chunk = 0;            // the start of the unused part of the current chunk
+    Offset chunk_end = 0;        // the end of the current chunk
+    Offset large_free_list = 0;  // the first free large block
     Offset interpreter_end = 0;
-    std::array<Offset, kSizeClasses> small{};
+    std::array<Offset, kSizeClasses> small_free_lists{};
   };
 
   struct FreeBlock {
@@ -122,55 +122,58 @@ class Arena {
     std::uint32_t size;  // the block's size in bytes; set only in large blocks
   };
 
-  [[nodiscard]] static std::size_t small_index(std::size_t size) {
-    const std::size_t units = (std::max<std::size_t>(size, 1) + kUnit - 1) / kUnit;
-    if (units <= kLinearClasses) return units - 1;
+  [[nodiscard]] static std::size_t size_class_of(std::size_t size) {
+    const std::size_t units =
+        (std::max<std::size_t>(size, 1) + kSizeUnitBytes - 1) / kSizeUnitBytes;
+    if (units <= kLinearSizeClasses) return units - 1;
     // There are four size classes between 2^k units and the next power of two.
     const auto k = static_cast<std::size_t>(std::bit_width(units - 1)) - 1;
     const std::size_t step = (units - 1 - (std::size_t{1} << k)) >> (k - 2);
-    return kLinearClasses + 4 * (k - 5) + step;
+    return kLinearSizeClasses + 4 * (k - 5) + step;
   }
 
-  [[nodiscard]] static std::size_t small_size(std::size_t index) {
-    if (index < kLinearClasses) return (index + 1) * kUnit;
-    const std::size_t k = 5 + (index - kLinearClasses) / 4;
-    const std::size_t step = (index - kLinearClasses) % 4;
-    return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kUnit;
+  [[nodiscard]] static std::size_t size_class_bytes(std::size_t index) {
+    if (index < kLinearSizeClasses) return (index + 1) * kSizeUnitBytes;
+    const std::size_t k = 5 + (index - kLinearSizeClasses) / 4;
+    const std::size_t step = (index - kLinearSizeClasses) % 4;
+    return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kSizeUnitBytes;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
-  [[nodiscard]] static std::size_t real_size(std::size_t size) {
-    return size <= kMaxSmall ? small_size(small_index(size)) : (size + kPage - 1) / kPage * kPage;
+  [[nodiscard]] static std::size_t allocated_size(std::size_t size) {
+    return size <= kMaxSmallBlockBytes ? size_class_bytes(size_class_of(size))
+                                       : (size + kPageBytes - 1) / kPageBytes * kPageBytes;
   }
 
   [[nodiscard]] Head& head() const { return *reinterpret_cast<Head*>(base_); }
-  [[nodiscard]] FreeBlock& at(Offset offset) const {
+  [[nodiscard]] FreeBlock& free_block_at(Offset offset) const {
     return *reinterpret_cast<FreeBlock*>(base_ + offset);
   }
   [[nodiscard]] Offset offset_of(const void* block) const {
     return static_cast<Offset>(static_cast<const char*>(block) - base_);
   }
   [[nodiscard]] bool has_room(std::size_t size) const {
-    return size <= limit_bytes_ && head().end + held_bytes_ <= limit_bytes_ - size;
+    return size <= limit_bytes_ && head().end + external_bytes_ <= limit_bytes_ - size;
   }
   [[nodiscard]] Offset allocate(std::size_t size) {
     if (size > kMaxBytes) return 0;
-    return size <= kMaxSmall ? allocate_small(size) : allocate_large(real_size(size));
+    return size <= kMaxSmallBlockBytes ? allocate_small(size)
+                                       : allocate_large(allocated_size(size));
   }
 
   [[nodiscard]] Offset allocate_small(std::size_t size) {
-    const std::size_t index = small_index(size);
-    Offset& free = head().small[index];
+    const std::size_t index = size_class_of(size);
+    Offset& free = head().small_free_lists[index];
     if (free != 0) {
       const Offset block = free;
-      free = at(block).next;
+      free = free_block_at(block).next;
       return block;
     }
-    const std::size_t needed = small_size(index);
+    const std::size_t needed = size_class_bytes(index);
     if (head().chunk_end - head().chunk < needed) {
-      const Offset chunk = allocate_large(kChunk);  // the rest of the old chunk is wasted
+      const Offset chunk = allocate_large(kChunkBytes);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
       head().chunk = chunk;
-      head().chunk_end = static_cast<Offset>(chunk + kChunk);
+      head().chunk_end = static_cast<Offset>(chunk + kChunkBytes);
     }
     const Offset block = head().chunk;
     head().chunk += static_cast<Offset>(needed);
@@ -180,15 +183,15 @@ class Arena {
   // Allocates a large block: the first free one that fits, or new memory. Returns 0 if there is no
   // room. A linear search suffices, because there are few large blocks.
   [[nodiscard]] Offset allocate_large(std::size_t size) {
-    Offset* link = &head().large;
-    while (*link != 0 && at(*link).size < size) link = &at(*link).next;
+    Offset* link = &head().large_free_list;
+    while (*link != 0 && free_block_at(*link).size < size) link = &free_block_at(*link).next;
     if (*link != 0) {
       const Offset block = *link;
-      const FreeBlock found = at(block);
+      const FreeBlock found = free_block_at(block);
       *link = found.next;
       if (found.size > size) {
         const auto rest = static_cast<Offset>(block + size);
-        at(rest) = {found.next, static_cast<std::uint32_t>(found.size - size)};
+        free_block_at(rest) = {found.next, static_cast<std::uint32_t>(found.size - size)};
         *link = rest;
       }
       return block;
@@ -201,28 +204,29 @@ class Arena {
   }
 
   void release(Offset block, std::size_t size) {
-    if (size > kMaxSmall) return release_large(block, real_size(size));
-    Offset& free = head().small[small_index(size)];
-    at(block).next = free;
+    if (size > kMaxSmallBlockBytes) return release_large(block, allocated_size(size));
+    Offset& free = head().small_free_lists[size_class_of(size)];
+    free_block_at(block).next = free;
     free = block;
   }
 
   // Frees a large block. Merges it with adjacent free blocks, and with the free memory at the end.
   void release_large(Offset block, std::size_t size) {
-    Offset* link = &head().large;
+    Offset* link = &head().large_free_list;
     Offset* link_to_previous = nullptr;
     while (*link != 0 && *link < block) {
       link_to_previous = link;
-      link = &at(*link).next;
+      link = &free_block_at(*link).next;
     }
     Offset next = *link;
     if (next != 0 && block + size == next) {
-      size += at(next).size;
-      next = at(next).next;
+      size += free_block_at(next).size;
+      next = free_block_at(next).next;
     }
-    if (link_to_previous != nullptr && *link_to_previous + at(*link_to_previous).size == block) {
+    if (link_to_previous != nullptr &&
+        *link_to_previous + free_block_at(*link_to_previous).size == block) {
       block = *link_to_previous;
-      size += at(block).size;
+      size += free_block_at(block).size;
       link = link_to_previous;
     }
     if (next == 0 && block + size == head().end) {
@@ -230,7 +234,7 @@ class Arena {
       *link = 0;
       return;
     }
-    at(block) = {next, static_cast<std::uint32_t>(size)};
+    free_block_at(block) = {next, static_cast<std::uint32_t>(size)};
     *link = block;
   }
 
@@ -243,7 +247,7 @@ class Arena {
   char* base_ = nullptr;
   std::size_t peak_bytes_ = 0;
   std::size_t limit_bytes_ = kMaxBytes;
-  std::size_t held_bytes_ = 0;
+  std::size_t external_bytes_ = 0;
 };
 
 // =================================================================================================
@@ -273,19 +277,19 @@ inline char* map_addresses() {
 }
 
 // The address ranges that Arena::reserve() has mapped and no arena uses yet.
-struct Reserve {
+struct ReservedRanges {
   std::mutex mutex;
   std::vector<char*> blocks;
 };
-inline Reserve& reserve() {
-  static Reserve instance;
+inline ReservedRanges& reserve() {
+  static ReservedRanges instance;
   return instance;
 }
 
 }  // namespace arena_detail
 
 inline bool Arena::reserve(std::size_t count) {
-  arena_detail::Reserve& reserve = arena_detail::reserve();
+  arena_detail::ReservedRanges& reserve = arena_detail::reserve();
   const std::lock_guard lock(reserve.mutex);
   while (reserve.blocks.size() < count) {
     char* const block = arena_detail::map_addresses();
@@ -296,7 +300,7 @@ inline bool Arena::reserve(std::size_t count) {
 }
 
 inline Arena::Arena() {
-  arena_detail::Reserve& reserve = arena_detail::reserve();
+  arena_detail::ReservedRanges& reserve = arena_detail::reserve();
   const std::lock_guard lock(reserve.mutex);
   if (reserve.blocks.empty()) {
     base_ = arena_detail::map_addresses();
@@ -309,7 +313,7 @@ inline Arena::Arena() {
 
 inline void Arena::clear() {
   head() = Head{};
-  head().end = static_cast<Offset>((sizeof(Head) + kPage - 1) / kPage * kPage);
+  head().end = static_cast<Offset>((sizeof(Head) + kPageBytes - 1) / kPageBytes * kPageBytes);
 }
 
 inline Arena::~Arena() {
@@ -321,7 +325,7 @@ inline void* Arena::resize(void* block, std::size_t old_size, std::size_t size) 
     if (block != nullptr) release(offset_of(block), old_size);
     return nullptr;
   }
-  if (block != nullptr && real_size(old_size) == real_size(size)) return block;
+  if (block != nullptr && allocated_size(old_size) == allocated_size(size)) return block;
   const Offset taken = allocate(size);
   if (taken == 0) return block != nullptr && size <= old_size ? block : nullptr;
   char* const moved = base_ + taken;

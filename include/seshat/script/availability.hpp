@@ -24,7 +24,7 @@ inline constexpr std::string_view kNotAvailable =
 
 // Reserves address space for `count` threads that run scripts. Returns false if the system refuses.
 // A node calls it at startup, because it would have to stop if it could not run a script later.
-[[nodiscard]] inline bool reserve_threads([[maybe_unused]] std::size_t count) {
+[[nodiscard]] inline bool reserve_arenas([[maybe_unused]] std::size_t count) {
 #ifdef SESHAT_WITH_LUA
   return Arena::reserve(count);
 #else

@@ -77,7 +77,7 @@ inline int to_text(lua_State* lua) {
 // ---- Errors -------------------------------------------------------------------------------------
 
 // Replaces a Redis error table at the top of the stack with its `err` text, which pcall() returns.
-inline void take_error_text(lua_State* lua) {
+inline void unwrap_error_table(lua_State* lua) {
   if (!lua_istable(lua, -1)) return;
   lua_pushliteral(lua, "err");
   lua_rawget(lua, -2);
@@ -91,8 +91,8 @@ inline void take_error_text(lua_State* lua) {
 inline int protected_call(lua_State* lua) {
   luaL_checkany(lua, 1);
   const int status = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0);
-  stop_or_charge(lua, status != 0);
-  if (status != 0) take_error_text(lua);
+  rethrow_stop_or_charge_error(lua, status != 0);
+  if (status != 0) unwrap_error_table(lua);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
   lua_insert(lua, 1);
   return lua_gettop(lua);
@@ -103,7 +103,7 @@ inline int protected_call_with_handler(lua_State* lua) {
   lua_settop(lua, 2);
   lua_insert(lua, 1);  // move the error handler below the function to call
   const int status = lua_pcall(lua, 0, LUA_MULTRET, 1);
-  stop_or_charge(lua, status != 0);
+  rethrow_stop_or_charge_error(lua, status != 0);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
   lua_replace(lua, 1);
   return lua_gettop(lua);
@@ -120,17 +120,17 @@ inline constexpr std::size_t kStepsPerSourceByte = 8;
 // source takes a minute. This function therefore charges each piece to the script's work limit
 // according to the longest hash chain. Larger tables take longer to inspect, so they get larger
 // pieces.
-inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
-  constexpr std::size_t kSmallestPiece = 1024;
+inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
+  constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kBytesPerName = 2;  // the shortest name, plus a separator
-  constexpr std::size_t kPlacesPerStep = 1;
+  constexpr std::size_t kBucketsPerStep = 1;
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
   if (rest.empty()) return nullptr;
-  const vm::ChainStats chains = vm::chains_of_compiler(lua);
+  const vm::ChainStats chains = vm::measure_compiler_hash_chains(lua);
   if (chains.longest == vm::ChainStats::kMaxLength) stop(lua, Stop::kSteps);
-  const std::size_t taken = std::min(rest.size(), std::max(kSmallestPiece, chains.buckets / 4));
-  charge(lua, chains.buckets / kPlacesPerStep + kStepsPerSourceByte * taken +
+  const std::size_t taken = std::min(rest.size(), std::max(kMinPieceBytes, chains.buckets / 4));
+  charge(lua, chains.buckets / kBucketsPerStep + kStepsPerSourceByte * taken +
                   taken / kBytesPerName * steps_of_collisions(chains.longest));
   const char* const piece = rest.data();
   rest.remove_prefix(taken);
@@ -169,29 +169,29 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   const std::optional<std::string> rewritten = replace_operators(lua, text);
   if (rewritten) text = *rewritten;
   lua_gc(lua, LUA_GCSTOP, 0);
-  const int status = lua_load(lua, &next_piece, &text, chunk_name);
+  const int status = lua_load(lua, &read_source_piece, &text, chunk_name);
   lua_gc(lua, LUA_GCRESTART, 0);
   return status;
 }
 
 inline int push_load_result(lua_State* lua, int status) {
-  stop_or_charge(lua, status != 0);
+  rethrow_stop_or_charge_error(lua, status != 0);
   if (status == 0) return 1;
   lua_pushnil(lua);
   lua_insert(lua, -2);
   return 2;
 }
 
-inline int load_text(lua_State* lua) {
+inline int load_string(lua_State* lua) {
   const std::string_view text = text_argument(lua, 1);
   return push_load_result(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
 // Implements load(): calls a function for pieces of source until it returns nil or "".
-inline int load_pieces(lua_State* lua) {
+inline int load_from_function(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TFUNCTION);
   const char* const name = luaL_optstring(lua, 2, "=(load)");
-  Text text(lua);
+  StringBuilder text(lua);
   for (;;) {
     lua_pushvalue(lua, 1);
     lua_call(lua, 0, 1);
@@ -208,7 +208,7 @@ inline int load_pieces(lua_State* lua) {
 // ---- Tables and lists ---------------------------------------------------------------------------
 
 // Returns a number that identifies the table key at `index` within one run of a script.
-inline std::uint64_t identity_of(lua_State* lua, int index) {
+inline std::uint64_t key_identity(lua_State* lua, int index) {
   switch (lua_type(lua, index)) {
     case LUA_TNUMBER:
       return std::bit_cast<std::uint64_t>(lua_tonumber(lua, index));
@@ -225,18 +225,20 @@ inline std::uint64_t identity_of(lua_State* lua, int index) {
 // begins, for all slots at once. A call that does not continue a traversal is charged as a new one,
 // because a script could repeat a call that skips many empty slots.
 inline int next(lua_State* lua) {
-  constexpr std::size_t kSmall = 256;
+  constexpr std::size_t kMaxSmallTableSlots = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);
   lua_settop(lua, 2);
   const void* const table = lua_topointer(lua, 1);
-  const bool is_small = vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kSmall;
-  Traversals& traversals = Runtime::of(lua).traversals;
-  if (!is_small && (lua_isnil(lua, 2) || !traversals.ended_at(table, identity_of(lua, 2)))) {
+  const bool is_small =
+      vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
+  TraversalCursors& traversals = Runtime::of(lua).traversals;
+  if (!is_small &&
+      (lua_isnil(lua, 2) || !traversals.is_last_returned_key(table, key_identity(lua, 2)))) {
     begin_traversal(lua, 1);
     lua_pop(lua, 1);
   }
   if (next_key(lua, 1)) {
-    if (!is_small) traversals.note(table, identity_of(lua, -2));
+    if (!is_small) traversals.note(table, key_identity(lua, -2));
     return 2;
   }
   lua_pushnil(lua);
@@ -257,7 +259,7 @@ inline int raw_set(lua_State* lua) {
   luaL_checkany(lua, 2);
   luaL_checkany(lua, 3);
   lua_settop(lua, 3);
-  set_field_at(lua, 1);
+  raw_set_field(lua, 1);
   return 1;
 }
 
@@ -269,7 +271,7 @@ inline int pairs(lua_State* lua) {
   return 3;
 }
 
-inline int next_item(lua_State* lua) {
+inline int ipairs_next(lua_State* lua) {
   const int index = static_cast<int>(integer_argument(lua, 2) + 1);
   luaL_checktype(lua, 1, LUA_TTABLE);
   charge_item_lookups(lua, 1, index, index);
@@ -278,9 +280,9 @@ inline int next_item(lua_State* lua) {
   return lua_isnil(lua, -1) ? 0 : 2;
 }
 
-inline int item_pairs(lua_State* lua) {
+inline int ipairs(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  lua_pushvalue(lua, lua_upvalueindex(1));  // the iterator function, next_item()
+  lua_pushvalue(lua, lua_upvalueindex(1));  // the iterator function, ipairs_next()
   lua_pushvalue(lua, 1);
   lua_pushinteger(lua, 0);
   return 3;
@@ -345,14 +347,14 @@ inline int to_number(lua_State* lua) {
   return 1;
 }
 
-inline int nothing_to_collect(lua_State* lua) {
+inline int collect_garbage_stub(lua_State* lua) {
   lua_pushinteger(lua, 0);
   return 1;
 }
 
 // ---- Coroutines ---------------------------------------------------------------------------------
 
-inline constexpr int kFailed = -1;
+inline constexpr int kResumeFailed = -1;
 
 [[nodiscard]] inline const char* status_of(lua_State* lua, lua_State* thread) {
   if (lua == thread) return "running";
@@ -364,11 +366,11 @@ inline constexpr int kFailed = -1;
 }
 
 // Resumes `thread` with the arguments at the top of the stack. Returns how many results were
-// pushed, or kFailed with the error at the top.
+// pushed, or kResumeFailed with the error at the top.
 inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   if (std::string_view(status_of(lua, thread)) != "suspended") {
     lua_pushfstring(lua, "cannot resume %s coroutine", status_of(lua, thread));
-    return kFailed;
+    return kResumeFailed;
   }
   if (lua_checkstack(thread, arguments) == 0) raise(lua, "too many arguments to resume");
   Runtime& runtime = Runtime::of(lua);
@@ -378,10 +380,10 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   runtime.set_current_thread(thread);
   const int status = lua_resume(thread, arguments);
   runtime.set_current_thread(lua);
-  stop_or_charge(lua, status != 0 && status != LUA_YIELD);
+  rethrow_stop_or_charge_error(lua, status != 0 && status != LUA_YIELD);
   if (status != 0 && status != LUA_YIELD) {
     lua_xmove(thread, lua, 1);
-    return kFailed;
+    return kResumeFailed;
   }
   const int results = lua_gettop(thread);
   charge(lua, static_cast<std::uint64_t>(results));
@@ -390,16 +392,16 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   return results;
 }
 
-// Implements coroutine.create(). It charges work to the script in advance, because a coroutine may
+// Implements coroutine.create_coroutine(). It charges work to the script in advance, because a coroutine may
 // end before the instruction-counting hook first runs.
-inline int create(lua_State* lua) {
-  charge(lua, Runtime::kInterval);
+inline int create_coroutine(lua_State* lua) {
+  charge(lua, Runtime::kMaxHookInterval);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
   // Choose a new interval for the instruction-counting hook. Otherwise, the hook would sample the
   // same instruction in every coroutine.
-  Runtime::of(lua).set_interval(thread);
+  Runtime::of(lua).set_hook_interval(thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);
   return 1;
@@ -409,15 +411,15 @@ inline int resume_thread(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
   const int results = resume(lua, thread, lua_gettop(lua) - 1);
-  lua_pushboolean(lua, results == kFailed ? 0 : 1);
-  lua_insert(lua, results == kFailed ? -2 : -(results + 1));
-  return results == kFailed ? 2 : results + 1;
+  lua_pushboolean(lua, results == kResumeFailed ? 0 : 1);
+  lua_insert(lua, results == kResumeFailed ? -2 : -(results + 1));
+  return results == kResumeFailed ? 2 : results + 1;
 }
 
 inline int resume_wrapped(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, lua_upvalueindex(1));
   const int results = resume(lua, thread, lua_gettop(lua));
-  if (results != kFailed) return results;
+  if (results != kResumeFailed) return results;
   if (lua_isstring(lua, -1) != 0) {
     luaL_where(lua, 1);
     lua_insert(lua, -2);
@@ -426,8 +428,8 @@ inline int resume_wrapped(lua_State* lua) {
   return lua_error(lua);
 }
 
-inline int wrap(lua_State* lua) {
-  create(lua);
+inline int wrap_coroutine(lua_State* lua) {
+  create_coroutine(lua);
   lua_pushcclosure(lua, &resume_wrapped, 1);
   return 1;
 }
@@ -450,28 +452,28 @@ inline void open_base_library(lua_State* lua) {
                       {"tonumber", &lib::to_number},
                       {"pcall", &lib::protected_call},
                       {"xpcall", &lib::protected_call_with_handler},
-                      {"loadstring", &lib::load_text},
-                      {"load", &lib::load_pieces},
+                      {"loadstring", &lib::load_string},
+                      {"load", &lib::load_from_function},
                       {"next", &lib::next},
                       {"rawget", &lib::raw_get},
                       {"rawset", &lib::raw_set},
                       {"unpack", &lib::unpack},
-                      {"collectgarbage", &lib::nothing_to_collect},
-                      {"gcinfo", &lib::nothing_to_collect}});
+                      {"collectgarbage", &lib::collect_garbage_stub},
+                      {"gcinfo", &lib::collect_garbage_stub}});
   lua_getfield(lua, -1, "next");
   lua_pushcclosure(lua, &lib::pairs, 1);
   lua_setfield(lua, -2, "pairs");
-  lua_pushcfunction(lua, &lib::next_item);
-  lua_pushcclosure(lua, &lib::item_pairs, 1);
+  lua_pushcfunction(lua, &lib::ipairs_next);
+  lua_pushcclosure(lua, &lib::ipairs, 1);
   lua_setfield(lua, -2, "ipairs");
   for (const char* name : {"print", "dofile", "loadfile", "newproxy", "getfenv", "setfenv"}) {
     lua_pushnil(lua);
     lua_setfield(lua, -2, name);
   }
   lua_getfield(lua, -1, "coroutine");
-  add_functions(lua, {{"create", &lib::create},
+  add_functions(lua, {{"create", &lib::create_coroutine},
                       {"resume", &lib::resume_thread},
-                      {"wrap", &lib::wrap},
+                      {"wrap", &lib::wrap_coroutine},
                       {"status", &lib::status}});
   lua_pop(lua, 2);
 }

@@ -24,111 +24,111 @@ namespace seshat::script::elementary {
 
 // A number with about 31 digits, stored as the sum of two doubles. `low` is at most half a unit in
 // the last place of `high`.
-struct Wide {
+struct DoubleDouble {
   double high = 0;
   double low = 0;
   [[nodiscard]] double rounded() const { return high + low; }
 };
 
-inline Wide exact_sum(double a, double b) {
+inline DoubleDouble exact_sum(double a, double b) {
   const double sum = a + b;
   const double b_part = sum - a;
   return {sum, (a - (sum - b_part)) + (b - b_part)};
 }
-inline Wide normalized(double high, double low) {
+inline DoubleDouble normalized(double high, double low) {
   const double sum = high + low;
   return {sum, low - (sum - high)};
 }
-inline Wide operator-(Wide a) { return {-a.high, -a.low}; }
-inline Wide operator+(Wide a, Wide b) {
-  const Wide sum = exact_sum(a.high, b.high);
-  const Wide low_sum = exact_sum(a.low, b.low);
-  const Wide both = normalized(sum.high, sum.low + low_sum.high);
+inline DoubleDouble operator-(DoubleDouble a) { return {-a.high, -a.low}; }
+inline DoubleDouble operator+(DoubleDouble a, DoubleDouble b) {
+  const DoubleDouble sum = exact_sum(a.high, b.high);
+  const DoubleDouble low_sum = exact_sum(a.low, b.low);
+  const DoubleDouble both = normalized(sum.high, sum.low + low_sum.high);
   return normalized(both.high, both.low + low_sum.low);
 }
-inline Wide operator-(Wide a, Wide b) { return a + -b; }
-inline Wide operator*(Wide a, Wide b) {
+inline DoubleDouble operator-(DoubleDouble a, DoubleDouble b) { return a + -b; }
+inline DoubleDouble operator*(DoubleDouble a, DoubleDouble b) {
   const double product = a.high * b.high;
   const double error = std::fma(a.high, b.high, -product);
   return normalized(product, std::fma(a.high, b.low, std::fma(a.low, b.high, error)));
 }
-inline Wide operator/(Wide a, Wide b) {
-  const Wide first{a.high / b.high, 0};
-  Wide remainder = a - first * b;
-  const Wide second{remainder.high / b.high, 0};
+inline DoubleDouble operator/(DoubleDouble a, DoubleDouble b) {
+  const DoubleDouble first{a.high / b.high, 0};
+  DoubleDouble remainder = a - first * b;
+  const DoubleDouble second{remainder.high / b.high, 0};
   remainder = remainder - second * b;
-  return first + second + Wide{remainder.high / b.high, 0};
+  return first + second + DoubleDouble{remainder.high / b.high, 0};
 }
-inline Wide wide_sqrt(Wide a) {
+inline DoubleDouble wide_sqrt(DoubleDouble a) {
   if (a.high <= 0) return {};
-  const Wide first{std::sqrt(a.high), 0};
-  return first + Wide{(a - first * first).high / (2 * first.high), 0};
+  const DoubleDouble first{std::sqrt(a.high), 0};
+  return first + DoubleDouble{(a - first * first).high / (2 * first.high), 0};
 }
 
-inline constexpr Wide kLog2{6.931471805599452862e-01, 2.319046813846299558e-17};
-inline constexpr Wide kLog10{2.302585092994045901e+00, -2.170756223382249351e-16};
-inline constexpr Wide kHalfPi{1.570796326794896558e+00, 6.123233995736766036e-17};
+inline constexpr DoubleDouble kLog2{6.931471805599452862e-01, 2.319046813846299558e-17};
+inline constexpr DoubleDouble kLog10{2.302585092994045901e+00, -2.170756223382249351e-16};
+inline constexpr DoubleDouble kHalfPi{1.570796326794896558e+00, 6.123233995736766036e-17};
 // The part of pi / 2 that the two doubles of kHalfPi can't hold.
-inline constexpr double kHalfPiTail = -1.497384904859169777e-33;
+inline constexpr double kHalfPiThirdTerm = -1.497384904859169777e-33;
 inline constexpr double kNan = std::numeric_limits<double>::quiet_NaN();
 inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 
-// e^x is infinity above kOverflow, and 0 below kUnderflow.
-inline constexpr double kOverflow = 710;
-inline constexpr double kUnderflow = -746;
+// e^x is infinity above kExpOverflowAbove, and 0 below kExpUnderflowBelow.
+inline constexpr double kExpOverflowAbove = 710;
+inline constexpr double kExpUnderflowBelow = -746;
 
 // Returns e^x, which must not overflow. Splits x into k * log 2 + r, and computes e^r as
 // (e^(r/256))^256.
-inline Wide wide_exp(Wide x) {
+inline DoubleDouble wide_exp(DoubleDouble x) {
   constexpr int kHalvings = 8;
   const double k = std::nearbyint(x.high / kLog2.high);
-  Wide r = x - Wide{k, 0} * kLog2;
+  DoubleDouble r = x - DoubleDouble{k, 0} * kLog2;
   r = {std::ldexp(r.high, -kHalvings), std::ldexp(r.low, -kHalvings)};
   // Sum the Taylor series without its leading 1, which would cost precision.
-  Wide term = r;
-  Wide sum = r;
+  DoubleDouble term = r;
+  DoubleDouble sum = r;
   for (int i = 2; i <= 10; ++i) {
-    term = term * r / Wide{static_cast<double>(i), 0};
+    term = term * r / DoubleDouble{static_cast<double>(i), 0};
     sum = sum + term;
   }
   for (int i = 0; i < kHalvings; ++i) sum = sum * sum + sum + sum;
-  sum = sum + Wide{1, 0};
+  sum = sum + DoubleDouble{1, 0};
   const int exponent = static_cast<int>(k);
   return {std::ldexp(sum.high, exponent), std::ldexp(sum.low, exponent)};
 }
 
 // Returns x + x * square / 3 + x * square^2 / 5 + ..., up to the term with the divisor `last`.
-inline Wide odd_series(Wide x, Wide square, int last) {
-  Wide power = x;
-  Wide sum = x;
+inline DoubleDouble odd_series(DoubleDouble x, DoubleDouble square, int last) {
+  DoubleDouble power = x;
+  DoubleDouble sum = x;
   for (int i = 3; i <= last; i += 2) {
     power = power * square;
-    sum = sum + power / Wide{static_cast<double>(i), 0};
+    sum = sum + power / DoubleDouble{static_cast<double>(i), 0};
   }
   return sum;
 }
 
 // Returns log x. Splits x into m * 2^k with m near 1; then log m = 2 artanh((m - 1) / (m + 1)).
-inline Wide wide_log(double x) {
+inline DoubleDouble wide_log(double x) {
   int k = 0;
   double m = std::frexp(x, &k);
   if (m < 0.7071067811865476) {
     m *= 2;
     --k;
   }
-  const Wide z = (Wide{m, 0} - Wide{1, 0}) / exact_sum(m, 1);
-  const Wide sum = odd_series(z, z * z, 45);
-  return sum + sum + Wide{static_cast<double>(k), 0} * kLog2;
+  const DoubleDouble z = (DoubleDouble{m, 0} - DoubleDouble{1, 0}) / exact_sum(m, 1);
+  const DoubleDouble sum = odd_series(z, z * z, 45);
+  return sum + sum + DoubleDouble{static_cast<double>(k), 0} * kLog2;
 }
 
 // Evaluates the polynomial first[0] + first[1] x + ... + tail[0] x^n + ..., where n is the size of
 // `first`. The terms of `tail` must be so small that their rounding errors do not matter.
 template <std::size_t kFirst, std::size_t kTail>
-Wide polynomial(Wide x, const std::array<Wide, kFirst>& first,
-                const std::array<double, kTail>& tail) {
+DoubleDouble polynomial(DoubleDouble x, const std::array<DoubleDouble, kFirst>& first,
+                        const std::array<double, kTail>& tail) {
   double small = 0;
   for (std::size_t i = kTail; i-- > 0;) small = small * x.high + tail[i];
-  Wide sum{small, 0};
+  DoubleDouble sum{small, 0};
   for (std::size_t i = kFirst; i-- > 0;) sum = sum * x + first[i];
   return sum;
 }
@@ -148,27 +148,28 @@ constexpr std::array<double, kCount> alternating_factorials(int begin) {
 }
 
 // Returns sin x for -pi/4 <= x <= pi/4.
-inline Wide sin_near_0(Wide x) {
-  static constexpr std::array kFirst = {Wide{-0.16666666666666666, -9.25185853854297e-18},
-                                        Wide{0.008333333333333333, 1.1564823173178714e-19},
-                                        Wide{-0.0001984126984126984, -1.7209558293420705e-22}};
+inline DoubleDouble sin_near_0(DoubleDouble x) {
+  static constexpr std::array kFirst = {
+      DoubleDouble{-0.16666666666666666, -9.25185853854297e-18},
+      DoubleDouble{0.008333333333333333, 1.1564823173178714e-19},
+      DoubleDouble{-0.0001984126984126984, -1.7209558293420705e-22}};
   static constexpr std::array kTail = alternating_factorials<8>(9);
-  const Wide square = x * x;
+  const DoubleDouble square = x * x;
   return x + x * square * polynomial(square, kFirst, kTail);
 }
-inline Wide cos_near_0(Wide x) {
-  static constexpr std::array kFirst = {Wide{-0.5, 0},
-                                        Wide{0.041666666666666664, 2.3129646346357427e-18},
-                                        Wide{-0.001388888888888889, 5.300543954373577e-20}};
+inline DoubleDouble cos_near_0(DoubleDouble x) {
+  static constexpr std::array kFirst = {DoubleDouble{-0.5, 0},
+                                        DoubleDouble{0.041666666666666664, 2.3129646346357427e-18},
+                                        DoubleDouble{-0.001388888888888889, 5.300543954373577e-20}};
   static constexpr std::array kTail = alternating_factorials<8>(8);
-  const Wide square = x * x;
-  return Wide{1, 0} + square * polynomial(square, kFirst, kTail);
+  const DoubleDouble square = x * x;
+  return DoubleDouble{1, 0} + square * polynomial(square, kFirst, kTail);
 }
 
 // Returns the coefficients of the series asin x = x + x^3 / 6 + 3 x^5 / 40 + ..., starting at the
 // term x^(2 begin + 1). `factor` is the coefficient of the preceding term.
 template <std::size_t kCount>
-constexpr std::array<double, kCount> arcsine_factors(int begin, double factor) {
+constexpr std::array<double, kCount> arcsine_coefficients(int begin, double factor) {
   std::array<double, kCount> factors{};
   for (double& coefficient : factors) {
     const double odd = 2.0 * begin - 1;
@@ -180,20 +181,20 @@ constexpr std::array<double, kCount> arcsine_factors(int begin, double factor) {
 }
 
 // Returns asin x for 0 <= x <= 1/2. `square` is x^2.
-inline Wide asin_near_0(Wide x, Wide square) {
-  static constexpr std::array kFirst = {Wide{0.16666666666666666, 9.25185853854297e-18},
-                                        Wide{0.075, 2.7755575615628915e-18},
-                                        Wide{0.044642857142857144, -9.912705577010326e-19},
-                                        Wide{0.030381944444444444, 3.854941057726238e-19},
-                                        Wide{0.022372159090909092, -9.462128050782583e-19}};
-  static constexpr std::array kTail = arcsine_factors<28>(6, 0.022372159090909092);
+inline DoubleDouble asin_near_0(DoubleDouble x, DoubleDouble square) {
+  static constexpr std::array kFirst = {DoubleDouble{0.16666666666666666, 9.25185853854297e-18},
+                                        DoubleDouble{0.075, 2.7755575615628915e-18},
+                                        DoubleDouble{0.044642857142857144, -9.912705577010326e-19},
+                                        DoubleDouble{0.030381944444444444, 3.854941057726238e-19},
+                                        DoubleDouble{0.022372159090909092, -9.462128050782583e-19}};
+  static constexpr std::array kTail = arcsine_coefficients<28>(6, 0.022372159090909092);
   return x + x * square * polynomial(square, kFirst, kTail);
 }
 
 // An angle, split into a number of right angles and a remainder between -pi/4 and pi/4.
 struct Angle {
-  Wide remainder;
-  int quarters = 0;
+  DoubleDouble remainder;
+  int right_angles = 0;
 };
 inline Angle reduce_angle(double x) {
   constexpr double kExactBelow = 1e15;
@@ -203,41 +204,44 @@ inline Angle reduce_angle(double x) {
   // them one by one, the largest first.
   const double first = k * kHalfPi.high;
   const double second = k * kHalfPi.low;
-  Wide remainder = Wide{x - first, 0} - Wide{std::fma(k, kHalfPi.high, -first), 0};
-  remainder = remainder - Wide{second, 0} - Wide{std::fma(k, kHalfPi.low, -second), 0};
-  return {remainder - Wide{k * kHalfPiTail, 0}, static_cast<int>(std::fmod(k, 4) + 4) % 4};
+  DoubleDouble remainder =
+      DoubleDouble{x - first, 0} - DoubleDouble{std::fma(k, kHalfPi.high, -first), 0};
+  remainder =
+      remainder - DoubleDouble{second, 0} - DoubleDouble{std::fma(k, kHalfPi.low, -second), 0};
+  return {remainder - DoubleDouble{k * kHalfPiThirdTerm, 0},
+          static_cast<int>(std::fmod(k, 4) + 4) % 4};
 }
 
-inline Wide wide_sin(const Angle& angle) {
-  const Wide result =
-      angle.quarters % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
-  return angle.quarters < 2 ? result : -result;
+inline DoubleDouble wide_sin(const Angle& angle) {
+  const DoubleDouble result =
+      angle.right_angles % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
+  return angle.right_angles < 2 ? result : -result;
 }
-inline Wide wide_cos(Angle angle) {
-  angle.quarters = (angle.quarters + 1) % 4;
+inline DoubleDouble wide_cos(Angle angle) {
+  angle.right_angles = (angle.right_angles + 1) % 4;
   return wide_sin(angle);
 }
 
 // Returns atan x for 0 <= x <= 1. Applies atan x = 2 atan(x / (1 + sqrt(1 + x^2))) until x is small
 // enough for the series.
-inline Wide wide_atan(Wide x) {
+inline DoubleDouble wide_atan(DoubleDouble x) {
   constexpr int kHalvings = 3;
-  const Wide one{1, 0};
+  const DoubleDouble one{1, 0};
   for (int i = 0; i < kHalvings; ++i) x = x / (one + wide_sqrt(one + x * x));
-  Wide sum = odd_series(x, -(x * x), 35);
+  DoubleDouble sum = odd_series(x, -(x * x), 35);
   for (int i = 0; i < kHalvings; ++i) sum = sum + sum;
   return sum;
 }
 
 // Returns the polar angle of (x, y), from 0 to pi / 2. Requires x, y >= 0, and not both 0.
-inline Wide angle_of(Wide x, Wide y) {
+inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   return y.high <= x.high ? wide_atan(y / x) : kHalfPi - wide_atan(x / y);
 }
 
 [[nodiscard]] inline double exp(double x) {
   if (std::isnan(x)) return kNan;
-  if (x > kOverflow) return kInfinity;
-  return x < kUnderflow ? 0 : wide_exp({x, 0}).rounded();
+  if (x > kExpOverflowAbove) return kInfinity;
+  return x < kExpUnderflowBelow ? 0 : wide_exp({x, 0}).rounded();
 }
 
 [[nodiscard]] inline double log(double x) {
@@ -257,8 +261,9 @@ inline Wide angle_of(Wide x, Wide y) {
   if (magnitude == 0 || std::isinf(magnitude))
     return (magnitude == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
   if (x < 0 && std::trunc(y) != y) return kNan;
-  const Wide exponent = wide_log(magnitude) * Wide{y, 0};
-  if (std::isnan(exponent.high) || exponent.high > kOverflow || exponent.high < kUnderflow) {
+  const DoubleDouble exponent = wide_log(magnitude) * DoubleDouble{y, 0};
+  if (std::isnan(exponent.high) || exponent.high > kExpOverflowAbove ||
+      exponent.high < kExpUnderflowBelow) {
     return (magnitude > 1) == (y > 0) ? sign * kInfinity : sign * 0.0;
   }
   return sign * wide_exp(exponent).rounded();
@@ -287,7 +292,8 @@ inline Wide angle_of(Wide x, Wide y) {
 
 [[nodiscard]] inline double atan(double x) {
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
-  const double angle = std::isinf(x) ? kHalfPi.high : angle_of({1, 0}, {std::abs(x), 0}).rounded();
+  const double angle =
+      std::isinf(x) ? kHalfPi.high : polar_angle({1, 0}, {std::abs(x), 0}).rounded();
   return std::copysign(angle, x);
 }
 
@@ -302,11 +308,11 @@ inline Wide angle_of(Wide x, Wide y) {
     x = are_both_infinite || std::isinf(x) ? 1 : 0;
     y = are_both_infinite || x == 0 ? 1 : 0;
   }
-  Wide angle;
+  DoubleDouble angle;
   if (y != 0) {
     // Scale both coordinates by a power of two, so that no quotient overflows.
     const int scale = std::ilogb(std::max(x, y));
-    angle = angle_of({std::ldexp(x, -scale), 0}, {std::ldexp(y, -scale), 0});
+    angle = polar_angle({std::ldexp(x, -scale), 0}, {std::ldexp(y, -scale), 0});
   }
   if (is_left) angle = kHalfPi + kHalfPi - angle;
   return is_below ? -angle.rounded() : angle.rounded();
@@ -317,47 +323,48 @@ inline Wide angle_of(Wide x, Wide y) {
   if (x == 0) return x;
   const double magnitude = std::abs(x);
   if (magnitude <= 0.5) {
-    const Wide wide{magnitude, 0};
+    const DoubleDouble wide{magnitude, 0};
     return std::copysign(asin_near_0(wide, wide * wide).rounded(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
-  const Wide square = exact_sum(1, -magnitude) * Wide{0.5, 0};
-  const Wide half = asin_near_0(wide_sqrt(square), square);
+  const DoubleDouble square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
+  const DoubleDouble half = asin_near_0(wide_sqrt(square), square);
   return std::copysign((kHalfPi - half - half).rounded(), x);
 }
 
 [[nodiscard]] inline double acos(double x) {
   if (std::isnan(x) || std::abs(x) > 1) return kNan;
-  const Wide one{1, 0};
-  const Wide magnitude{std::abs(x), 0};
-  const Wide angle = angle_of(magnitude, wide_sqrt((one - magnitude) * (one + magnitude)));
+  const DoubleDouble one{1, 0};
+  const DoubleDouble magnitude{std::abs(x), 0};
+  const DoubleDouble angle =
+      polar_angle(magnitude, wide_sqrt((one - magnitude) * (one + magnitude)));
   return (x < 0 ? kHalfPi + kHalfPi - angle : angle).rounded();
 }
 
 [[nodiscard]] inline double sinh(double x) {
-  constexpr double kSmall = 1e-5;
+  constexpr double kSeriesThreshold = 1e-5;
   if (!std::isfinite(x) || x == 0) return std::isnan(x) ? kNan : x;
-  if (std::abs(x) < kSmall) return x + x * x * x / 6;
+  if (std::abs(x) < kSeriesThreshold) return x + x * x * x / 6;
   if (std::abs(x) > 700) return std::copysign(exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2), x);
-  const Wide power = wide_exp({x, 0});
-  return ((power - Wide{1, 0} / power) / Wide{2, 0}).rounded();
+  const DoubleDouble power = wide_exp({x, 0});
+  return ((power - DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).rounded();
 }
 
 [[nodiscard]] inline double cosh(double x) {
   if (!std::isfinite(x)) return std::isnan(x) ? kNan : kInfinity;
   if (std::abs(x) > 700) return exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2);
-  const Wide power = wide_exp({x, 0});
-  return ((power + Wide{1, 0} / power) / Wide{2, 0}).rounded();
+  const DoubleDouble power = wide_exp({x, 0});
+  return ((power + DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).rounded();
 }
 
 [[nodiscard]] inline double tanh(double x) {
-  constexpr double kSmall = 1e-5;
-  constexpr double kLarge = 20;  // for any larger x, tanh x rounds to 1
+  constexpr double kSeriesThreshold = 1e-5;
+  constexpr double kSaturationThreshold = 20;  // for any larger x, tanh x rounds to 1
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
-  if (std::abs(x) < kSmall) return x - x * x * x / 3;
-  if (std::abs(x) > kLarge) return std::copysign(1.0, x);
-  const Wide power = wide_exp({2 * x, 0});
-  return ((power - Wide{1, 0}) / (power + Wide{1, 0})).rounded();
+  if (std::abs(x) < kSeriesThreshold) return x - x * x * x / 3;
+  if (std::abs(x) > kSaturationThreshold) return std::copysign(1.0, x);
+  const DoubleDouble power = wide_exp({2 * x, 0});
+  return ((power - DoubleDouble{1, 0}) / (power + DoubleDouble{1, 0})).rounded();
 }
 
 }  // namespace seshat::script::elementary

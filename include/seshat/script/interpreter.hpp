@@ -99,7 +99,7 @@ class Interpreter {
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
-    const bool compiles = prepare(script, false, reply) != nullptr;
+    const bool compiles = compile_or_restore(script, false, reply) != nullptr;
     runtime_.arena.return_to_system();
     return compiles;
   }
@@ -117,7 +117,7 @@ class Interpreter {
     std::vector<LibraryFunction> functions;
     std::uint64_t steps = 0;  // cost of compiling and loading the library
     // Whether compiling or loading made a value so large that each instruction must be metered.
-    bool has_large_text = false;
+    bool has_large_string = false;
   };
   // Runs the body of a library, without its header line, and returns what it registered. The result
   // is valid until the next call of this interpreter. On failure, appends an error and returns
@@ -127,29 +127,31 @@ class Interpreter {
 
   // Returns whether the compiled script is cached, so that run() does not need its body.
   [[nodiscard]] bool has_compiled(std::string_view sha1) const {
-    return compiled_.contains(cache_key({sha1, {}}));
+    return script_cache_.contains(cache_key({sha1, {}}));
   }
 
   // Records that a script or function has executed a write, so that callers do not try to run it as
   // a read. The record is lost when the script is evicted from the cache.
   void note_write(const Script& script) {
-    const auto known = compiled_.find(cache_key(script));
-    if (known != compiled_.end()) known->second.writers.emplace(script.function.value_or(""));
+    const auto known = script_cache_.find(cache_key(script));
+    if (known != script_cache_.end())
+      known->second.writing_functions.emplace(script.function.value_or(""));
   }
   [[nodiscard]] bool is_known_to_write(const Script& script) const {
-    const auto known = compiled_.find(cache_key(script));
-    return known != compiled_.end() && known->second.writers.contains(script.function.value_or(""));
+    const auto known = script_cache_.find(cache_key(script));
+    return known != script_cache_.end() &&
+           known->second.writing_functions.contains(script.function.value_or(""));
   }
 
  private:
   // A cache entry: an image of the interpreter's memory just after it has compiled a script.
-  struct Compiled {
+  struct CachedScript {
     Arena::Image image;
     // The value of `runs_` when this entry was last used. The entry with the lowest is evicted.
-    std::uint64_t used_at = 0;
+    std::uint64_t last_use_number = 0;
     Library library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
-    std::set<std::string, std::less<>> writers = {};
+    std::set<std::string, std::less<>> writing_functions = {};
   };
 
   // Returns the key of `script` in the cache of compiled scripts. The key tells scripts from
@@ -163,32 +165,33 @@ class Interpreter {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
   // Creates a Lua state for the selected cluster version, and returns an image of its memory.
-  [[nodiscard]] Arena::Image open();
+  [[nodiscard]] Arena::Image create_initial_image();
   void collect_garbage();
   // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
-  // registry. The returned pointer is valid until prepare() is called again. On failure, appends an
+  // registry. The returned pointer is valid until compile_or_restore() is called again. On failure, appends an
   // error to `reply` and returns null.
-  [[nodiscard]] const Library* prepare(const Script& script, bool is_urgent, resp::Writer& reply);
+  [[nodiscard]] const Library* compile_or_restore(const Script& script, bool is_urgent,
+                                                  resp::Writer& reply);
   [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
   [[nodiscard]] bool load_functions(resp::Writer& reply);
   // Caches an image of Lua's memory under `id`. Returns false if the image is too large.
   bool add_to_cache(const std::string& id);
 
-  static constexpr std::size_t kMaxCompiled = 64;
+  static constexpr std::size_t kMaxCachedScripts = 64;
   // The size limit for one cached image of Lua's memory. A script with a larger image is compiled
   // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
-  static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // total size of all cached images
+  static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
   // The memory limit while compiling. It is a constant, so that a node that compiles a script gets
   // the same result as a node that cached the script earlier under other Limits.
   static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
-  static constexpr std::int64_t kStepsToCompile = 10'000'000;
-  static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
+  static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
+  static constexpr std::int64_t kMaxQuickCompileSteps = 1'000'000;
   // The limit for running a library's body. It is low, because loading may block the event loop.
-  static constexpr std::int64_t kStepsToLoad = 2'000'000;
+  static constexpr std::int64_t kMaxLibraryLoadSteps = 2'000'000;
   // The fixed costs of copying Lua's memory: from an image before a run, to one after compiling.
-  static constexpr std::uint64_t kStepsToBegin = 1500;
-  static constexpr std::uint64_t kStepsToSave = 20'000;
+  static constexpr std::uint64_t kStepsToRestoreImage = 1500;
+  static constexpr std::uint64_t kStepsToSaveImage = 20'000;
 
   Runtime runtime_;
   lua_State* lua_ = nullptr;
@@ -196,10 +199,10 @@ class Interpreter {
   // For each cluster version, an image of Lua's memory before any script is compiled. The Lua state
   // has the same address, lua_, in every image.
   std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> initial_images_;
-  std::map<std::string, Compiled, std::less<>> compiled_;
-  std::size_t compiled_bytes_ = 0;
+  std::map<std::string, CachedScript, std::less<>> script_cache_;
+  std::size_t script_cache_bytes_ = 0;
   // The size limit of the script cache. run() derives it from Limits::memory_bytes.
-  std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;
+  std::size_t max_script_cache_bytes_ = 2 * kMaxImageBytes;
   // The number of hits and insertions in the script cache; serves as the clock for LRU eviction.
   std::uint64_t runs_ = 0;
   std::uint64_t used_steps_ = 0;
@@ -214,7 +217,7 @@ class Interpreter {
 namespace interpreter_detail {
 
 // The index of the compiled script in Lua's registry.
-inline constexpr int kScriptSlot = 1;
+inline constexpr int kScriptRegistryIndex = 1;
 
 inline int raise_unknown_global(lua_State* lua) {
   const char* const name = lua_isstring(lua, 2) != 0 ? lua_tostring(lua, 2) : luaL_typename(lua, 2);
@@ -269,7 +272,7 @@ inline void push_list(lua_State* lua, std::span<const std::string_view> texts) {
 
 inline void set_global_list(lua_State* lua, const char* name,
                             std::span<const std::string_view> texts) {
-  push_contents(lua, LUA_GLOBALSINDEX);
+  push_read_only_contents(lua, LUA_GLOBALSINDEX);
   lua_pushstring(lua, name);
   push_list(lua, texts);
   lua_rawset(lua, -3);
@@ -277,7 +280,7 @@ inline void set_global_list(lua_State* lua, const char* name,
 
 // Pushes the function that was registered under `name` with redis.register_function().
 inline void push_function(lua_State* lua, std::string_view name) {
-  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsSlot);
+  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
   push_text(lua, name);
   lua_rawget(lua, -2);
   lua_remove(lua, -2);
@@ -324,34 +327,34 @@ inline int load_protected(lua_State* lua) {
   std::string& problem = *static_cast<std::string*>(lua_touserdata(lua, 1));
   lua_settop(lua, 0);
   lua_newtable(lua);
-  lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionsSlot);
+  lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
   lua_getglobal(lua, "redis");
-  push_contents(lua, 1);
+  push_read_only_contents(lua, 1);
   lua_replace(lua, 1);
-  allow_registering(lua, 1, true);
-  lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptSlot);
+  set_register_function_visible(lua, 1, true);
+  lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptRegistryIndex);
   const int status = lua_pcall(lua, 0, 0, 0);
   rethrow_if_stopped(lua);
   if (status == 0) {
-    allow_registering(lua, 1, false);
+    set_register_function_visible(lua, 1, false);
     return 0;
   }
   const bool is_redis_error = lua_istable(lua, -1);  // the redis.* functions raise tables
-  base_library::take_error_text(lua);
+  base_library::unwrap_error_table(lua);
   const bool is_text = lua_isstring(lua, -1) != 0;
   problem = is_text ? (is_redis_error ? "" : "ERR ") + std::string(text_at(lua, -1)) : "ERR error";
   return 0;
 }
 
 // The arguments of run_protected().
-struct Run {
+struct RunArguments {
   const Script& script;
   const Limits& limits;
   resp::Writer& reply;
 };
 
 inline int run_protected(lua_State* lua) {
-  const Run& run = *static_cast<const Run*>(lua_touserdata(lua, 1));
+  const RunArguments& run = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
   const Script& script = run.script;
   if (!script.function) {
     set_global_list(lua, "KEYS", script.keys);
@@ -364,7 +367,7 @@ inline int run_protected(lua_State* lua) {
     push_list(lua, script.keys);
     push_list(lua, script.args);
   } else {
-    lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptSlot);
+    lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptRegistryIndex);
   }
   const int status = lua_pcall(lua, script.function ? 2 : 0, 1, 1);
   rethrow_if_stopped(lua);
@@ -386,13 +389,13 @@ inline Interpreter::Interpreter() {
   runtime_.hook = &count_instructions;
   for (std::size_t version = 0; version < initial_images_.size(); ++version) {
     set_version(static_cast<ClusterVersion>(version));
-    initial_images_[version] = open();
+    initial_images_[version] = create_initial_image();
   }
   if (problem_.empty() && !string_table::is_linked(lua_))
     problem_ = "this program must link the static library of Lua, after Seshat";
 }
 
-inline Arena::Image Interpreter::open() {
+inline Arena::Image Interpreter::create_initial_image() {
   runtime_.arena.clear();
   lua_ = lua_newstate(&Runtime::allocate, &runtime_);
   const bool is_open =
@@ -409,21 +412,22 @@ inline Arena::Image Interpreter::open() {
 // Runs a full garbage collection. The next one begins when ten times as much memory is in use,
 // which few scripts reach.
 inline void Interpreter::collect_garbage() {
-  constexpr int kFirstPause = 1000;
-  constexpr int kPause = 200;  // Lua's default
-  lua_gc(lua_, LUA_GCSETPAUSE, kFirstPause);
+  constexpr int kFirstGcPausePercent = 1000;
+  constexpr int kGcPausePercent = 200;  // Lua's default
+  lua_gc(lua_, LUA_GCSETPAUSE, kFirstGcPausePercent);
   lua_gc(lua_, LUA_GCCOLLECT, 0);
-  lua_gc(lua_, LUA_GCSETPAUSE, kPause);
+  lua_gc(lua_, LUA_GCSETPAUSE, kGcPausePercent);
 }
 
 // ---- Compiling ----------------------------------------------------------------------------------
 
-inline const Interpreter::Library* Interpreter::prepare(const Script& script, bool is_urgent,
-                                                        resp::Writer& reply) {
+inline const Interpreter::Library* Interpreter::compile_or_restore(const Script& script,
+                                                                   bool is_urgent,
+                                                                   resp::Writer& reply) {
   const std::string id = cache_key(script);
-  const auto known = compiled_.find(id);
-  if (known != compiled_.end()) {
-    known->second.used_at = ++runs_;
+  const auto known = script_cache_.find(id);
+  if (known != script_cache_.end()) {
+    known->second.last_use_number = ++runs_;
     runtime_.arena.restore(known->second.image);
     compilation_ = {known->second.library.steps, true, true, false};
     return &known->second.library;
@@ -431,11 +435,12 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
   library_ = {};
   runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.version)]);
   runtime_.arena.set_limit(kCompileMemoryBytes);
-  bool succeeded = compile_body(script, is_urgent ? kUrgentStepsToCompile : kStepsToCompile, reply);
-  library_.has_large_text = runtime_.has_large_text();
+  bool succeeded =
+      compile_body(script, is_urgent ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);
+  library_.has_large_string = runtime_.has_large_string();
   if (succeeded && script.function) {
     succeeded = load_functions(reply);
-    library_.has_large_text = library_.has_large_text || runtime_.counts_each_instruction();
+    library_.has_large_string = library_.has_large_string || runtime_.counts_each_instruction();
   }
   compilation_ = {library_.steps, false, false, true};
   if (!succeeded) return nullptr;
@@ -465,15 +470,15 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
     if (std::cmp_greater(min_steps, Runtime::of(lua).steps_left())) stop(lua, Stop::kSteps);
     to_compile.status = base_library::compile(lua, to_compile.body, to_compile.name);
     rethrow_if_stopped(lua);
-    lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptSlot);
+    lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
     return 0;
   };
   const bool is_stopped = lua_cpcall(lua_, compile_source, &source) != 0;
   lua_settop(lua_, 0);
   runtime_.end();
-  library_.steps = kStepsToSave + steps_used_from(steps);
+  library_.steps = kStepsToSaveImage + steps_used_from(steps);
   if (!is_stopped && source.status == 0) return true;
-  lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptSlot);
+  lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
   const std::string_view why = is_stopped ? "it is too large" : text_at(lua_, -1);
   reply.error((script.function ? "ERR Error compiling function: "
                                : "ERR Error compiling script (new function): ") +
@@ -482,18 +487,18 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
 }
 
 inline bool Interpreter::add_to_cache(const std::string& id) {
-  Compiled compiled{runtime_.arena.save(), ++runs_, library_};
+  CachedScript compiled{runtime_.arena.save(), ++runs_, library_};
   const std::size_t size_bytes = compiled.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
-  compiled_bytes_ += size_bytes;
-  while (!compiled_.empty() &&
-         (compiled_.size() >= kMaxCompiled || compiled_bytes_ > max_compiled_bytes_)) {
+  script_cache_bytes_ += size_bytes;
+  while (!script_cache_.empty() && (script_cache_.size() >= kMaxCachedScripts ||
+                                    script_cache_bytes_ > max_script_cache_bytes_)) {
     const auto oldest = std::ranges::min_element(
-        compiled_, {}, [](const auto& entry) { return entry.second.used_at; });
-    compiled_bytes_ -= oldest->second.image.size_bytes();
-    compiled_.erase(oldest);
+        script_cache_, {}, [](const auto& entry) { return entry.second.last_use_number; });
+    script_cache_bytes_ -= oldest->second.image.size_bytes();
+    script_cache_.erase(oldest);
   }
-  compiled_.emplace(id, std::move(compiled));
+  script_cache_.emplace(id, std::move(compiled));
   return true;
 }
 
@@ -502,7 +507,7 @@ inline bool Interpreter::add_to_cache(const std::string& id) {
 inline const Interpreter::Library* Interpreter::load(std::string_view sha1, std::string_view body,
                                                      resp::Writer& reply) {
   const Script script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function = ""};
-  return prepare(script, false, reply);
+  return compile_or_restore(script, false, reply);
 }
 
 // Runs the body of the compiled library, which puts its functions into Lua's registry. On failure,
@@ -511,14 +516,14 @@ inline bool Interpreter::load_functions(resp::Writer& reply) {
   std::string problem;
   runtime_.commands = nullptr;
   runtime_.registered_functions = &library_.functions;
-  runtime_.begin(lua_, kStepsToLoad, 0);
+  runtime_.begin(lua_, kMaxLibraryLoadSteps, 0);
   const bool is_stopped = lua_cpcall(lua_, &interpreter_detail::load_protected, &problem) != 0;
   lua_settop(lua_, 0);
   runtime_.end();
   runtime_.registered_functions = nullptr;
-  library_.steps += steps_used_from(kStepsToLoad);
+  library_.steps += steps_used_from(kMaxLibraryLoadSteps);
   if (is_stopped) {
-    const bool timed_out = runtime_.stopped() == Stop::kSteps;
+    const bool timed_out = runtime_.stop_reason() == Stop::kSteps;
     problem = timed_out ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
   }
   if (problem.empty()) return true;
@@ -532,33 +537,33 @@ inline Stop Interpreter::run(const Script& script, const Limits& limits, Command
                              resp::Writer& reply) {
   const std::size_t begin = reply.size();
   used_steps_ = 0;
-  max_compiled_bytes_ = std::min(kMaxCompiledBytes, limits.memory_bytes / 2);
-  const Library* const prepared = prepare(script, limits.is_urgent, reply);
+  max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.memory_bytes / 2);
+  const Library* const prepared = compile_or_restore(script, limits.is_urgent, reply);
   if (prepared == nullptr) {
-    if (!limits.is_urgent || runtime_.stopped() == Stop::kNone) return Stop::kNone;
+    if (!limits.is_urgent || runtime_.stop_reason() == Stop::kNone) return Stop::kNone;
     reply.cut_back(begin);
-    return runtime_.stopped();
+    return runtime_.stop_reason();
   }
   runtime_.arena.set_limit(limits.memory_bytes);
   runtime_.commands = &commands;
   runtime_.script_sha1 = script.function.value_or(script.sha1);
   runtime_.begin(lua_, limits.steps, limits.seed);
-  if (prepared->has_large_text) runtime_.count_each_instruction();
+  if (prepared->has_large_string) runtime_.count_each_instruction();
   const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptStart;
-  (void)runtime_.spend(kStepsToBegin + restored_bytes / kBytesPerStep);
-  interpreter_detail::Run run{script, limits, reply};
+  (void)runtime_.spend(kStepsToRestoreImage + restored_bytes / kBytesPerStep);
+  interpreter_detail::RunArguments run{script, limits, reply};
   const int status = lua_cpcall(lua_, &interpreter_detail::run_protected, &run);
   runtime_.end();
-  if (!runtime_.share_steps()) runtime_.set_stopped(Stop::kSteps);
+  if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(Stop::kSteps);
   used_steps_ = steps_used_from(limits.steps);
-  if (runtime_.stopped() != Stop::kNone) {
+  if (runtime_.stop_reason() != Stop::kNone) {
     reply.cut_back(begin);
   } else if (status != 0) {
     reply.cut_back(begin);
     reply.error("ERR " + (lua_isstring(lua_, -1) != 0 ? std::string(text_at(lua_, -1)) : "error"));
   }
   runtime_.arena.return_to_system();
-  return runtime_.stopped();
+  return runtime_.stop_reason();
 }
 
 }  // namespace seshat::script

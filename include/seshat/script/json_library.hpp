@@ -36,7 +36,7 @@ inline constexpr int kMaxDepth = 2000;
 inline constexpr std::uint64_t kStepsOfEscape = 8;
 
 // Characters with a short escape sequence, and the letter that follows the backslash for each.
-inline constexpr std::string_view kEscaped = "\"\\/\b\t\n\f\r";
+inline constexpr std::string_view kEscapedCharacters = "\"\\/\b\t\n\f\r";
 inline constexpr std::string_view kEscapeLetters = "\"\\/btnfr";
 
 // ---- Writing ------------------------------------------------------------------------------------
@@ -66,11 +66,11 @@ class Encoder {
       default:
         break;
     }
-    refuse("type not supported");
+    raise_encode_error("type not supported");
   }
 
  private:
-  [[noreturn]] void refuse(const char* reason) {
+  [[noreturn]] void raise_encode_error(const char* reason) {
     raise(lua_, "Cannot serialise %s: %s", luaL_typename(lua_, -1), reason);
   }
 
@@ -94,22 +94,24 @@ class Encoder {
   [[nodiscard]] std::string_view escape(char c) {
     const auto code = static_cast<unsigned char>(c);
     if (code >= 48 && code != '\\' && code != 127) return {};
-    const std::size_t escape_index = kEscaped.find(c);
-    if (escape_index != kEscaped.npos) {
-      escaped_ = {'\\', kEscapeLetters[escape_index]};
-      return {escaped_.data(), 2};
+    const std::size_t escape_index = kEscapedCharacters.find(c);
+    if (escape_index != kEscapedCharacters.npos) {
+      escape_buffer_ = {'\\', kEscapeLetters[escape_index]};
+      return {escape_buffer_.data(), 2};
     }
     if (code >= 32 && code != 127) return {};
     constexpr std::string_view kDigits = "0123456789abcdef";
-    escaped_ = {'\\', 'u', '0', '0', kDigits[code >> 4], kDigits[code & 15]};
-    return {escaped_.data(), 6};
+    escape_buffer_ = {'\\', 'u', '0', '0', kDigits[code >> 4], kDigits[code & 15]};
+    return {escape_buffer_.data(), 6};
   }
 
   void append_number() {
     const double number = lua_tonumber(lua_, -1);
-    if (!std::isfinite(number) && settings_.encodes_invalid != JsonSettings::Invalid::kAllowed) {
-      if (settings_.encodes_invalid == JsonSettings::Invalid::kNull) return out_.append("null");
-      refuse("must not be NaN or Inf");
+    if (!std::isfinite(number) &&
+        settings_.invalid_number_encoding != JsonSettings::InvalidNumberEncoding::kAllowed) {
+      if (settings_.invalid_number_encoding == JsonSettings::InvalidNumberEncoding::kNull)
+        return out_.append("null");
+      raise_encode_error("must not be NaN or Inf");
     }
     out_.append(number_text(lua_, number, settings_.precision));
   }
@@ -131,17 +133,18 @@ class Encoder {
       greatest = std::max(greatest, index);
       ++count;
     }
-    const bool is_sparse = settings_.sparse_ratio > 0 &&
-                           greatest > count * settings_.sparse_ratio &&
-                           greatest > settings_.sparse_safe;
-    if (is_sparse && !settings_.converts_sparse) refuse("excessively sparse array");
+    const bool is_sparse = settings_.sparse_array_ratio > 0 &&
+                           greatest > count * settings_.sparse_array_ratio &&
+                           greatest > settings_.always_dense_array_size;
+    if (is_sparse && !settings_.encodes_sparse_array_as_object)
+      raise_encode_error("excessively sparse array");
     if (is_sparse || greatest == 0) return std::nullopt;
     if (greatest > std::numeric_limits<int>::max()) stop(lua_, Stop::kMemory);
     return static_cast<int>(greatest);
   }
 
   void append_table(int depth) {
-    if (depth > std::min(settings_.encode_depth, kMaxDepth) || lua_checkstack(lua_, 3) == 0) {
+    if (depth > std::min(settings_.max_encode_depth, kMaxDepth) || lua_checkstack(lua_, 3) == 0) {
       raise(lua_, "Cannot serialise, excessive nesting (%d)", depth);
     }
     if (const std::optional<int> size = array_size()) return append_array(*size, depth);
@@ -180,15 +183,15 @@ class Encoder {
     } else if (lua_type(lua_, -1) == LUA_TSTRING) {
       append_text(text_at(lua_, -1));
     } else {
-      refuse("table key must be a number or string");
+      raise_encode_error("table key must be a number or string");
     }
     lua_pop(lua_, 1);
   }
 
   lua_State* lua_;
   const JsonSettings& settings_;
-  Text out_;
-  std::array<char, 6> escaped_{};
+  StringBuilder out_;
+  std::array<char, 6> escape_buffer_{};
 };
 
 inline int encode(lua_State* lua) {
@@ -232,12 +235,12 @@ class Decoder {
                                    "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
     const char* const found = token_ == kError ? problem_ : kNames.at(kTokens.find(token_));
     raise(lua_, "Expected %s but found %s at character %d", what, found,
-          static_cast<int>(token_at_ + 1));
+          static_cast<int>(token_offset_ + 1));
   }
 
   void fail(const char* problem) {
     token_ = kError;
-    token_at_ = position_;
+    token_offset_ = position_;
     problem_ = problem;
   }
 
@@ -246,7 +249,7 @@ class Decoder {
     charge(lua_, 2);
     constexpr std::string_view kPunctuation = "{}[]:,";
     position_ = std::min(text_.find_first_not_of(" \t\n\r", position_), text_.size());
-    token_at_ = position_;
+    token_offset_ = position_;
     const char c = at(position_);
     if (c == '\0') {
       token_ = kEnd;
@@ -256,10 +259,10 @@ class Decoder {
     } else if (c == '"') {
       read_text();
     } else if (c == '-' || (c >= '0' && c <= '9')) {
-      if (!settings_.decodes_invalid && is_invalid_number()) return fail("invalid number");
+      if (!settings_.decodes_invalid_numbers && is_invalid_number()) return fail("invalid number");
       read_number();
     } else if (!read_word("true") && !read_word("false") && !read_word("null")) {
-      if (!settings_.decodes_invalid || !is_invalid_number()) return fail("invalid token");
+      if (!settings_.decodes_invalid_numbers || !is_invalid_number()) return fail("invalid token");
       read_number();
     }
   }
@@ -274,7 +277,7 @@ class Decoder {
   // ---- Strings
 
   void read_text() {
-    Text text(lua_);
+    StringBuilder text(lua_);
     ++position_;
     while (at(position_) != '"') {
       const std::size_t end =
@@ -290,7 +293,7 @@ class Decoder {
     token_ = '"';
   }
 
-  [[nodiscard]] bool read_escape(Text& text) {
+  [[nodiscard]] bool read_escape(StringBuilder& text) {
     const char c = at(position_ + 1);
     if (c == 'u') {
       if (read_code_point(text)) return true;
@@ -302,7 +305,7 @@ class Decoder {
       fail("invalid escape code");
       return false;
     }
-    text.append(kEscaped[escape_index]);
+    text.append(kEscapedCharacters[escape_index]);
     position_ += 2;
     return true;
   }
@@ -316,7 +319,7 @@ class Decoder {
     return error == std::errc() && parsed_end == end ? std::optional(code) : std::nullopt;
   }
 
-  [[nodiscard]] bool read_code_point(Text& text) {
+  [[nodiscard]] bool read_code_point(StringBuilder& text) {
     const std::optional<std::uint32_t> first = code_unit(position_);
     if (!first) return false;
     std::uint32_t code = *first;
@@ -334,7 +337,7 @@ class Decoder {
     return true;
   }
 
-  static void append_utf8(std::uint32_t code, Text& text) {
+  static void append_utf8(std::uint32_t code, StringBuilder& text) {
     const auto append_continuation = [&](int shift) {
       text.append(static_cast<char>(0x80 | (code >> shift & 63)));
     };
@@ -413,15 +416,16 @@ class Decoder {
     }
   }
 
-  void descend(int depth, int slots) {
-    if (depth <= std::min(settings_.decode_depth, kMaxDepth) && lua_checkstack(lua_, slots) != 0)
+  void enter_nesting_level(int depth, int slots) {
+    if (depth <= std::min(settings_.max_decode_depth, kMaxDepth) &&
+        lua_checkstack(lua_, slots) != 0)
       return;
     raise(lua_, "Found too many nested data structures (%d) at character %d", depth,
           static_cast<int>(position_));
   }
 
   void push_object(int depth) {
-    descend(depth, 4);
+    enter_nesting_level(depth, 4);
     lua_newtable(lua_);
     next();
     if (token_ == '}') return;
@@ -431,7 +435,7 @@ class Decoder {
       if (token_ != ':') raise_expected("colon");
       next();
       push_value(depth);
-      set_field_at(lua_, -3);
+      raw_set_field(lua_, -3);
       next();
       if (token_ == '}') return;
       if (token_ != ',') raise_expected("comma or object end");
@@ -439,7 +443,7 @@ class Decoder {
   }
 
   void push_array(int depth) {
-    descend(depth, 3);
+    enter_nesting_level(depth, 3);
     lua_newtable(lua_);
     next();
     if (token_ == ']') return;
@@ -460,7 +464,7 @@ class Decoder {
   std::size_t position_ = 0;
   // The type, offset and error message of the most recently read token.
   char token_ = kEnd;
-  std::size_t token_at_ = 0;
+  std::size_t token_offset_ = 0;
   const char* problem_ = "";
 };
 
@@ -508,25 +512,27 @@ int setting(lua_State* lua) {
 inline int encode_sparse_array(lua_State* lua) {
   JsonSettings& json = Runtime::of(lua).json;
   lua_settop(lua, 3);
-  return update_setting(lua, 1, json.converts_sparse) +
-         update_setting(lua, 2, json.sparse_ratio, 0) + update_setting(lua, 3, json.sparse_safe, 0);
+  return update_setting(lua, 1, json.encodes_sparse_array_as_object) +
+         update_setting(lua, 2, json.sparse_array_ratio, 0) +
+         update_setting(lua, 3, json.always_dense_array_size, 0);
 }
 inline int encode_invalid_numbers(lua_State* lua) {
-  using Invalid = JsonSettings::Invalid;
-  Invalid& setting = Runtime::of(lua).json.encodes_invalid;
+  using InvalidNumberEncoding = JsonSettings::InvalidNumberEncoding;
+  InvalidNumberEncoding& setting = Runtime::of(lua).json.invalid_number_encoding;
   if (lua_type(lua, 1) == LUA_TSTRING) {
     const std::string_view name = text_at(lua, 1);
     luaL_argcheck(lua, name == "null" || name == "on" || name == "off", 1, "invalid option");
-    setting = name == "null" ? Invalid::kNull
-              : name == "on" ? Invalid::kAllowed
-                             : Invalid::kRefused;
+    setting = name == "null" ? InvalidNumberEncoding::kNull
+              : name == "on" ? InvalidNumberEncoding::kAllowed
+                             : InvalidNumberEncoding::kRefused;
   } else if (!lua_isnoneornil(lua, 1)) {
-    setting = lua_toboolean(lua, 1) != 0 ? Invalid::kAllowed : Invalid::kRefused;
+    setting = lua_toboolean(lua, 1) != 0 ? InvalidNumberEncoding::kAllowed
+                                         : InvalidNumberEncoding::kRefused;
   }
-  if (setting == Invalid::kNull) {
+  if (setting == InvalidNumberEncoding::kNull) {
     lua_pushliteral(lua, "null");
   } else {
-    lua_pushboolean(lua, setting == Invalid::kAllowed ? 1 : 0);
+    lua_pushboolean(lua, setting == InvalidNumberEncoding::kAllowed ? 1 : 0);
   }
   return 1;
 }
@@ -536,16 +542,17 @@ inline int new_instance(lua_State* lua) {
   namespace lib = json_library;
   charge(lua, 200);
   lua_newtable(lua);
-  add_functions(lua, {{"decode", &lib::decode},
-                      {"decode_invalid_numbers", &lib::setting<&JsonSettings::decodes_invalid>},
-                      {"decode_max_depth", &lib::setting<&JsonSettings::decode_depth, 1>},
-                      {"encode", &lib::encode},
-                      {"encode_invalid_numbers", &lib::encode_invalid_numbers},
-                      {"encode_keep_buffer", &lib::setting<&JsonSettings::keeps_buffer>},
-                      {"encode_max_depth", &lib::setting<&JsonSettings::encode_depth, 1>},
-                      {"encode_number_precision", &lib::setting<&JsonSettings::precision, 1, 14>},
-                      {"encode_sparse_array", &lib::encode_sparse_array},
-                      {"new", &lib::new_instance}});
+  add_functions(lua,
+                {{"decode", &lib::decode},
+                 {"decode_invalid_numbers", &lib::setting<&JsonSettings::decodes_invalid_numbers>},
+                 {"decode_max_depth", &lib::setting<&JsonSettings::max_decode_depth, 1>},
+                 {"encode", &lib::encode},
+                 {"encode_invalid_numbers", &lib::encode_invalid_numbers},
+                 {"encode_keep_buffer", &lib::setting<&JsonSettings::keeps_encode_buffer>},
+                 {"encode_max_depth", &lib::setting<&JsonSettings::max_encode_depth, 1>},
+                 {"encode_number_precision", &lib::setting<&JsonSettings::precision, 1, 14>},
+                 {"encode_sparse_array", &lib::encode_sparse_array},
+                 {"new", &lib::new_instance}});
   lua_pushlightuserdata(lua, nullptr);
   lua_setfield(lua, -2, "null");
   lua_pushliteral(lua, "cjson");

@@ -32,7 +32,7 @@ namespace math_library {
 template <double (*kFunction)(double), std::uint64_t kSteps = 200>
 int call(lua_State* lua) {
   charge(lua, kSteps);
-  lua_pushnumber(lua, with_fixed_nan(kFunction(luaL_checknumber(lua, 1))));
+  lua_pushnumber(lua, with_canonical_nan(kFunction(luaL_checknumber(lua, 1))));
   return 1;
 }
 
@@ -40,7 +40,7 @@ template <double (*kFunction)(double, double), std::uint64_t kSteps>
 int call(lua_State* lua) {
   charge(lua, kSteps);
   const double first = luaL_checknumber(lua, 1);
-  lua_pushnumber(lua, with_fixed_nan(kFunction(first, luaL_checknumber(lua, 2))));
+  lua_pushnumber(lua, with_canonical_nan(kFunction(first, luaL_checknumber(lua, 2))));
   return 1;
 }
 
@@ -104,9 +104,9 @@ namespace bit_library {
 // Returns the argument at `index` modulo 2^32. Adding 1.5 * 2^52 leaves the rounded number in the
 // lowest bits of the double.
 inline std::uint32_t bits(lua_State* lua, int index) {
-  constexpr double kShift = 6755399441055744.0;
+  constexpr double kRoundingBias = 6755399441055744.0;
   return static_cast<std::uint32_t>(
-      std::bit_cast<std::uint64_t>(luaL_checknumber(lua, index) + kShift));
+      std::bit_cast<std::uint64_t>(luaL_checknumber(lua, index) + kRoundingBias));
 }
 
 inline int push(lua_State* lua, std::uint32_t number) {

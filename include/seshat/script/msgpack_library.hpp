@@ -27,12 +27,12 @@ namespace msgpack_library {
 inline constexpr int kMaxDepth = 16;  // tables that are nested deeper are packed as nil
 
 // Appends the `type` byte, followed by `number` as `size` big-endian bytes.
-inline void append(Text& out, std::uint8_t type, std::uint64_t number, std::size_t size) {
+inline void append(StringBuilder& out, std::uint8_t type, std::uint64_t number, std::size_t size) {
   out.append(static_cast<char>(type));
   out.append({big_endian(number).data() + 8 - size, size});
 }
 
-inline void append_integer(Text& out, std::int64_t number) {
+inline void append_integer(StringBuilder& out, std::int64_t number) {
   const auto bits = static_cast<std::uint64_t>(number);
   if (number >= 0) {
     if (number <= 0x7f) return append(out, static_cast<std::uint8_t>(number), 0, 0);
@@ -46,7 +46,7 @@ inline void append_integer(Text& out, std::int64_t number) {
   return number >= -0x80000000LL ? append(out, 0xd2, bits, 4) : append(out, 0xd3, bits, 8);
 }
 
-inline void append_number(Text& out, double number) {
+inline void append_number(StringBuilder& out, double number) {
   const std::int64_t integer = to_integer(number);
   const bool is_lowest = integer == std::numeric_limits<std::int64_t>::min();
   if (static_cast<double>(integer) == number && !is_lowest) return append_integer(out, integer);
@@ -57,7 +57,7 @@ inline void append_number(Text& out, double number) {
   append(out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
 
-inline void append_text(Text& out, std::string_view text) {
+inline void append_text(StringBuilder& out, std::string_view text) {
   const std::size_t size = text.size();
   if (size < 32) {
     append(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
@@ -71,7 +71,8 @@ inline void append_text(Text& out, std::string_view text) {
 
 // Appends the header of an array or a map. `small` and `large` are the type bytes for a 4-bit and a
 // 16-bit count: 0x90 and 0xdc for an array, 0x80 and 0xde for a map.
-inline void append_count(Text& out, std::size_t count, std::uint8_t small, std::uint8_t large) {
+inline void append_count(StringBuilder& out, std::size_t count, std::uint8_t small,
+                         std::uint8_t large) {
   if (count <= 15) return append(out, static_cast<std::uint8_t>(small | count), 0, 0);
   if (count <= 0xffff) return append(out, large, count, 2);
   append(out, static_cast<std::uint8_t>(large + 1), count, 4);
@@ -100,9 +101,9 @@ struct TableShape {
 }
 
 // Pops the value at the top of the Lua stack, and appends it to `out` as MessagePack.
-inline void append_value(lua_State* lua, Text& out, int depth);
+inline void append_value(lua_State* lua, StringBuilder& out, int depth);
 
-inline void append_table(lua_State* lua, Text& out, int depth) {
+inline void append_table(lua_State* lua, StringBuilder& out, int depth) {
   luaL_checkstack(lua, 4, "in function cmsgpack.pack");
   const TableShape shape = shape_of(lua);
   if (shape.is_array) {
@@ -122,7 +123,7 @@ inline void append_table(lua_State* lua, Text& out, int depth) {
   }
 }
 
-inline void append_value(lua_State* lua, Text& out, int depth) {
+inline void append_value(lua_State* lua, StringBuilder& out, int depth) {
   charge(lua, 10);
   const int type = lua_type(lua, -1);
   if (type == LUA_TSTRING) {
@@ -143,7 +144,7 @@ inline int pack(lua_State* lua) {
   const int count = lua_gettop(lua);
   if (count == 0) return luaL_argerror(lua, 0, "MessagePack pack needs input.");
   luaL_checkstack(lua, 1, "Too many arguments for MessagePack pack.");
-  Text out(lua);
+  StringBuilder out(lua);
   for (int i = 1; i <= count; ++i) {
     lua_pushvalue(lua, i);
     append_value(lua, out, 0);
@@ -155,8 +156,8 @@ inline int pack(lua_State* lua) {
 
 class Reader {
  public:
-  Reader(lua_State* lua, std::string_view rest) : lua_(lua), rest_(rest) {}
-  [[nodiscard]] std::size_t bytes_left() const { return rest_.size(); }
+  Reader(lua_State* lua, std::string_view rest) : lua_(lua), unread_input_(rest) {}
+  [[nodiscard]] std::size_t bytes_left() const { return unread_input_.size(); }
 
   // Decodes the next MessagePack value, and pushes it onto the Lua stack.
   void read() {
@@ -179,12 +180,12 @@ class Reader {
       return lua_pushnumber(lua_, static_cast<double>(number(std::size_t{1} << (type - 0xcc))));
     }
     if (type >= 0xd0 && type <= 0xd3) return read_signed(std::size_t{1} << (type - 0xd0));
-    read_other(type);
+    read_other_type(type);
   }
   [[nodiscard]] std::string_view take(std::size_t size) {
-    if (size > rest_.size()) raise(lua_, "Missing bytes in input.");
-    const std::string_view taken = rest_.substr(0, size);
-    rest_.remove_prefix(size);
+    if (size > unread_input_.size()) raise(lua_, "Missing bytes in input.");
+    const std::string_view taken = unread_input_.substr(0, size);
+    unread_input_.remove_prefix(size);
     return taken;
   }
   [[nodiscard]] std::uint64_t number(std::size_t size) { return read_big_endian(take(size)); }
@@ -193,7 +194,7 @@ class Reader {
     const auto value = static_cast<std::int64_t>(number(size) << unused_bits) >> unused_bits;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
-  void read_other(std::uint8_t type) {
+  void read_other_type(std::uint8_t type) {
     switch (type) {
       case 0xc0:
         return lua_pushnil(lua_);
@@ -231,18 +232,18 @@ class Reader {
     for (std::uint64_t i = 0; i < count; ++i) {
       read();
       read();
-      set_field_at(lua_, -3);
+      raw_set_field(lua_, -3);
     }
   }
 
   lua_State* lua_;
-  std::string_view rest_;
+  std::string_view unread_input_;
   int depth_ = 0;
 };
 
-inline constexpr std::int64_t kAll = std::numeric_limits<std::int64_t>::max();
+inline constexpr std::int64_t kAllValues = std::numeric_limits<std::int64_t>::max();
 
-inline int unpack_some(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
+inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
   const std::string_view data = text_argument(lua, 1);
   if (offset < 0 || max_values < 0) {
     raise(lua, "Invalid request to unpack with offset of %d and limit of %d.",
@@ -256,17 +257,17 @@ inline int unpack_some(lua_State* lua, std::int64_t max_values, std::int64_t off
   Reader reader(lua, data.substr(static_cast<std::size_t>(offset)));
   int results = 0;
   for (; reader.bytes_left() > 0 && results < max_values; ++results) reader.read();
-  if (max_values == kAll) return results;
+  if (max_values == kAllValues) return results;
   const std::size_t end = data.size() - reader.bytes_left();
   lua_pushnumber(lua, reader.bytes_left() == 0 ? -1 : static_cast<double>(end));
   lua_insert(lua, 2);
   return results + 1;
 }
 
-inline int unpack(lua_State* lua) { return unpack_some(lua, kAll, 0); }
-inline int unpack_one(lua_State* lua) { return unpack_some(lua, 1, integer_argument(lua, 2, 0)); }
+inline int unpack(lua_State* lua) { return unpack_values(lua, kAllValues, 0); }
+inline int unpack_one(lua_State* lua) { return unpack_values(lua, 1, integer_argument(lua, 2, 0)); }
 inline int unpack_limit(lua_State* lua) {
-  return unpack_some(lua, integer_argument(lua, 2), integer_argument(lua, 3, 0));
+  return unpack_values(lua, integer_argument(lua, 2), integer_argument(lua, 3, 0));
 }
 
 }  // namespace msgpack_library

@@ -38,11 +38,11 @@ inline constexpr std::string_view kReplacedOperators = "^%/";
 namespace operator_calls {
 
 // A lexer for Lua source code.
-class Tokens {
+class Lexer {
  public:
   enum class Kind : std::uint8_t { kEnd, kName, kKeyword, kNumber, kString, kSymbol };
 
-  explicit Tokens(std::string_view source) : source_(source) { next(); }
+  explicit Lexer(std::string_view source) : source_(source) { next(); }
 
   [[nodiscard]] Kind kind() const { return kind_; }
   [[nodiscard]] std::string_view text() const { return source_.substr(begin_, end_ - begin_); }
@@ -101,7 +101,7 @@ class Tokens {
   std::size_t previous_end_ = 0;
 };
 
-inline Tokens::Kind Tokens::read() {
+inline Lexer::Kind Lexer::read() {
   if (end_ == source_.size()) return Kind::kEnd;
   const char first = peek();
   if (is_digit(first) || (first == '.' && is_digit(peek(1)))) {
@@ -128,73 +128,73 @@ inline Tokens::Kind Tokens::read() {
 // A recursive descent parser that records the edits that turn operators into calls.
 class Rewriter {
  public:
-  explicit Rewriter(std::string_view source) : source_(source), tokens_(source) {}
+  explicit Rewriter(std::string_view source) : source_(source), lexer_(source) {}
   [[nodiscard]] std::optional<std::string> rewrite();
 
  private:
-  using Kind = Tokens::Kind;
+  using Kind = Lexer::Kind;
   enum class EditKind : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
   struct Edit {
     std::uint32_t at;
     std::int32_t order;  // sort order among edits at the same offset
-    EditKind part;
+    EditKind edit_kind;
     char symbol;
   };
 
   // Parses statements or a list of expressions, including the closing bracket or `end`.
   void parse_sequence() {
-    descend();
-    while (tokens_.kind() != Kind::kEnd && !take_closing()) {
+    enter_nesting_level();
+    while (lexer_.kind() != Kind::kEnd && !take_closing_token()) {
       if (take("do") || take("if") || take("[")) {
         parse_sequence();
       } else if (begins_operand()) {
         parse_product();
         (void)take("-");  // a binary minus must not be parsed as a unary one
       } else {
-        tokens_.next();
+        lexer_.next();
       }
     }
     --depth_;
   }
   // Parses factors that are joined by *, / or %.
   void parse_product() {
-    const std::size_t begin = tokens_.begin();
+    const std::size_t begin = lexer_.begin();
     parse_factor();
-    while (tokens_.is("*") || tokens_.is("/") || tokens_.is("%")) {
-      const std::size_t at = tokens_.begin();
-      tokens_.next();
-      const std::size_t right = tokens_.begin();
+    while (lexer_.is("*") || lexer_.is("/") || lexer_.is("%")) {
+      const std::size_t at = lexer_.begin();
+      lexer_.next();
+      const std::size_t right = lexer_.begin();
       parse_factor();
-      const std::string_view divisor = source_.substr(right, tokens_.previous_end() - right);
+      const std::string_view divisor = source_.substr(right, lexer_.previous_end() - right);
       if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor)))
         replace_by_call(begin, at);
     }
     // If the next statement begins with "(", insert a semicolon. Otherwise Lua would parse that
     // statement as arguments for the result of the inserted call.
-    const bool ends_with_call = !edits_.empty() && edits_.back().at == tokens_.previous_end();
-    if (ends_with_call && tokens_.is("(")) add_edit(tokens_.previous_end(), EditKind::kSemicolon);
+    const bool ends_with_call = !edits_.empty() && edits_.back().at == lexer_.previous_end();
+    if (ends_with_call && lexer_.is("(")) add_edit(lexer_.previous_end(), EditKind::kSemicolon);
   }
   // Parses any unary operators, followed by an operand or a power.
   void parse_factor() {
     while (take("-") || take("not") || take("#")) {
     }
-    const std::size_t begin = tokens_.begin();
+    const std::size_t begin = lexer_.begin();
     parse_operand();
-    const std::size_t at = tokens_.begin();
+    const std::size_t at = lexer_.begin();
     if (!take("^")) return;
-    descend();
+    enter_nesting_level();
     parse_factor();
     --depth_;
     replace_by_call(begin, at);
   }
   void parse_operand() {
-    const bool has_suffixes = tokens_.kind() == Kind::kName || tokens_.is("(");
-    take("(") || take("{") || take("function") ? parse_sequence() : tokens_.next();
+    const bool has_suffixes = lexer_.kind() == Kind::kName || lexer_.is("(");
+    take("(") || take("{") || take("function") ? parse_sequence() : lexer_.next();
     while (has_suffixes) {
       if (take("(") || take("[") || take("{")) {
         parse_sequence();
-      } else if (take(".") || take(":") || tokens_.kind() == Kind::kString) {
-        tokens_.next();
+      } else if (take(".") || take(":") || lexer_.kind() == Kind::kString) {
+        lexer_.next();
       } else {
         return;
       }
@@ -203,23 +203,25 @@ class Rewriter {
 
   // Enters a nesting level. If the nesting is too deep, skips the remaining source; Lua will reject
   // the source anyway, because it allows only 200 levels.
-  void descend() {
+  void enter_nesting_level() {
     constexpr int kMaxDepth = 250;
     if (++depth_ <= kMaxDepth) return;
-    while (tokens_.kind() != Kind::kEnd) tokens_.next();
+    while (lexer_.kind() != Kind::kEnd) lexer_.next();
   }
   [[nodiscard]] bool take(std::string_view text) {
-    if (!tokens_.is(text)) return false;
-    tokens_.next();
+    if (!lexer_.is(text)) return false;
+    lexer_.next();
     return true;
   }
-  [[nodiscard]] bool take_closing() { return take(")") || take("]") || take("}") || take("end"); }
+  [[nodiscard]] bool take_closing_token() {
+    return take(")") || take("]") || take("}") || take("end");
+  }
   [[nodiscard]] bool begins_operand() const {
     constexpr auto kOperandStarts = std::to_array<std::string_view>(
         {"(", "{", "-", "#", "...", "not", "nil", "true", "false", "function"});
     const bool is_symbol_or_keyword =
-        tokens_.kind() == Kind::kSymbol || tokens_.kind() == Kind::kKeyword;
-    return !is_symbol_or_keyword || std::ranges::count(kOperandStarts, tokens_.text()) != 0;
+        lexer_.kind() == Kind::kSymbol || lexer_.kind() == Kind::kKeyword;
+    return !is_symbol_or_keyword || std::ranges::count(kOperandStarts, lexer_.text()) != 0;
   }
   // Returns whether `text` is a nonzero literal such as 1000. Dividing by it never creates a NaN.
   [[nodiscard]] static bool is_safe_divisor(std::string_view text) {
@@ -231,18 +233,18 @@ class Rewriter {
   void replace_by_call(std::size_t begin, std::size_t at) {
     add_edit(begin, EditKind::kOpening, source_[at]);
     add_edit(at, EditKind::kComma);
-    add_edit(tokens_.previous_end(), EditKind::kClosing);
+    add_edit(lexer_.previous_end(), EditKind::kClosing);
   }
   // Records an edit of the source at offset `at`. Edits that open calls at the same offset sort in
   // reverse order, because the outer call is found last but must be written first.
-  void add_edit(std::size_t at, EditKind part, char symbol = 0) {
+  void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
-    edits_.push_back({static_cast<std::uint32_t>(at), part == EditKind::kOpening ? -order : order,
-                      part, symbol});
+    edits_.push_back({static_cast<std::uint32_t>(at),
+                      edit_kind == EditKind::kOpening ? -order : order, edit_kind, symbol});
   }
 
   std::string_view source_;
-  Tokens tokens_;
+  Lexer lexer_;
   std::vector<Edit> edits_;
   int depth_ = 0;
 };
@@ -256,12 +258,12 @@ inline std::optional<std::string> Rewriter::rewrite() {
   for (const Edit& edit : edits_) {
     out += source_.substr(copied, edit.at - copied);
     // A comma replaces the operator, so skip the operator's character.
-    copied = edit.at + (edit.part == EditKind::kComma ? 1 : 0);
-    if (edit.part == EditKind::kOpening)
+    copied = edit.at + (edit.edit_kind == EditKind::kComma ? 1 : 0);
+    if (edit.edit_kind == EditKind::kOpening)
       out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
-    if (edit.part == EditKind::kComma) out += ',';
-    if (edit.part == EditKind::kClosing) out += "))";
-    if (edit.part == EditKind::kSemicolon) out += ';';
+    if (edit.edit_kind == EditKind::kComma) out += ',';
+    if (edit.edit_kind == EditKind::kClosing) out += "))";
+    if (edit.edit_kind == EditKind::kSemicolon) out += ';';
   }
   return out.append(source_.substr(copied));
 }

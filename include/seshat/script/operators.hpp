@@ -44,7 +44,7 @@ int apply(lua_State* lua, const char* event, Compute compute) {
   // Keep exactly two operands: the right one may have been a call with any number of results.
   lua_settop(lua, 2);
   if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0) return call_metamethod(lua, event);
-  lua_pushnumber(lua, with_fixed_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
+  lua_pushnumber(lua, with_canonical_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
   return 1;
 }
 
@@ -67,7 +67,7 @@ inline int divide(lua_State* lua) {
 // protect_globals().
 inline void open_operators(lua_State* lua) {
   lua_getglobal(lua, "string");
-  push_contents(lua, lua_gettop(lua));
+  push_read_only_contents(lua, lua_gettop(lua));
   lua_newtable(lua);
   lua_newtable(lua);
   add_functions(lua,

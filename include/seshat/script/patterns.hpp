@@ -25,7 +25,7 @@ namespace seshat::script {
 
 class Matcher {
  public:
-  static constexpr std::size_t kNone = std::string_view::npos;
+  static constexpr std::size_t kNoMatch = std::string_view::npos;
 
   // Creates a matcher. `subject` and `pattern` must outlive it. A leading `^` has no special
   // meaning: to anchor a pattern, the caller removes the `^` and tries only one position.
@@ -35,11 +35,11 @@ class Matcher {
       charge(lua, pattern_.size() / kBytesPerStep);
   }
 
-  // Returns the end of the match that begins at `from`, or kNone if there is none.
+  // Returns the end of the match that begins at `from`, or kNoMatch if there is none.
   [[nodiscard]] std::size_t match(std::size_t from) {
     capture_count_ = 0;
     depth_ = 0;
-    return match_rest(from, 0);
+    return match_remaining_pattern(from, 0);
   }
 
   // Pushes the captures of the last match, and returns their number. If there are none and
@@ -57,9 +57,9 @@ class Matcher {
       if (number != 0) raise(lua_, "invalid capture index");
       return push_text(lua_, subject_.substr(from, end - from));
     }
-    const Capture& capture = capture_[number];
-    if (capture.size == kIsOpen) raise(lua_, "unfinished capture");
-    if (capture.size == kIsPosition)
+    const Capture& capture = captures_[number];
+    if (capture.size == kUnfinishedCapture) raise(lua_, "unfinished capture");
+    if (capture.size == kPositionCapture)
       return lua_pushnumber(lua_, static_cast<double>(capture.from + 1));
     push_text(lua_, subject_.substr(capture.from, capture.size));
   }
@@ -70,21 +70,21 @@ class Matcher {
     std::size_t size = 0;  // length in bytes, or one of the two special values below
   };
   // The special values of Capture::size: the ")" is not reached yet; the capture is "()".
-  static constexpr std::size_t kIsOpen = kNone;
-  static constexpr std::size_t kIsPosition = kNone - 1;
+  static constexpr std::size_t kUnfinishedCapture = kNoMatch;
+  static constexpr std::size_t kPositionCapture = kNoMatch - 1;
   static constexpr std::size_t kMaxCaptures = 32;
   static constexpr int kMaxDepth = 1000;
-  static constexpr std::uint32_t kTicksPerCharge = 256;
+  static constexpr std::uint32_t kMatchAttemptsPerCharge = 256;
 
   // In the functions below, `from` is an offset in the subject and `at` an offset in the pattern.
   // The functions up to close_capture() match the whole remaining pattern. The functions after it
   // match a single pattern item.
 
-  [[nodiscard]] std::size_t match_rest(std::size_t from, std::size_t at) {
+  [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {
     if (++depth_ > kMaxDepth) raise(lua_, "pattern too complex");
     std::size_t end = kContinue;
     while (end == kContinue) {
-      tick();
+      count_match_attempts();
       end = at == pattern_.size() ? from : match_item(from, at);
     }
     --depth_;
@@ -92,20 +92,20 @@ class Matcher {
   }
 
   // Matches one pattern item, advances `from` and `at`, and returns kContinue. If the item decides
-  // the outcome of the whole match, returns the end of the match or kNone instead.
+  // the outcome of the whole match, returns the end of the match or kNoMatch instead.
   [[nodiscard]] std::size_t match_item(std::size_t& from, std::size_t& at) {
     const char c = pattern_[at];
     const char next = at + 1 < pattern_.size() ? pattern_[at + 1] : '\0';
     if (c == '(') {
-      return next == ')' ? open_capture(from, at + 2, kIsPosition)
-                         : open_capture(from, at + 1, kIsOpen);
+      return next == ')' ? open_capture(from, at + 2, kPositionCapture)
+                         : open_capture(from, at + 1, kUnfinishedCapture);
     }
     if (c == ')') return close_capture(from, at + 1);
-    if (c == '$' && at + 1 == pattern_.size()) return from == subject_.size() ? from : kNone;
+    if (c == '$' && at + 1 == pattern_.size()) return from == subject_.size() ? from : kNoMatch;
     if (c == '%' && (next == 'b' || (next >= '0' && next <= '9'))) {
       from = next == 'b' ? match_balanced(from, at + 2) : match_back_reference(from, next);
       at += next == 'b' ? 4 : 2;
-      return from == kNone ? kNone : kContinue;
+      return from == kNoMatch ? kNoMatch : kContinue;
     }
     if (c == '%' && next == 'f') {
       at += 2;
@@ -114,58 +114,58 @@ class Matcher {
       }
       const std::size_t set = at;
       at = end_of_item(set);
-      return match_frontier(from, set, at) ? kContinue : kNone;
+      return match_frontier(from, set, at) ? kContinue : kNoMatch;
     }
     const std::size_t item_end = end_of_item(at);
     const char quantifier = item_end < pattern_.size() ? pattern_[item_end] : '\0';
     if (quantifier == '*') return match_greedy(from, at, item_end);
     if (quantifier == '-') return match_lazy(from, at, item_end);
-    const bool matches = match_one(from, at, item_end);
-    if (quantifier == '+') return matches ? match_greedy(from + 1, at, item_end) : kNone;
+    const bool matches = match_one_character(from, at, item_end);
+    if (quantifier == '+') return matches ? match_greedy(from + 1, at, item_end) : kNoMatch;
     if (quantifier == '?') {
-      const std::size_t end = matches ? match_rest(from + 1, item_end + 1) : kNone;
+      const std::size_t end = matches ? match_remaining_pattern(from + 1, item_end + 1) : kNoMatch;
       at = item_end + 1;
-      return end != kNone ? end : kContinue;
+      return end != kNoMatch ? end : kContinue;
     }
     ++from;
     at = item_end;
-    return matches ? kContinue : kNone;
+    return matches ? kContinue : kNoMatch;
   }
 
   [[nodiscard]] std::size_t match_greedy(std::size_t from, std::size_t at, std::size_t item_end) {
     std::size_t count = 0;
-    while (match_one(from + count, at, item_end)) ++count;
+    while (match_one_character(from + count, at, item_end)) ++count;
     for (;; --count) {
-      const std::size_t end = match_rest(from + count, item_end + 1);
-      if (end != kNone || count == 0) return end;
+      const std::size_t end = match_remaining_pattern(from + count, item_end + 1);
+      if (end != kNoMatch || count == 0) return end;
     }
   }
 
   [[nodiscard]] std::size_t match_lazy(std::size_t from, std::size_t at, std::size_t item_end) {
     for (;; ++from) {
-      const std::size_t end = match_rest(from, item_end + 1);
-      if (end != kNone) return end;
-      if (!match_one(from, at, item_end)) return kNone;
+      const std::size_t end = match_remaining_pattern(from, item_end + 1);
+      if (end != kNoMatch) return end;
+      if (!match_one_character(from, at, item_end)) return kNoMatch;
     }
   }
 
   [[nodiscard]] std::size_t open_capture(std::size_t from, std::size_t at, std::size_t size) {
     if (capture_count_ == kMaxCaptures) raise(lua_, "too many captures");
-    capture_[capture_count_] = {from, size};
+    captures_[capture_count_] = {from, size};
     ++capture_count_;
-    const std::size_t end = match_rest(from, at);
-    if (end == kNone) --capture_count_;
+    const std::size_t end = match_remaining_pattern(from, at);
+    if (end == kNoMatch) --capture_count_;
     return end;
   }
 
   [[nodiscard]] std::size_t close_capture(std::size_t from, std::size_t at) {
     std::size_t number = capture_count_;
-    while (number > 0 && capture_[number - 1].size != kIsOpen) --number;
+    while (number > 0 && captures_[number - 1].size != kUnfinishedCapture) --number;
     if (number == 0) raise(lua_, "invalid pattern capture");
-    Capture& capture = capture_[number - 1];
+    Capture& capture = captures_[number - 1];
     capture.size = from - capture.from;
-    const std::size_t end = match_rest(from, at);
-    if (end == kNone) capture.size = kIsOpen;
+    const std::size_t end = match_remaining_pattern(from, at);
+    if (end == kNoMatch) capture.size = kUnfinishedCapture;
     return end;
   }
 
@@ -173,27 +173,28 @@ class Matcher {
     if (at + 2 > pattern_.size()) raise(lua_, "unbalanced pattern");
     const char opening = pattern_[at];
     const char closing = pattern_[at + 1];
-    if (from >= subject_.size() || subject_[from] != opening) return kNone;
+    if (from >= subject_.size() || subject_[from] != opening) return kNoMatch;
     std::size_t open = 1;
     for (std::size_t i = from + 1; i < subject_.size(); ++i) {
-      tick();
+      count_match_attempts();
       if (subject_[i] == closing) {
         if (--open == 0) return i + 1;
       } else if (subject_[i] == opening) {
         ++open;
       }
     }
-    return kNone;
+    return kNoMatch;
   }
 
   [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
     const auto number = static_cast<std::size_t>(digit - '1');  // "%0" is out of range
-    if (number >= capture_count_ || capture_[number].size == kIsOpen)
+    if (number >= capture_count_ || captures_[number].size == kUnfinishedCapture)
       raise(lua_, "invalid capture index");
-    if (capture_[number].size == kIsPosition) return kNone;
-    const std::string_view captured = subject_.substr(capture_[number].from, capture_[number].size);
-    tick(1 + captured.size() / kBytesPerStep);
-    return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNone;
+    if (captures_[number].size == kPositionCapture) return kNoMatch;
+    const std::string_view captured =
+        subject_.substr(captures_[number].from, captures_[number].size);
+    count_match_attempts(1 + captured.size() / kBytesPerStep);
+    return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNoMatch;
   }
 
   // Matches %f: returns whether `from` lies between a character outside the set and one inside it.
@@ -217,7 +218,7 @@ class Matcher {
     // A "]" directly after "[" or "[^" is a member of the set.
     for (const std::size_t first = at;
          at == first || at >= pattern_.size() || pattern_[at] != ']';) {
-      tick();
+      count_match_attempts();
       if (at < pattern_.size() && pattern_[at] == '%') ++at;
       if (at >= pattern_.size()) raise(lua_, "malformed pattern (missing ']')");
       ++at;
@@ -225,8 +226,8 @@ class Matcher {
     return at + 1;
   }
 
-  [[nodiscard]] bool match_one(std::size_t from, std::size_t at, std::size_t item_end) {
-    tick();
+  [[nodiscard]] bool match_one_character(std::size_t from, std::size_t at, std::size_t item_end) {
+    count_match_attempts();
     if (from >= subject_.size()) return false;
     const char c = subject_[from];
     switch (pattern_[at]) {
@@ -249,7 +250,7 @@ class Matcher {
     const bool is_negated = pattern_[at] == '^';
     if (is_negated) ++at;
     for (; at < last; ++at) {
-      tick();
+      count_match_attempts();
       if (pattern_[at] == '%') {
         ++at;
         if (is_in_class(c, pattern_[at])) return !is_negated;
@@ -297,22 +298,22 @@ class Matcher {
     }
   }
 
-  void tick(std::size_t count = 1) {
-    ticks_ += count;
-    if (ticks_ < kTicksPerCharge) return;
-    charge(lua_, ticks_ * 3 / 2);
-    ticks_ = 0;
+  void count_match_attempts(std::size_t count = 1) {
+    uncharged_attempts_ += count;
+    if (uncharged_attempts_ < kMatchAttemptsPerCharge) return;
+    charge(lua_, uncharged_attempts_ * 3 / 2);
+    uncharged_attempts_ = 0;
   }
 
   // The result of match_item() that means "this item matched; continue with the next item".
-  static constexpr std::size_t kContinue = kNone - 2;
+  static constexpr std::size_t kContinue = kNoMatch - 2;
 
   lua_State* lua_;
   std::string_view subject_;
   std::string_view pattern_;
   std::size_t capture_count_ = 0;
-  std::array<Capture, kMaxCaptures> capture_{};
-  std::size_t ticks_ = 0;
+  std::array<Capture, kMaxCaptures> captures_{};
+  std::size_t uncharged_attempts_ = 0;
   int depth_ = 0;
 };
 

@@ -27,9 +27,9 @@ namespace read_only {
 // Integer keys in the metatable of a read-only table.
 // The key that marks a table as read-only. Its value is refuse_assignment(), which no script can
 // obtain.
-inline constexpr int kMark = 1;
-inline constexpr int kContents = 2;  // key of the table that holds the real contents
-inline constexpr int kVisibleMetatable = 3;  // key of the value that getmetatable() returns
+inline constexpr int kReadOnlyMarkerKey = 1;
+inline constexpr int kContentsKey = 2;          // key of the table that holds the real contents
+inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns
 
 inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly table";
 
@@ -39,7 +39,7 @@ inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyE
 // value at `index` is not a read-only table.
 [[nodiscard]] inline bool push_hidden_field(lua_State* lua, int index, int part) {
   if (lua_getmetatable(lua, index) == 0) return false;
-  lua_rawgeti(lua, -1, kMark);
+  lua_rawgeti(lua, -1, kReadOnlyMarkerKey);
   const bool is_read_only = lua_tocfunction(lua, -1) == &refuse_assignment;
   lua_pop(lua, 1);
   if (is_read_only) lua_rawgeti(lua, -1, part);
@@ -53,18 +53,18 @@ inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyE
 inline int call_wrapped(lua_State* lua) { return lua_tocfunction(lua, lua_upvalueindex(1))(lua); }
 
 inline int write_wrapper(lua_State* lua) {
-  if (!push_hidden_field(lua, 1, kContents)) return call_wrapped(lua);
+  if (!push_hidden_field(lua, 1, kContentsKey)) return call_wrapped(lua);
   lua_pushstring(lua, kReadOnlyError);
   return lua_error(lua);
 }
 
 inline int read_wrapper(lua_State* lua) {
-  if (push_hidden_field(lua, 1, kContents)) lua_replace(lua, 1);
+  if (push_hidden_field(lua, 1, kContentsKey)) lua_replace(lua, 1);
   return call_wrapped(lua);
 }
 
 inline int getmetatable_wrapper(lua_State* lua) {
-  return push_hidden_field(lua, 1, kVisibleMetatable) ? 1 : call_wrapped(lua);
+  return push_hidden_field(lua, 1, kVisibleMetatableKey) ? 1 : call_wrapped(lua);
 }
 
 // Replaces each named function of the table at the top of the stack by its wrapper. The original
@@ -95,7 +95,7 @@ inline void move_contents(lua_State* lua, int index) {
 
 // Replaces the metatable at the top of the stack by a read-only copy to show to scripts. Lua itself
 // needs the original, because it reads metatables with raw access.
-void replace_by_copy(lua_State* lua);
+void replace_by_read_only_copy(lua_State* lua);
 
 // Makes the table at the top of the stack read-only.
 inline void protect(lua_State* lua) {
@@ -107,8 +107,8 @@ inline void protect(lua_State* lua) {
   if (lua_getmetatable(lua, table) != 0) {
     lua_pushvalue(lua, -1);
     lua_setmetatable(lua, contents);
-    replace_by_copy(lua);
-    lua_rawseti(lua, metatable, kVisibleMetatable);
+    replace_by_read_only_copy(lua);
+    lua_rawseti(lua, metatable, kVisibleMetatableKey);
   }
   const auto set = [&](int part, const char* event) {
     lua_pushvalue(lua, -1);
@@ -116,14 +116,14 @@ inline void protect(lua_State* lua) {
     lua_setfield(lua, metatable, event);
   };
   lua_pushcfunction(lua, &refuse_assignment);
-  set(kMark, "__newindex");
+  set(kReadOnlyMarkerKey, "__newindex");
   lua_pushvalue(lua, contents);
-  set(kContents, "__index");
+  set(kContentsKey, "__index");
   lua_setmetatable(lua, table);
   lua_settop(lua, table);
 }
 
-inline void replace_by_copy(lua_State* lua) {
+inline void replace_by_read_only_copy(lua_State* lua) {
   lua_newtable(lua);
   lua_getfield(lua, -2, "__index");  // __index is the only metamethod to copy
   lua_setfield(lua, -2, "__index");
@@ -154,14 +154,14 @@ inline void protect_globals(lua_State* lua) {
   lua_pushliteral(lua, "");
   lua_getmetatable(lua, -1);
   lua_pushvalue(lua, -1);
-  read_only::replace_by_copy(lua);
+  read_only::replace_by_read_only_copy(lua);
   lua_setfield(lua, -2, "__metatable");
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   const int globals = lua_gettop(lua);
   for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
     if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
     // A table with two global names is visited twice, but must be protected only once.
-    read_only::push_hidden_field(lua, lua_gettop(lua), read_only::kContents)
+    read_only::push_hidden_field(lua, lua_gettop(lua), read_only::kContentsKey)
         ? lua_pop(lua, 1)
         : read_only::protect(lua);
   }
@@ -170,8 +170,8 @@ inline void protect_globals(lua_State* lua) {
 }
 
 // Pushes the contents of the read-only table at `index`, so that the interpreter can change them.
-inline void push_contents(lua_State* lua, int index) {
-  if (!read_only::push_hidden_field(lua, index, read_only::kContents))
+inline void push_read_only_contents(lua_State* lua, int index) {
+  if (!read_only::push_hidden_field(lua, index, read_only::kContentsKey))
     raise(lua, "it is not read-only");
 }
 

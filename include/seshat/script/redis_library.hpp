@@ -37,11 +37,11 @@ inline constexpr const char* kRedisVersion = "7.4.7";
 inline constexpr int kRedisVersionNumber = 0x00070407;
 
 // The index in Lua's registry of the table that holds the loaded library's functions, by name.
-inline constexpr int kFunctionsSlot = 2;
+inline constexpr int kFunctionsRegistryIndex = 2;
 
 namespace redis_library {
 
-[[noreturn]] inline void refuse(lua_State* lua, std::string_view problem) {
+[[noreturn]] inline void raise_redis_error(lua_State* lua, std::string_view problem) {
   push_error(lua, "ERR " + std::string(problem));
   (void)lua_error(lua);
   std::abort();
@@ -98,11 +98,11 @@ inline bool push_reply_of_command(lua_State* lua) {
   // copies it each time.
   if (arguments.size_bytes > runtime.arena.limit_bytes()) stop(lua, Stop::kMemory);
   std::string reply;
-  if (!runtime.share_steps()) stop(lua, Stop::kSteps);
+  if (!runtime.sync_step_budget()) stop(lua, Stop::kSteps);
   if (!runtime.commands->call(arguments.words, runtime.protocol, reply)) {
     stop(lua, Stop::kAbandoned);
   }
-  if (!runtime.share_steps()) stop(lua, Stop::kSteps);
+  if (!runtime.sync_step_budget()) stop(lua, Stop::kSteps);
   charge(lua, reply.size() / kBytesPerStep);
   lua_settop(lua, 0);  // the arguments may have filled the stack
   push_reply(lua, reply);
@@ -130,8 +130,8 @@ inline int may_call(lua_State* lua) {
   }
   charge(lua, kStepsPerCheck + 16 * arguments.words.size() + arguments.size_bytes);
   const std::optional<bool> is_allowed = commands->may_call(arguments.words);
-  if (!Runtime::of(lua).share_steps()) stop(lua, Stop::kSteps);
-  if (!is_allowed) refuse(lua, "Invalid command passed to redis.acl_check_cmd()");
+  if (!Runtime::of(lua).sync_step_budget()) stop(lua, Stop::kSteps);
+  if (!is_allowed) raise_redis_error(lua, "Invalid command passed to redis.acl_check_cmd()");
   lua_pushboolean(lua, *is_allowed ? 1 : 0);
   return 1;
 }
@@ -164,10 +164,10 @@ inline int status_reply(lua_State* lua) {
 }
 
 inline int set_protocol(lua_State* lua) {
-  if (lua_gettop(lua) != 1) refuse(lua, "redis.setresp() requires one argument.");
+  if (lua_gettop(lua) != 1) raise_redis_error(lua, "redis.setresp() requires one argument.");
   const std::int64_t version = integer_argument(lua, 1);
   if (version != 2 && version != 3) {
-    refuse(lua, "RESP version must be 2 or 3.");
+    raise_redis_error(lua, "RESP version must be 2 or 3.");
   }
   Runtime::of(lua).protocol = version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
   return 0;
@@ -176,7 +176,7 @@ inline int set_protocol(lua_State* lua) {
 // ---- Others -------------------------------------------------------------------------------------
 
 inline int sha1_of(lua_State* lua) {
-  if (lua_gettop(lua) != 1) refuse(lua, "wrong number of arguments");
+  if (lua_gettop(lua) != 1) raise_redis_error(lua, "wrong number of arguments");
   const std::string_view text = text_argument(lua, 1);
   charge(lua, 200 + 2 * text.size());
   push_text(lua, sha1_hex(text));
@@ -186,12 +186,12 @@ inline int sha1_of(lua_State* lua) {
 inline int log(lua_State* lua) {
   constexpr std::size_t kMaxBytes = 1024;
   const int count = lua_gettop(lua);
-  if (count < 2) refuse(lua, "redis.log() requires two arguments or more.");
+  if (count < 2) raise_redis_error(lua, "redis.log() requires two arguments or more.");
   if (lua_isnumber(lua, 1) == 0) {
-    refuse(lua, "First argument must be a number (log level).");
+    raise_redis_error(lua, "First argument must be a number (log level).");
   }
   const std::int64_t level = integer_argument(lua, 1);
-  if (level < 0 || level > 3) refuse(lua, "Invalid log level.");
+  if (level < 0 || level > 3) raise_redis_error(lua, "Invalid log level.");
   std::string text;
   for (int i = 2; i <= count && text.size() < kMaxBytes; ++i) {
     if (lua_isstring(lua, i) == 0) continue;
@@ -211,12 +211,12 @@ inline int replicate_commands(lua_State* lua) {
 }
 
 inline int set_repl(lua_State* lua) {
-  if (lua_gettop(lua) != 1) refuse(lua, "redis.set_repl() requires one argument.");
+  if (lua_gettop(lua) != 1) raise_redis_error(lua, "redis.set_repl() requires one argument.");
   const std::int64_t flags = integer_argument(lua, 1);
   if ((flags & ~std::int64_t{3}) == 0) return 0;
-  refuse(lua,
-         "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or "
-         "REPL_NONE.");
+  raise_redis_error(lua,
+                    "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or "
+                    "REPL_NONE.");
 }
 
 // redis.debug() and redis.breakpoint() do nothing, because there is no debugger.
@@ -229,15 +229,16 @@ inline int breakpoint(lua_State* lua) {
 // ---- Functions of libraries ---------------------------------------------------------------------
 
 // Returns the string or number at `index` as a string. Raises `problem` for any other type.
-inline std::string text_or_refuse(lua_State* lua, int index, std::string_view problem) {
-  if (lua_isstring(lua, index) == 0) refuse(lua, problem);
+inline std::string string_or_raise(lua_State* lua, int index, std::string_view problem) {
+  if (lua_isstring(lua, index) == 0) raise_redis_error(lua, problem);
   return std::string(text_at(lua, index));
 }
 
 inline std::uint32_t read_flags(lua_State* lua, int index) {
   if (!lua_istable(lua, index)) {
-    refuse(lua,
-           "flags argument to redis.register_function must be a table representing function flags");
+    raise_redis_error(
+        lua,
+        "flags argument to redis.register_function must be a table representing function flags");
   }
   std::uint32_t flags = 0;
   for (int i = 1;; ++i) {
@@ -246,7 +247,7 @@ inline std::uint32_t read_flags(lua_State* lua, int index) {
     if (lua_isnil(lua, -1)) break;
     const std::uint32_t flag =
         lua_type(lua, -1) == LUA_TSTRING ? function_flag(text_at(lua, -1)) : 0;
-    if (flag == 0) refuse(lua, "unknown flag given");
+    if (flag == 0) raise_redis_error(lua, "unknown flag given");
     flags |= flag;
     lua_pop(lua, 1);
   }
@@ -258,9 +259,9 @@ inline std::uint32_t read_flags(lua_State* lua, int index) {
 inline LibraryFunction read_arguments(lua_State* lua) {
   LibraryFunction function;
   function.name =
-      text_or_refuse(lua, 1, "first argument to redis.register_function must be a string");
+      string_or_raise(lua, 1, "first argument to redis.register_function must be a string");
   if (!lua_isfunction(lua, 2)) {
-    refuse(lua, "second argument to redis.register_function must be a function");
+    raise_redis_error(lua, "second argument to redis.register_function must be a function");
   }
   return function;
 }
@@ -273,9 +274,10 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   constexpr int kName = 3;
   constexpr int kValue = 4;
   if (!lua_istable(lua, kTable)) {
-    refuse(lua,
-           "calling redis.register_function with a single argument is only applicable to Lua table "
-           "(representing named arguments).");
+    raise_redis_error(
+        lua,
+        "calling redis.register_function with a single argument is only applicable to Lua table "
+        "(representing named arguments).");
   }
   LibraryFunction function;
   bool has_name = false;
@@ -286,26 +288,28 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
     const std::string_view name = is_text ? text_at(lua, kName) : std::string_view();
     if (equals_ignoring_case(name, "function_name")) {
       has_name = true;
-      function.name = text_or_refuse(
+      function.name = string_or_raise(
           lua, kValue, "function_name argument given to redis.register_function must be a string");
     } else if (equals_ignoring_case(name, "description")) {
-      function.description = text_or_refuse(
+      function.description = string_or_raise(
           lua, kValue, "description argument given to redis.register_function must be a string");
     } else if (equals_ignoring_case(name, "callback")) {
       if (!lua_isfunction(lua, kValue)) {
-        refuse(lua, "callback argument given to redis.register_function must be a function");
+        raise_redis_error(lua,
+                          "callback argument given to redis.register_function must be a function");
       }
       lua_pushvalue(lua, kValue);
       lua_replace(lua, kCallback);
     } else if (equals_ignoring_case(name, "flags")) {
       function.flags = read_flags(lua, kValue);
     } else {
-      refuse(lua, "unknown argument given to redis.register_function");
+      raise_redis_error(lua, "unknown argument given to redis.register_function");
     }
   }
-  if (!has_name) refuse(lua, "redis.register_function must get a function name argument");
+  if (!has_name)
+    raise_redis_error(lua, "redis.register_function must get a function name argument");
   if (lua_isnil(lua, kCallback)) {
-    refuse(lua, "redis.register_function must get a callback argument");
+    raise_redis_error(lua, "redis.register_function must get a callback argument");
   }
   return function;
 }
@@ -315,11 +319,11 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
 inline int register_function(lua_State* lua) {
   std::vector<LibraryFunction>* const functions = Runtime::of(lua).registered_functions;
   if (functions == nullptr) {
-    refuse(lua, "redis.register_function can only be called on FUNCTION LOAD command");
+    raise_redis_error(lua, "redis.register_function can only be called on FUNCTION LOAD command");
   }
   const int count = lua_gettop(lua);
   if (count != 1 && count != 2) {
-    refuse(lua, "wrong number of arguments to redis.register_function");
+    raise_redis_error(lua, "wrong number of arguments to redis.register_function");
   }
   LibraryFunction function = count == 1 ? read_named_arguments(lua) : read_arguments(lua);
   const std::size_t size_bytes = function.name.size() + function.description.value_or("").size();
@@ -331,8 +335,8 @@ inline int register_function(lua_State* lua) {
   const bool is_known = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
     return equals_ignoring_case(other.name, function.name);
   });
-  if (is_known) refuse(lua, "Function already exists in the library");
-  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsSlot);
+  if (is_known) raise_redis_error(lua, "Function already exists in the library");
+  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
   push_text(lua, function.name);
   lua_pushvalue(lua, 2);
   lua_rawset(lua, -3);
@@ -343,7 +347,7 @@ inline int register_function(lua_State* lua) {
 }  // namespace redis_library
 
 // Adds redis.register_function() to the table at `index`, or removes it.
-inline void allow_registering(lua_State* lua, int index, bool is_allowed) {
+inline void set_register_function_visible(lua_State* lua, int index, bool is_allowed) {
   lua_pushliteral(lua, "register_function");
   if (is_allowed) {
     lua_pushcfunction(lua, &redis_library::register_function);

@@ -34,13 +34,15 @@ namespace reply_detail {
 class ReplyReader {
  public:
   ReplyReader(lua_State* lua, std::string_view rest)
-      : lua_(lua), rest_(rest), is_resp3_(Runtime::of(lua).protocol == resp::Protocol::kResp3) {}
+      : lua_(lua),
+        unread_input_(rest),
+        is_resp3_(Runtime::of(lua).protocol == resp::Protocol::kResp3) {}
 
   // Parses the next RESP value, and pushes it onto the Lua stack.
   void read() {
     luaL_checkstack(lua_, 4, "the reply is nested too deep");
     charge(lua_, 12);
-    const char type = rest_.at(0);
+    const char type = unread_input_.at(0);
     const std::string_view line = take_line().substr(1);
     switch (type) {
       case ':':
@@ -83,14 +85,14 @@ class ReplyReader {
     return resp::parse_integer(text).value_or(0);
   }
   [[nodiscard]] std::string_view take_line() {
-    const std::size_t end = rest_.find("\r\n");
-    const std::string_view line = rest_.substr(0, end);
-    rest_.remove_prefix(end + 2);
+    const std::size_t end = unread_input_.find("\r\n");
+    const std::string_view line = unread_input_.substr(0, end);
+    unread_input_.remove_prefix(end + 2);
     return line;
   }
   [[nodiscard]] std::string_view take_text(std::string_view size) {
-    const std::string_view text = rest_.substr(0, static_cast<std::size_t>(integer(size)));
-    rest_.remove_prefix(text.size() + 2);
+    const std::string_view text = unread_input_.substr(0, static_cast<std::size_t>(integer(size)));
+    unread_input_.remove_prefix(text.size() + 2);
     return text;
   }
   void push_null() { is_resp3_ ? lua_pushnil(lua_) : lua_pushboolean(lua_, 0); }
@@ -122,7 +124,7 @@ class ReplyReader {
       } else {
         lua_pushboolean(lua_, 1);
       }
-      set_field_at(lua_, -3);
+      raw_set_field(lua_, -3);
     }
     wrap(name);
   }
@@ -135,14 +137,14 @@ class ReplyReader {
   }
 
   lua_State* lua_;
-  std::string_view rest_;
+  std::string_view unread_input_;
   bool is_resp3_;
 };
 
 class ReplyBuilder {
  public:
   ReplyBuilder(lua_State* lua, resp::Writer& reply, std::size_t max_bytes)
-      : lua_(lua), reply_(reply), begin_(reply.size()), max_bytes_(max_bytes) {}
+      : lua_(lua), reply_(reply), reply_start_offset_(reply.size()), max_bytes_(max_bytes) {}
 
   // Pops the value at the top of the Lua stack, and appends it to the RESP reply.
   void append(int depth) {
@@ -152,7 +154,7 @@ class ReplyBuilder {
       append_value(depth);
     }
     lua_pop(lua_, 1);
-    const std::size_t size = reply_.size() - begin_;
+    const std::size_t size = reply_.size() - reply_start_offset_;
     if (size > max_bytes_)
       stop(lua_, size > Runtime::of(lua_).arena.limit_bytes() ? Stop::kMemory : Stop::kReply);
     charge(lua_, 12 + (size - charged_bytes_) / kBytesPerStep);
@@ -274,7 +276,7 @@ class ReplyBuilder {
 
   lua_State* lua_;
   resp::Writer& reply_;
-  const std::size_t begin_;
+  const std::size_t reply_start_offset_;
   const std::size_t max_bytes_;
   std::size_t charged_bytes_ = 0;
 };

@@ -52,7 +52,8 @@ inline constexpr std::size_t kMaxTextBytes = 64 << 20;
 inline constexpr std::size_t kBytesPerStep = 32;
 // Scanning this many characters one by one costs one step.
 inline constexpr std::size_t kCharactersPerStep = 2;
-inline constexpr std::uint64_t kStepsOfNumberText = 150;  // cost of converting a number to a string
+inline constexpr std::uint64_t kStepsToFormatNumber =
+    150;  // cost of converting a number to a string
 
 // Why a script was stopped.
 enum class Stop : std::uint8_t {
@@ -86,7 +87,7 @@ class Commands {
   // Synchronizes the execution budget, which a script shares with the commands that it calls.
   // `left` is the script's remaining budget in steps (simple Lua instructions). Returns the new
   // remaining budget. The script calls this function before and after each command.
-  [[nodiscard]] virtual std::int64_t share_steps(std::int64_t left) { return left; }
+  [[nodiscard]] virtual std::int64_t sync_step_budget(std::int64_t left) { return left; }
   // Writes a message of redis.log(). Levels range from 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
 };
@@ -107,32 +108,34 @@ class Random {
 
 // The settings of cjson.
 struct JsonSettings {
-  enum class Invalid : std::uint8_t { kRefused, kAllowed, kNull };
-  int encode_depth = 1000;
-  int decode_depth = 1000;
+  enum class InvalidNumberEncoding : std::uint8_t { kRefused, kAllowed, kNull };
+  int max_encode_depth = 1000;
+  int max_decode_depth = 1000;
   int precision = 14;
-  bool converts_sparse = false;
-  // An array is too sparse if its greatest index exceeds both `sparse_ratio` times its number of
-  // elements and `sparse_safe`.
-  int sparse_ratio = 2;
-  int sparse_safe = 10;
-  bool keeps_buffer = true;                     // set by cjson.encode_keep_buffer(); has no effect
-  Invalid encodes_invalid = Invalid::kRefused;  // how NaN and infinity are encoded
-  bool decodes_invalid = true;
+  bool encodes_sparse_array_as_object = false;
+  // An array is too sparse if its greatest index exceeds both `sparse_array_ratio` times its number of
+  // elements and `always_dense_array_size`.
+  int sparse_array_ratio = 2;
+  int always_dense_array_size = 10;
+  bool keeps_encode_buffer = true;  // set by cjson.encode_keep_buffer(); has no effect
+  InvalidNumberEncoding invalid_number_encoding =
+      InvalidNumberEncoding::kRefused;  // how NaN and infinity are encoded
+  bool decodes_invalid_numbers = true;
 };
 
 // Remembers, for a few large tables, the last key that Lua's next() returned. A script then pays
 // the cost of starting a table traversal only once, instead of for each key.
-class Traversals {
+class TraversalCursors {
  public:
-  [[nodiscard]] bool ended_at(const void* table, std::uint64_t key) const {
+  [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key) const {
     return std::ranges::any_of(
-        last_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
+        cursors_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
   }
   void note(const void* table, std::uint64_t key) {
     const auto known =
-        std::ranges::find_if(last_, [&](const Cursor& cursor) { return cursor.table == table; });
-    Cursor& cursor = known != last_.end() ? *known : last_[oldest_++ % last_.size()];
+        std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
+    Cursor& cursor =
+        known != cursors_.end() ? *known : cursors_[next_cursor_to_replace_++ % cursors_.size()];
     cursor = {table, key};
   }
 
@@ -141,17 +144,17 @@ class Traversals {
     const void* table = nullptr;
     std::uint64_t key = 0;
   };
-  std::array<Cursor, 8> last_{};
-  std::size_t oldest_ = 0;
+  std::array<Cursor, 8> cursors_{};
+  std::size_t next_cursor_to_replace_ = 0;
 };
 
 class Runtime {
  public:
   // The instruction hook runs at random intervals of up to about this many instructions; see
   // vm_costs.hpp.
-  static constexpr int kInterval = 1024;
+  static constexpr int kMaxHookInterval = 1024;
   // Costs that are slow to measure are measured in one of this many calls, and then multiplied.
-  static constexpr std::uint64_t kSampleEvery = 8;
+  static constexpr std::uint64_t kCallsPerCostSample = 8;
 
   [[nodiscard]] static Runtime& of(lua_State* lua) {
     void* self = nullptr;
@@ -166,20 +169,20 @@ class Runtime {
     json = {};
     traversals = {};
     random.seed(seed);
-    sampler_.seed(seed * kSeedMixer + kSeedMixer);
+    sampling_random_.seed(seed * kSeedMixer + kSeedMixer);
     steps_left_ = steps;
     spent_steps_ = 0;
-    stopped_ = Stop::kNone;
+    stop_reason_ = Stop::kNone;
     counts_each_instruction_ = false;
-    has_large_text_ = false;
-    touched_bytes_ = arena.used_bytes();
+    has_large_string_ = false;
+    peak_arena_bytes_ = arena.used_bytes();
     is_running_ = true;
     thread_ = lua;
-    set_interval(lua);
+    set_hook_interval(lua);
   }
   void end() { is_running_ = false; }
-  // Returns whether a string longer than kLargeBytes was allocated since begin().
-  [[nodiscard]] bool has_large_text() const { return has_large_text_; }
+  // Returns whether a string longer than kLargeAllocationBytes was allocated since begin().
+  [[nodiscard]] bool has_large_string() const { return has_large_string_; }
   [[nodiscard]] bool counts_each_instruction() const { return counts_each_instruction_; }
   // Deducts `steps` from the script's execution budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool spend(std::uint64_t steps) {
@@ -194,8 +197,8 @@ class Runtime {
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
   // Synchronizes the script's execution budget with that of the commands it calls. Returns false if
   // the budget is exceeded.
-  [[nodiscard]] bool share_steps() {
-    steps_left_ = commands->share_steps(steps_left_);
+  [[nodiscard]] bool sync_step_budget() {
+    steps_left_ = commands->sync_step_budget(steps_left_);
     return steps_left_ >= 0;
   }
   // Returns the extra cost of accessing a Lua object when the heap is too large for the CPU cache.
@@ -203,12 +206,12 @@ class Runtime {
   [[nodiscard]] std::uint64_t cache_miss_steps() const {
     constexpr std::size_t kCachedBytes = 4 << 20;
     constexpr std::uint64_t kStepsOfMiss = 30;
-    return touched_bytes_ > kCachedBytes ? kStepsOfMiss : 0;
+    return peak_arena_bytes_ > kCachedBytes ? kStepsOfMiss : 0;
   }
-  [[nodiscard]] Stop stopped() const { return stopped_; }
+  [[nodiscard]] Stop stop_reason() const { return stop_reason_; }
   // Records why the script must stop, unless a reason was recorded before.
-  void set_stopped(Stop reason) {
-    if (stopped_ == Stop::kNone) stopped_ = reason;
+  void set_stop_reason(Stop reason) {
+    if (stop_reason_ == Stop::kNone) stop_reason_ = reason;
   }
   // Records which Lua thread (coroutine) runs now. Each thread keeps its own instruction count
   // while it is suspended.
@@ -216,47 +219,49 @@ class Runtime {
     thread_ = thread;
     const bool counts_each = lua_gethookcount(thread) == 1;
     if (lua_gethook(thread) != hook || counts_each != counts_each_instruction_)
-      set_interval(thread);
+      set_hook_interval(thread);
   }
   // Sets the number of instructions after which Lua next calls the hook that meters `thread`.
-  void set_interval(lua_State* thread) {
-    const auto drawn = static_cast<int>(sampler_.next() % kInterval);
+  void set_hook_interval(lua_State* thread) {
+    const auto drawn = static_cast<int>(sampling_random_.next() % kMaxHookInterval);
     lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_instruction_ ? 1 : 2 + drawn);
   }
   // Returns whether the caller should measure the cost of its operation this time. The result is
-  // true once in kSampleEvery calls on average, as determined by the script's seed.
-  [[nodiscard]] bool draw_sample() { return sampler_.next() % kSampleEvery == 0; }
+  // true once in kCallsPerCostSample calls on average, as determined by the script's seed.
+  [[nodiscard]] bool should_sample_cost() {
+    return sampling_random_.next() % kCallsPerCostSample == 0;
+  }
   // Meters every instruction from now on instead of a sample, because a single instruction on a
   // very large string or array can take long. May be called at any time, even during an allocation.
   void count_each_instruction() {
     if (counts_each_instruction_) return;
     counts_each_instruction_ = true;
-    if (thread_ != nullptr) set_interval(thread_);
+    if (thread_ != nullptr) set_hook_interval(thread_);
   }
-  static constexpr std::size_t kLargeBytes = 16 << 10;
+  static constexpr std::size_t kLargeAllocationBytes = 16 << 10;
 
   // Implements lua_Alloc, and charges the script for the memory. `self` is a Runtime.
   static void* allocate(void* self, void* block, std::size_t old_size, std::size_t size) {
     Runtime& runtime = *static_cast<Runtime*>(self);
     if (size > old_size && runtime.is_running_) {
-      if (runtime.stopped_ != Stop::kNone) return nullptr;
+      if (runtime.stop_reason_ != Stop::kNone) return nullptr;
       if (!runtime.spend(runtime.steps_to_allocate(size))) {
-        runtime.set_stopped(Stop::kSteps);
+        runtime.set_stop_reason(Stop::kSteps);
         return nullptr;
       }
       if (is_node_array(old_size, size) &&
-          !runtime.spend(runtime.steps_to_grow(size / sizeof(vm::Node)))) {
-        runtime.set_stopped(Stop::kSteps);
+          !runtime.spend(runtime.steps_to_rehash(size / sizeof(vm::Node)))) {
+        runtime.set_stop_reason(Stop::kSteps);
         return nullptr;
       }
-      if (is_large(old_size, size)) {
+      if (is_large_allocation(old_size, size)) {
         // Only a new block can be a string, because Lua never resizes strings.
-        runtime.has_large_text_ = runtime.has_large_text_ || old_size == 0;
+        runtime.has_large_string_ = runtime.has_large_string_ || old_size == 0;
         runtime.count_each_instruction();
       }
     }
     void* const resized = runtime.arena.resize(block, old_size, size);
-    if (resized == nullptr && size != 0) runtime.set_stopped(Stop::kMemory);
+    if (resized == nullptr && size != 0) runtime.set_stop_reason(Stop::kMemory);
     return resized;
   }
 
@@ -270,7 +275,7 @@ class Runtime {
   resp::Protocol protocol = resp::Protocol::kResp2;  // protocol of the replies to redis.call()
   Random random;
   JsonSettings json;
-  Traversals traversals;
+  TraversalCursors traversals;
   lua_Hook hook = nullptr;
 
  private:
@@ -279,10 +284,10 @@ class Runtime {
   [[nodiscard]] std::uint64_t steps_to_allocate(std::size_t size) {
     constexpr std::uint64_t kStepsPerBlock = 16;
     constexpr std::size_t kNewBytesPerStep = 4;
-    const std::size_t before = touched_bytes_;
-    touched_bytes_ = std::max(before, arena.used_bytes());
+    const std::size_t before = peak_arena_bytes_;
+    peak_arena_bytes_ = std::max(before, arena.used_bytes());
     return kStepsPerBlock + 2 * cache_miss_steps() + size / kBytesPerStep +
-           (touched_bytes_ - before) / kNewBytesPerStep;
+           (peak_arena_bytes_ - before) / kNewBytesPerStep;
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block that holds a
   // power of two of 40-byte hash nodes. No Lua instruction copies a hash part.
@@ -290,29 +295,29 @@ class Runtime {
     constexpr std::size_t kNodeBytes = sizeof(vm::Node);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
   }
-  [[nodiscard]] static bool is_large(std::size_t old_size, std::size_t size) {
-    return size > kLargeBytes && !is_node_array(old_size, size);
+  [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
+    return size > kLargeAllocationBytes && !is_node_array(old_size, size);
   }
-  [[nodiscard]] std::uint64_t steps_to_grow(std::size_t nodes) const {
+  [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
     const vm::Table* const table =
-        nodes > vm::kMaxFreeChainLength ? vm::growing_table(thread_) : nullptr;
-    return table != nullptr ? vm::steps_to_grow(*table, nodes) : 0;
+        nodes > vm::kMaxUnchargedChainLength ? vm::growing_table(thread_) : nullptr;
+    return table != nullptr ? vm::steps_to_rehash(*table, nodes) : 0;
   }
 
   bool is_running_ = false;
   std::int64_t steps_left_ = 0;
   std::uint64_t spent_steps_ = 0;
-  Stop stopped_ = Stop::kNone;
+  Stop stop_reason_ = Stop::kNone;
   lua_State* thread_ = nullptr;
   bool counts_each_instruction_ = false;
-  Random sampler_;
-  bool has_large_text_ = false;
-  std::size_t touched_bytes_ = 0;  // peak usage of the arena since begin()
+  Random sampling_random_;
+  bool has_large_string_ = false;
+  std::size_t peak_arena_bytes_ = 0;  // peak usage of the arena since begin()
 };
 
 // Aborts the running script for `reason`, by raising an error that the script can't catch.
 [[noreturn]] inline void stop(lua_State* lua, Stop reason) {
-  Runtime::of(lua).set_stopped(reason);
+  Runtime::of(lua).set_stop_reason(reason);
   (void)lua_newuserdata(lua, 1);  // the allocation fails, so Lua throws
   std::abort();
 }
@@ -320,7 +325,7 @@ class Runtime {
 // Aborts the script again if stop() has been called. Every function that catches Lua errors must
 // call this function, so that a script can't escape its limits.
 inline void rethrow_if_stopped(lua_State* lua) {
-  const Stop reason = Runtime::of(lua).stopped();
+  const Stop reason = Runtime::of(lua).stop_reason();
   if (reason != Stop::kNone) stop(lua, reason);
 }
 
@@ -331,7 +336,7 @@ inline void charge(lua_State* lua, std::uint64_t steps) {
 
 // Aborts the script again if stop() has been called. Otherwise, if `has_caught` is set, charges the
 // script for a caught Lua error, which is a C++ exception and takes a few microseconds.
-inline void stop_or_charge(lua_State* lua, bool has_caught) {
+inline void rethrow_stop_or_charge_error(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
   if (has_caught) charge(lua, kStepsPerError);
@@ -339,11 +344,12 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
 
 // Returns the cost of searching a hash chain of `count` keys. Short chains are free.
 [[nodiscard]] inline std::uint64_t steps_of_collisions(std::size_t count) {
-  return count <= vm::kMaxFreeChainLength ? 0 : count;
+  return count <= vm::kMaxUnchargedChainLength ? 0 : count;
 }
 
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
-[[nodiscard]] inline std::uint64_t steps_of_text_collisions(lua_State* lua, const vm::Value& text) {
+[[nodiscard]] inline std::uint64_t steps_of_string_collisions(lua_State* lua,
+                                                              const vm::Value& text) {
   constexpr std::size_t kFreeCollisions = 4;
   const std::size_t count = vm::string_chain_length(lua, text);
   const std::uint64_t each =
@@ -372,7 +378,7 @@ template <class... Values>
 }
 
 // Returns `number`, but gives a NaN the sign that it has on x86. That sign varies by processor.
-[[nodiscard]] inline double with_fixed_nan(double number) {
+[[nodiscard]] inline double with_canonical_nan(double number) {
   return std::isnan(number) ? std::copysign(std::numeric_limits<double>::quiet_NaN(), -1) : number;
 }
 
@@ -385,9 +391,9 @@ template <class... Values>
 
 // Truncates `number` to an unsigned integer, identically on every machine. Negative numbers wrap.
 [[nodiscard]] inline std::uint64_t to_unsigned(double number) {
-  constexpr double kHalf = 9223372036854775808.0;  // 2^63
-  if (number < kHalf) return static_cast<std::uint64_t>(to_integer(number));
-  return static_cast<std::uint64_t>(to_integer(number - kHalf)) + (std::uint64_t{1} << 63);
+  constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
+  if (number < kTwoToThe63) return static_cast<std::uint64_t>(to_integer(number));
+  return static_cast<std::uint64_t>(to_integer(number - kTwoToThe63)) + (std::uint64_t{1} << 63);
 }
 
 [[nodiscard]] inline std::int64_t integer_argument(lua_State* lua, int index) {
@@ -400,27 +406,27 @@ template <class... Values>
 
 // Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Call it
 // before Lua converts the value.
-inline void prepare_conversion(lua_State* lua, int index) {
+inline void prepare_string_conversion(lua_State* lua, int index) {
   if (lua_type(lua, index) != LUA_TNUMBER) return;
-  charge(lua, kStepsOfNumberText);
+  charge(lua, kStepsToFormatNumber);
   const double number = lua_tonumber(lua, index);
   if (!std::isnan(number)) return;
   const int position = index < 0 && index > LUA_REGISTRYINDEX ? lua_gettop(lua) + 1 + index : index;
   luaL_checkstack(lua, 1, "too many values");
-  lua_pushnumber(lua, with_fixed_nan(number));
+  lua_pushnumber(lua, with_canonical_nan(number));
   lua_replace(lua, position);
 }
 
 // Returns the argument at `index` as a string; a number is converted. As with text_at(), the view
 // is valid while the value is on the stack.
 [[nodiscard]] inline std::string_view text_argument(lua_State* lua, int index) {
-  prepare_conversion(lua, index);
+  prepare_string_conversion(lua, index);
   std::size_t size = 0;
   const char* const text = luaL_checklstring(lua, index, &size);
   return {text, size};
 }
 [[nodiscard]] inline std::string_view text_at(lua_State* lua, int index) {
-  prepare_conversion(lua, index);
+  prepare_string_conversion(lua, index);
   std::size_t size = 0;
   const char* const text = lua_tolstring(lua, index, &size);
   return {text, size};
@@ -439,25 +445,25 @@ inline void prepare_conversion(lua_State* lua, int index) {
 }
 
 inline void push_text(lua_State* lua, std::string_view text) {
-  if (text.size() > Runtime::kLargeBytes) Runtime::of(lua).count_each_instruction();
+  if (text.size() > Runtime::kLargeAllocationBytes) Runtime::of(lua).count_each_instruction();
   lua_pushlstring(lua, text.data(), text.size());
-  if (Runtime::of(lua).draw_sample()) {
+  if (Runtime::of(lua).should_sample_cost()) {
     constexpr std::uint64_t kStepsToFind = 6;
     const std::uint64_t steps = kStepsToFind + Runtime::of(lua).cache_miss_steps() +
                                 text.size() / kBytesPerStep +
-                                steps_of_text_collisions(lua, vm::value_at(lua, -1));
-    charge(lua, Runtime::kSampleEvery * steps);
+                                steps_of_string_collisions(lua, vm::value_at(lua, -1));
+    charge(lua, Runtime::kCallsPerCostSample * steps);
   }
 }
 
 // A string builder for library functions. Appending counts against the script's time and memory
 // limits.
-class Text {
+class StringBuilder {
  public:
-  explicit Text(lua_State* lua) : lua_(lua) {}
-  ~Text() { runtime_.arena.release_held(held_bytes_); }
-  Text(const Text&) = delete;
-  Text& operator=(const Text&) = delete;
+  explicit StringBuilder(lua_State* lua) : lua_(lua) {}
+  ~StringBuilder() { runtime_.arena.release_held(held_bytes_); }
+  StringBuilder(const StringBuilder&) = delete;
+  StringBuilder& operator=(const StringBuilder&) = delete;
   void append(std::string_view text) {
     charge_bytes(text.size());
     bytes_.append(text);
@@ -503,14 +509,14 @@ inline void begin_traversal(lua_State* lua, int index) {
 
 // Charges for looking up the key at `key_index` in the table. Call it before the lookup.
 inline void charge_lookup(lua_State* lua, int index, int key_index) {
-  if (!Runtime::of(lua).draw_sample() || lua_isnil(lua, key_index)) return;
+  if (!Runtime::of(lua).should_sample_cost() || lua_isnil(lua, key_index)) return;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   lua_pushvalue(lua, key_index);
   const std::size_t count = vm::key_chain_length(table, vm::value_at(lua, -1));
   lua_pop(lua, 1);
   constexpr std::uint64_t kStepsToFind = 8;
-  charge(lua, Runtime::kSampleEvery * (kStepsToFind + Runtime::of(lua).cache_miss_steps() +
-                                       steps_of_collisions(count)));
+  charge(lua, Runtime::kCallsPerCostSample * (kStepsToFind + Runtime::of(lua).cache_miss_steps() +
+                                              steps_of_collisions(count)));
 }
 
 // Calls lua_next(), and charges for the lookup.
@@ -520,7 +526,7 @@ inline void charge_lookup(lua_State* lua, int index, int key_index) {
 }
 
 // Calls lua_rawset(), and charges for the lookup.
-inline void set_field_at(lua_State* lua, int index) {
+inline void raw_set_field(lua_State* lua, int index) {
   charge_lookup(lua, index, -2);
   lua_rawset(lua, index);
 }
@@ -530,9 +536,9 @@ inline void set_field_at(lua_State* lua, int index) {
 inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, std::int64_t last,
                                 std::uint64_t times = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
-  if (std::size_t{1} << table.header.log2_nodes <= vm::kMaxFreeChainLength) return;
+  if (std::size_t{1} << table.header.log2_nodes <= vm::kMaxUnchargedChainLength) return;
   for (std::int64_t i = first; i <= last; ++i) {
-    vm::Lookups lookups(lua);
+    vm::LookupCostCounter lookups(lua);
     (void)lookups.has_item(table, i);
     charge(lua, 1 + times * lookups.steps());
   }
@@ -540,7 +546,7 @@ inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, s
 
 // Returns the length (`#`) of the table at `index`, and charges the script for computing it.
 [[nodiscard]] inline int list_size(lua_State* lua, int index) {
-  vm::Lookups lookups(lua);
+  vm::LookupCostCounter lookups(lua);
   lookups.find_end(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
   charge(lua, lookups.steps());
   return static_cast<int>(lua_objlen(lua, index));

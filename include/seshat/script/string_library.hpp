@@ -66,7 +66,7 @@ inline int byte(lua_State* lua) {
 }
 
 inline int from_bytes(lua_State* lua) {
-  Text text(lua);
+  StringBuilder text(lua);
   for (int i = 1; i <= lua_gettop(lua); ++i) {
     const std::int64_t code = integer_argument(lua, i);
     luaL_argcheck(lua, code >= 0 && code <= 255, i, "invalid value");
@@ -82,7 +82,7 @@ inline int length(lua_State* lua) {
 
 template <class Change>
 int push_transformed(lua_State* lua, Change change) {
-  Text text(lua);
+  StringBuilder text(lua);
   text.append(text_argument(lua, 1));
   charge(lua, text.bytes().size() / kCharactersPerStep);
   change(text.bytes());
@@ -108,7 +108,7 @@ inline int reverse(lua_State* lua) {
 inline int repeat(lua_State* lua) {
   const std::string_view piece = text_argument(lua, 1);
   const std::int64_t times = integer_argument(lua, 2);
-  Text text(lua);
+  StringBuilder text(lua);
   if (piece.size() == 1 && times > 0) {
     text.append(static_cast<std::size_t>(times), piece[0]);
   } else if (!piece.empty()) {
@@ -157,7 +157,7 @@ inline int search(lua_State* lua, bool wants_positions) {
   Matcher matcher(lua, text, pattern);
   for (; from <= text.size(); ++from) {
     const std::size_t end = matcher.match(from);
-    if (end != Matcher::kNone) {
+    if (end != Matcher::kNoMatch) {
       if (wants_positions) push_range(from, end);
       return (wants_positions ? 2 : 0) + matcher.push_captures(from, end, !wants_positions);
     }
@@ -177,7 +177,7 @@ inline int next_match(lua_State* lua) {
   const double continues_at = lua_tonumber(lua, lua_upvalueindex(3));
   for (auto from = static_cast<std::size_t>(continues_at); from <= text.size(); ++from) {
     const std::size_t end = matcher.match(from);
-    if (end == Matcher::kNone) continue;
+    if (end == Matcher::kNoMatch) continue;
     lua_pushnumber(lua, static_cast<double>(end == from ? end + 1 : end));
     lua_replace(lua, lua_upvalueindex(3));
     return matcher.push_captures(from, end);
@@ -204,7 +204,7 @@ struct Match {
 
 // Appends the replacement string of gsub(). In it, "%1" stands for a capture, "%0" for the match,
 // and "%" before any other character for that character.
-inline void append_replacement(lua_State* lua, const Match& match, Text& out) {
+inline void append_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
   const std::string_view replacement = text_at(lua, 3);
   for (std::size_t i = 0; i < replacement.size(); ++i) {
     if (replacement[i] != '%') {
@@ -226,7 +226,7 @@ inline void append_replacement(lua_State* lua, const Match& match, Text& out) {
   }
 }
 
-inline void append_value(lua_State* lua, const Match& match, Text& out) {
+inline void append_value(lua_State* lua, const Match& match, StringBuilder& out) {
   const int type = lua_type(lua, 3);
   if (type == LUA_TSTRING || type == LUA_TNUMBER) return append_replacement(lua, match, out);
   if (type == LUA_TFUNCTION) {
@@ -260,16 +260,16 @@ inline int replace(lua_State* lua) {
   const bool is_anchored = pattern.starts_with('^');
   if (is_anchored) pattern.remove_prefix(1);
   Matcher matcher(lua, text, pattern);
-  Text out(lua);
+  StringBuilder out(lua);
   std::size_t from = 0;
   std::int64_t count = 0;
   while (count < max_replacements) {
     const std::size_t end = matcher.match(from);
-    if (end != Matcher::kNone) {
+    if (end != Matcher::kNoMatch) {
       ++count;
       append_value(lua, {matcher, text, from, end}, out);
     }
-    if (end != Matcher::kNone && end > from) {
+    if (end != Matcher::kNoMatch && end > from) {
       from = end;
     } else if (from < text.size()) {
       out.append(text[from++]);
@@ -325,7 +325,7 @@ inline Conversion parse_conversion(lua_State* lua, std::string_view& rest) {
   return conversion;
 }
 
-inline void append_quoted(std::string_view text, Text& out) {
+inline void append_quoted(std::string_view text, StringBuilder& out) {
   out.append('"');
   for (const char c : text) {
     if (c == '"' || c == '\\' || c == '\n') out.append('\\');
@@ -342,13 +342,14 @@ inline void append_quoted(std::string_view text, Text& out) {
 
 // Appends `value` as snprintf() formats it. The output ends at the first '\0', as in Lua 5.1.
 template <class Value>
-void append_printed(const Conversion& conversion, Value value, Text& out) {
+void append_printed(const Conversion& conversion, Value value, StringBuilder& out) {
   std::array<char, 512> printed{};  // "%99.99f" of the largest number has 409 characters
   (void)std::snprintf(printed.data(), printed.size(), conversion.format.data(), value);
   out.append(std::string_view(printed.data()));
 }
 
-inline void append_conversion(lua_State* lua, const Conversion& conversion, int index, Text& out) {
+inline void append_conversion(lua_State* lua, const Conversion& conversion, int index,
+                              StringBuilder& out) {
   constexpr std::size_t kMinVerbatimBytes = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;
@@ -364,8 +365,9 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
     // snprintf() computes every decimal digit, so its cost grows with the exponent.
     constexpr std::uint64_t kStepsPerDigit = 6;
     const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
-    charge(lua, kStepsOfNumberText + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
-    append_printed(conversion, with_fixed_nan(number), out);
+    charge(lua,
+           kStepsToFormatNumber + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
+    append_printed(conversion, with_canonical_nan(number), out);
   } else if (type == 'q') {
     append_quoted(text_argument(lua, index), out);
   } else if (type == 's') {
@@ -379,7 +381,7 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
 
 inline int format(lua_State* lua) {
   std::string_view rest = text_argument(lua, 1);
-  Text out(lua);
+  StringBuilder out(lua);
   int index = 1;
   while (!rest.empty()) {
     const std::size_t plain = std::min(rest.find('%'), rest.size());

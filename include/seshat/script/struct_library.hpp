@@ -31,20 +31,20 @@ namespace seshat::script {
 
 namespace struct_library {
 
-inline constexpr std::string_view kIntegers = "bBhHlLTiI";
+inline constexpr std::string_view kIntegerOptions = "bBhHlLTiI";
 
 // A parser for the format strings of the `struct` library.
 class Format {
  public:
   Format(lua_State* lua, std::string_view text)
-      : lua_(lua), rest_(text.substr(0, text.find('\0'))) {}
+      : lua_(lua), unread_format_(text.substr(0, text.find('\0'))) {}
 
   // Reads the next option of the format string. `position` is the current offset in the packed
   // data, and determines the padding. Returns false at the end of the format string.
   [[nodiscard]] bool next(std::size_t position) {
-    if (rest_.empty()) return false;
-    option_ = rest_[0];
-    rest_.remove_prefix(1);
+    if (unread_format_.empty()) return false;
+    option_ = unread_format_[0];
+    unread_format_.remove_prefix(1);
     size_ = read_size();
     padding_ = 0;
     if (size_ != 0 && option_ != 'c') {
@@ -58,11 +58,13 @@ class Format {
   [[nodiscard]] std::size_t size() const { return size_; }
   [[nodiscard]] std::size_t padding() const { return padding_; }
   [[nodiscard]] bool is_little_endian() const { return is_little_endian_; }
-  [[nodiscard]] bool is_integer() const { return kIntegers.find(option_) != kIntegers.npos; }
+  [[nodiscard]] bool is_integer() const {
+    return kIntegerOptions.find(option_) != kIntegerOptions.npos;
+  }
 
   // Applies the current option, which sets the byte order or alignment. Raises a Lua error if the
   // option is unknown.
-  void set_routing_epoch() {
+  void apply_layout_option() {
     if (option_ == '<' || option_ == '>') {
       is_little_endian_ = option_ == '<';
     } else if (option_ == '!') {
@@ -77,11 +79,13 @@ class Format {
 
  private:
   [[nodiscard]] std::size_t read_number(std::size_t fallback) {
-    const auto is_digit = [&] { return !rest_.empty() && rest_[0] >= '0' && rest_[0] <= '9'; };
+    const auto is_digit = [&] {
+      return !unread_format_.empty() && unread_format_[0] >= '0' && unread_format_[0] <= '9';
+    };
     if (!is_digit()) return fallback;
     std::size_t number = 0;
-    for (; is_digit(); rest_.remove_prefix(1)) {
-      number = 10 * number + static_cast<std::size_t>(rest_[0] - '0');
+    for (; is_digit(); unread_format_.remove_prefix(1)) {
+      number = 10 * number + static_cast<std::size_t>(unread_format_[0] - '0');
       if (number > std::numeric_limits<int>::max()) raise(lua_, "integral size overflow");
     }
     return number;
@@ -104,7 +108,7 @@ class Format {
   }
 
   lua_State* lua_;
-  std::string_view rest_;
+  std::string_view unread_format_;
   char option_ = '\0';
   std::size_t size_ = 0;
   std::size_t padding_ = 0;
@@ -114,7 +118,7 @@ class Format {
 
 // ---- Bytes --------------------------------------------------------------------------------------
 
-inline void append_integer(Text& out, std::uint64_t number, std::size_t size,
+inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t size,
                            bool is_little_endian) {
   std::string bytes(size, '\0');
   std::copy_n(little_endian(number).begin(), std::min<std::size_t>(size, 8), bytes.begin());
@@ -135,7 +139,7 @@ inline void append_integer(Text& out, std::uint64_t number, std::size_t size,
 
 // ---- Functions ----------------------------------------------------------------------------------
 
-inline void pack_text(lua_State* lua, const Format& format, int index, Text& out) {
+inline void pack_text(lua_State* lua, const Format& format, int index, StringBuilder& out) {
   const std::string_view text = text_argument(lua, index);
   const std::size_t size = format.size() == 0 ? text.size() : format.size();
   luaL_argcheck(lua, text.size() >= size, index + 1, "string too short");
@@ -145,7 +149,7 @@ inline void pack_text(lua_State* lua, const Format& format, int index, Text& out
 
 inline int pack(lua_State* lua) {
   Format format(lua, text_argument(lua, 1));
-  Text out(lua);
+  StringBuilder out(lua);
   int index = 1;
   while (format.next(out.bytes().size())) {
     out.append(format.padding(), '\0');
@@ -156,16 +160,16 @@ inline int pack(lua_State* lua) {
     } else if (format.option() == 'x') {
       out.append('\0');
     } else if (format.option() == 'f') {
-      const auto number = static_cast<float>(with_fixed_nan(luaL_checknumber(lua, ++index)));
+      const auto number = static_cast<float>(with_canonical_nan(luaL_checknumber(lua, ++index)));
       append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little_endian);
     } else if (format.option() == 'd') {
-      append_integer(out,
-                     std::bit_cast<std::uint64_t>(with_fixed_nan(luaL_checknumber(lua, ++index))),
-                     sizeof(double), is_little_endian);
+      append_integer(
+          out, std::bit_cast<std::uint64_t>(with_canonical_nan(luaL_checknumber(lua, ++index))),
+          sizeof(double), is_little_endian);
     } else if (format.option() == 'c' || format.option() == 's') {
       pack_text(lua, format, ++index, out);
     } else {
-      format.set_routing_epoch();
+      format.apply_layout_option();
     }
   }
   return out.push();
@@ -224,7 +228,7 @@ inline int unpack(lua_State* lua) {
     } else if (format.option() == 'c' || format.option() == 's') {
       size = unpack_text(lua, format, rest, results);
     } else if (format.option() != 'x') {
-      format.set_routing_epoch();
+      format.apply_layout_option();
     }
     position += size;
   }
@@ -242,7 +246,7 @@ inline int size(lua_State* lua) {
     if (option == 'c' && format.size() == 0) {
       luaL_argerror(lua, 1, "option 'c0' has no fixed size");
     }
-    if (format.size() == 0 && !format.is_integer()) format.set_routing_epoch();
+    if (format.size() == 0 && !format.is_integer()) format.apply_layout_option();
     position += format.size();
   }
   lua_pushnumber(lua, static_cast<double>(position));

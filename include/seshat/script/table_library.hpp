@@ -19,7 +19,7 @@ namespace seshat::script {
 
 namespace table_library {
 
-inline constexpr std::uint64_t kStepsToMove = 4;  // cost of moving one element
+inline constexpr std::uint64_t kStepsToMoveElement = 4;  // cost of moving one element
 
 // Returns the length of the table in the first argument.
 inline int size(lua_State* lua) {
@@ -40,7 +40,7 @@ inline int concat(lua_State* lua) {
   const int first = int_argument(lua, 3, 1);
   const int last = int_argument(lua, 4, count);
   charge_item_lookups(lua, 1, first, last);
-  Text text(lua);
+  StringBuilder text(lua);
   for (int i = first; i <= last; ++i) {
     charge(lua, 6);
     lua_rawgeti(lua, 1, i);
@@ -56,7 +56,7 @@ inline int concat(lua_State* lua) {
 
 // Moves the elements `from` to `to - 1` up by one place. Element `to` is overwritten.
 inline void move_up(lua_State* lua, int from, int to) {
-  if (to > from) charge(lua, kStepsToMove * static_cast<std::uint64_t>(to - from));
+  if (to > from) charge(lua, kStepsToMoveElement * static_cast<std::uint64_t>(to - from));
   for (int i = to; i > from; --i) {
     lua_rawgeti(lua, 1, i - 1);
     lua_rawseti(lua, 1, i);
@@ -84,7 +84,7 @@ inline int remove(lua_State* lua) {
   const int at = int_argument(lua, 2, last);
   if (at >= 1) charge_item_lookups(lua, 1, at, last, 2);
   if (at < 1 || at > last) return 0;
-  charge(lua, kStepsToMove * static_cast<std::uint64_t>(last - at));
+  charge(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last - at));
   lua_rawgeti(lua, 1, at);
   for (int i = at; i < last; ++i) {
     lua_rawgeti(lua, 1, i + 1);

@@ -259,7 +259,7 @@ struct ChainStats {
 
 // Measures the hash chains of the interned strings and of the tables on the stack, where Lua's
 // compiler keeps the constants of each function. Call it from the lua_Reader callback.
-[[nodiscard]] inline ChainStats chains_of_compiler(lua_State* lua) {
+[[nodiscard]] inline ChainStats measure_compiler_hash_chains(lua_State* lua) {
   ChainStats chains;
   const auto follow = [&](const auto* next) {
     chains.longest = std::max(chains.longest, length_of(next, ChainStats::kMaxLength));

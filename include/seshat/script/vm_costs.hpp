@@ -30,7 +30,7 @@
 namespace seshat::script {
 
 // Returns the cost of converting `value` from a string to a number, or 0 if it is not a string.
-[[nodiscard]] inline std::uint64_t steps_to_convert(const vm::Value& value) {
+[[nodiscard]] inline std::uint64_t steps_to_parse_number(const vm::Value& value) {
   constexpr std::uint64_t kStepsOfShortNumber = 20;
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::text_of(value).data();  // Lua strings end with '\0'
@@ -47,7 +47,8 @@ namespace seshat::script {
   constexpr std::uint64_t kStepsOfCall = 10;
   const std::uint64_t values = call.b() == 0 ? frame.values_up_to_top(call.a()) : call.b();
   std::uint64_t steps = kStepsOfCall + values;
-  for (unsigned i = 1; i < values; ++i) steps += steps_to_convert(frame.in_register(call.a() + i));
+  for (unsigned i = 1; i < values; ++i)
+    steps += steps_to_parse_number(frame.in_register(call.a() + i));
   return steps;
 }
 
@@ -60,24 +61,24 @@ namespace seshat::script {
   const vm::Instruction current = frame.current();
   const unsigned opcode = current.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return 1 + steps_to_convert(frame.operand(current.b())) +
-           steps_to_convert(frame.operand(current.c()));
+    return 1 + steps_to_parse_number(frame.operand(current.b())) +
+           steps_to_parse_number(frame.operand(current.c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {
     case vm::kMinus:
-      return steps_to_convert(frame.operand(current.b()));
+      return steps_to_parse_number(frame.operand(current.b()));
     case vm::kForPrepare:
       for (unsigned i = 0; i < 3; ++i)
-        steps += steps_to_convert(frame.in_register(current.a() + i));
+        steps += steps_to_parse_number(frame.in_register(current.a() + i));
       return steps;
     case vm::kForIn:
       return kStepsOfIterator;
     case vm::kConcat:
       for (unsigned i = current.b(); i <= current.c(); ++i) {
         const vm::Value& part = frame.in_register(i);
-        steps +=
-            part.type == LUA_TNUMBER ? kStepsOfNumberText : 2 + vm::text_size(part) / kBytesPerStep;
+        steps += part.type == LUA_TNUMBER ? kStepsToFormatNumber
+                                          : 2 + vm::text_size(part) / kBytesPerStep;
       }
       return kStepsOfConcat + steps;
     case vm::kLess:
@@ -108,7 +109,7 @@ namespace seshat::script {
   std::uint64_t steps = 0;
   if (previous.opcode() == vm::kConcat) {
     const vm::Value& concatenated = frame.in_register(previous.a());
-    if (concatenated.type == LUA_TSTRING) steps = steps_of_text_collisions(lua, concatenated);
+    if (concatenated.type == LUA_TSTRING) steps = steps_of_string_collisions(lua, concatenated);
   }
   const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
@@ -130,7 +131,7 @@ namespace seshat::script {
     default:
       break;
   }
-  return steps + steps_of_collisions(count) + vm::steps_of_tables(lua);
+  return steps + steps_of_collisions(count) + vm::metatable_and_length_steps(lua);
 }
 
 // Implements Lua's count hook: charges the script for the instructions since the hook last ran.
@@ -139,12 +140,13 @@ inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
   if (instructions == 1) {
     const std::uint64_t collisions =
-        runtime.draw_sample() ? Runtime::kSampleEvery * lookup_steps(lua) : 0;
+        runtime.should_sample_cost() ? Runtime::kCallsPerCostSample * lookup_steps(lua) : 0;
     constexpr std::uint64_t kStepsWithHook = 8;
     return charge(lua, kStepsWithHook + extra_steps(lua) + collisions);
   }
-  charge(lua, instructions + Runtime::kInterval / 2 * (extra_steps(lua) + lookup_steps(lua)));
-  runtime.set_interval(lua);
+  charge(lua,
+         instructions + Runtime::kMaxHookInterval / 2 * (extra_steps(lua) + lookup_steps(lua)));
+  runtime.set_hook_interval(lua);
 }
 
 // Returns whether the structures in vm.hpp match the linked Lua library. As a test, meters a string

@@ -25,7 +25,7 @@
 namespace seshat::script::vm {
 
 // A script is not charged for searching hash chains up to this length.
-inline constexpr std::size_t kMaxFreeChainLength = 16;
+inline constexpr std::size_t kMaxUnchargedChainLength = 16;
 // Lua follows __index and __newindex through this many tables.
 inline constexpr int kMaxMetatables = 100;
 
@@ -34,9 +34,10 @@ inline constexpr int kMaxMetatables = 100;
 }
 
 // Simulates Lua's table lookups, and adds up what they cost because of long hash chains.
-class Lookups {
+class LookupCostCounter {
  public:
-  explicit Lookups(lua_State* lua) : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
+  explicit LookupCostCounter(lua_State* lua)
+      : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
 
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
 
@@ -78,7 +79,7 @@ class Lookups {
     }
   }
   // Adds the cost of looking up `key` in the tables that `value` inherits from through metatables.
-  void find_inherited(const Value& value, const Value& key, bool is_store) {
+  void find_inherited_key(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
     walk_metatables(value, is_store, [&](const Table& table) {
@@ -89,7 +90,7 @@ class Lookups {
   }
 
  private:
-  void charge_chain(std::size_t keys) { steps_ += keys > kMaxFreeChainLength ? keys : 0; }
+  void charge_chain(std::size_t keys) { steps_ += keys > kMaxUnchargedChainLength ? keys : 0; }
   // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
   const Value* find(const Table& table, const Value& key) {
     const Node* node = table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes);
@@ -114,21 +115,21 @@ class Lookups {
 
 // Returns what the current instruction costs for metatable lookups and for the length operator.
 // Only the instruction hook may call this function.
-[[nodiscard]] inline std::uint64_t steps_of_tables(lua_State* lua) {
+[[nodiscard]] inline std::uint64_t metatable_and_length_steps(lua_State* lua) {
   const Frame frame(lua);
   const Instruction current = frame.current();
   const unsigned opcode = current.opcode();
-  Lookups lookups(lua);
+  LookupCostCounter lookups(lua);
   const auto find_metamethods = [&](const Value& value) {
     if (value.type == LUA_TTABLE) lookups.find_metamethods(value);
   };
   if (opcode == kGetTable || opcode == kSelf) {
-    lookups.find_inherited(frame.in_register(current.b()), frame.operand(current.c()), false);
+    lookups.find_inherited_key(frame.in_register(current.b()), frame.operand(current.c()), false);
   } else if (opcode == kSetTable) {
-    lookups.find_inherited(frame.in_register(current.a()), frame.operand(current.b()), true);
+    lookups.find_inherited_key(frame.in_register(current.a()), frame.operand(current.b()), true);
   } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
-    lookups.find_inherited(frame.globals_value(), frame.constant(current.bx()),
-                           opcode == kSetGlobal);
+    lookups.find_inherited_key(frame.globals_value(), frame.constant(current.bx()),
+                               opcode == kSetGlobal);
   } else if (opcode == kLength) {
     if (const Table* table = table_of(frame.in_register(current.b()))) lookups.find_end(*table);
   } else if (opcode == kCall || opcode == kTailCall) {
@@ -159,16 +160,17 @@ class Lookups {
       if (const Table* table = table_of(thread.top[-i])) check_table(*table);
     }
   } else if (frame.current().opcode() == kSetTable) {
-    Lookups(lua).walk_metatables(frame.in_register(frame.current().a()), true, check_table);
+    LookupCostCounter(lua).walk_metatables(frame.in_register(frame.current().a()), true,
+                                           check_table);
   } else if (frame.current().opcode() == kSetGlobal) {
-    Lookups(lua).walk_metatables(frame.globals_value(), true, check_table);
+    LookupCostCounter(lua).walk_metatables(frame.globals_value(), true, check_table);
   }
   return found;
 }
 
 // Returns the cost of the collisions when `table` is rehashed into `nodes` hash nodes. The cost is
 // computed before Lua rehashes, because keys that are well spread now may all collide afterwards.
-[[nodiscard]] inline std::uint64_t steps_to_grow(const Table& table, std::size_t nodes) {
+[[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> lengths(nodes);
   std::uint64_t steps = 0;
   for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_nodes; ++i) {
@@ -179,7 +181,7 @@ class Lookups {
         number >= 1 && number <= table.list_size && number == static_cast<int>(number);
     if (moves_to_list) continue;
     const std::uint32_t length = ++lengths[bucket_of(node.key, nodes)];
-    steps += length > kMaxFreeChainLength ? length : 0;
+    steps += length > kMaxUnchargedChainLength ? length : 0;
   }
   return steps;
 }

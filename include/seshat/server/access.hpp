@@ -34,8 +34,8 @@ namespace seshat {
   std::string_view host = address.substr(0, std::min(address.rfind(':'), address.size()));
   if (host.starts_with('[') && host.ends_with(']')) host = host.substr(1, host.size() - 2);
   host = host.substr(0, std::min(host.find('%'), host.size()));
-  constexpr std::string_view kMapped = "::ffff:";
-  return host.starts_with(kMapped) ? host.substr(kMapped.size()) : host;
+  constexpr std::string_view kIpv4MappedPrefix = "::ffff:";
+  return host.starts_with(kIpv4MappedPrefix) ? host.substr(kIpv4MappedPrefix.size()) : host;
 }
 
 // Returns whether a client runs on this machine: both ends of its connection are loopback
@@ -59,7 +59,7 @@ inline constexpr std::string_view kNoAuthText = "NOAUTH Authentication required.
 inline constexpr std::string_view kWrongPassText =
     "WRONGPASS invalid username-password pair or user is disabled.";
 // The error message of protected mode. It is Redis's message, adapted to Seshat's settings.
-inline constexpr std::string_view kDeniedText =
+inline constexpr std::string_view kProtectedModeError =
     "DENIED Seshat is running in protected mode because protected mode is enabled and no password "
     "is set for the default user. In this mode connections are only accepted from the machine that "
     "the node runs on. If you want to connect from other machines you may adopt one of the "
@@ -85,7 +85,7 @@ class AclLog {
     std::uint64_t at_ms = 0;
     std::uint64_t count = 1;
     std::uint64_t id = 0;
-    std::uint64_t first_at_ms = 0;
+    std::uint64_t first_denied_at_ms = 0;
   };
   static constexpr std::size_t kMaxEntries = 128;  // Redis's default for acllog-max-len
 
@@ -103,7 +103,7 @@ class AclLog {
              entry.at_ms - std::min(known.at_ms, entry.at_ms) <= kMergeWindowMs;
     });
     entry.id = duplicate != end ? duplicate->id : next_id_++;
-    entry.first_at_ms = duplicate != end ? duplicate->first_at_ms : entry.at_ms;
+    entry.first_denied_at_ms = duplicate != end ? duplicate->first_denied_at_ms : entry.at_ms;
     if (duplicate != end) {
       entry.count += duplicate->count;
       entries_.erase(duplicate);

@@ -23,7 +23,7 @@ namespace seshat {
 namespace audit_detail {
 
 // Formats a command's arguments for the audit log, with passwords and their hashes hidden.
-inline std::string public_arguments(std::string_view name, Args args) {
+inline std::string redacted_arguments(std::string_view name, Args args) {
   constexpr std::size_t kMaxBytes = 500;
   std::string text;
   for (std::size_t i = name.find('|') == name.npos ? 1 : 2;
@@ -36,9 +36,10 @@ inline std::string public_arguments(std::string_view name, Args args) {
                               [&](const char* part) { return setting.find(part) != setting.npos; });
     }
     if (name == "seshat.sql" && i > 2) {
-      constexpr std::array kWithoutPassword = {"keys", "member", "remove", "extension"};
+      constexpr std::array kSubcommandsWithoutPassword = {"keys", "member", "remove", "extension"};
       const bool is_database = to_lower(args[1]) == "reader" && i == 3 && args.size() == 5;
-      is_secret = !is_database && std::ranges::count(kWithoutPassword, to_lower(args[1])) == 0;
+      is_secret =
+          !is_database && std::ranges::count(kSubcommandsWithoutPassword, to_lower(args[1])) == 0;
     }
     text.append(text.empty() ? "" : " ") += is_secret ? "(hidden)" : args[i].substr(0, kMaxBytes);
   }
@@ -67,7 +68,8 @@ inline void audit(const ServerControl& server, const Session& session, std::uint
       {{"user", session.user},
        {"client", session.address},
        {"database", database},
-       {"arguments", args.empty() ? "(in a script)" : audit_detail::public_arguments(name, args)}});
+       {"arguments",
+        args.empty() ? "(in a script)" : audit_detail::redacted_arguments(name, args)}});
 }
 
 // Returns whether audit() might log `command`. This cheap test rules out nearly all other commands.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/blocked_clients.hpp - requests that wait for the elements of keys: BLPOP, XREAD.
 //
-//   add() ──> the first attempt ──> found_nothing() ──> a key gained something ──> wake() ───────┐
+//   add() ──> the first attempt ──> on_attempt_found_nothing() ──> a key gained something ──> wake() ───────┐
 //                                         ^                                                      │
 //                                         └───────────────── nothing was left ───────────────────┘
 //
@@ -47,7 +47,7 @@ enum class WaitEnd : std::uint8_t {
 class BlockedRequest {
  public:
   // Runs the blocked command again. The request reports the outcome by calling
-  // BlockedClients::found_nothing() or BlockedClients::remove(), possibly before wake() returns.
+  // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(), possibly before wake() returns.
   virtual void wake() = 0;
   // Stops waiting, and sends the client the reply for `why`, such as a timeout. Calls
   // BlockedClients::remove() before it returns.
@@ -81,20 +81,20 @@ class BlockedClients {
   // until remove() is called.
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
   // Blocks a request whose attempt to get an element has failed. If end() or stop() was called
-  // during the attempt, ends the request instead. Set `may_have_missed` if the attempt was
+  // during the attempt, ends the request instead. Set `may_have_missed_key_change` if the attempt was
   // forwarded or was a read, and so may not have seen elements that arrived while it ran.
-  void found_nothing(Id id, bool may_have_missed);
+  void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
   // Schedules the request to run again at time `ms`. Call it after a temporary failure that changed
   // no data.
   void retry_at(Id id, std::uint64_t ms);
   // Records that the request's keys have moved to `group`.
   void set_group(Id id, GroupId group) {
-    waiting_.at(id).awaited.group = group;
-    redirects_.try_emplace(group);
+    requests_.at(id).awaited.group = group;
+    was_redirecting_by_group_.try_emplace(group);
   }
-  // Unregisters a request that was answered with `reply`. Set `may_have_missed` if the request may
+  // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the request may
   // not have seen elements that arrived while it ran.
-  void remove(Id id, std::string_view reply, bool may_have_missed);
+  void remove(Id id, std::string_view reply, bool may_have_missed_key_change);
   // Unblocks a request for the reason `why`. If the request is trying to get an element right now,
   // that attempt is not interrupted and may still succeed.
   void end(Id id, WaitEnd why);
@@ -104,7 +104,7 @@ class BlockedClients {
   // proposed. The command and the woken request are then committed together. If the woken request
   // is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
   void expect_elements(std::uint32_t database, std::string_view key) {
-    if (waiting_.empty()) return;
+    if (requests_.empty()) return;
     wake_one({database, std::string(key)});
     wake_destinations();
   }
@@ -123,19 +123,19 @@ class BlockedClients {
     return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
   }
   // Returns the number of blocked requests, including those that are being retried right now.
-  [[nodiscard]] std::size_t count() const { return waiting_.size(); }
+  [[nodiscard]] std::size_t count() const { return requests_.size(); }
 
  private:
   using Key = std::pair<std::uint32_t, std::string>;
-  struct Waiting {
+  struct RequestState {
     BlockedRequest* request;
     AwaitedKeys awaited;
-    bool is_trying = true;
+    bool has_attempt_in_flight = true;
     // The key whose new element this request was woken to take; nullopt if there is no specific
     // key. No other request was woken for the same element.
-    std::optional<Key> woken_for = {};
+    std::optional<Key> woken_for_key = {};
     // Whether one of the awaited keys changed while the request's attempt was in flight.
-    bool is_dirty = false;
+    bool has_key_changed = false;
     // If set, the request ends for this reason unless its attempt in flight gets an element.
     std::optional<WaitEnd> end = {};
     std::uint64_t due_ms = 0;  // time of the next timeout or retry, as in deadlines_; 0: none
@@ -144,17 +144,17 @@ class BlockedClients {
   // is the pair (`takes_elements`, `shares_with`) from AwaitedKeys.
   using IdleRequests = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
-  void set_due(Id id, Waiting& waiting, std::uint64_t ms) {
+  void set_due_time(Id id, RequestState& waiting, std::uint64_t ms) {
     if (waiting.due_ms != 0) deadlines_.erase({waiting.due_ms, id});
     waiting.due_ms = ms;
     if (ms != 0) deadlines_.emplace(ms, id);
   }
-  void set_trying(Id id, Waiting& waiting, bool is_trying);
-  void start_attempt(Id id, const std::optional<Key>& woken_for);
+  void set_attempt_in_flight(Id id, RequestState& waiting, bool has_attempt_in_flight);
+  void start_attempt(Id id, const std::optional<Key>& woken_for_key);
   // Runs a blocked request again, on behalf of the same key for which it was last woken.
   void repeat_attempt(Id id) {
-    const auto found = waiting_.find(id);
-    if (found != waiting_.end()) start_attempt(id, std::optional(found->second.woken_for));
+    const auto found = requests_.find(id);
+    if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
   }
   void wake(const Key& key, std::uint64_t elements);
   void wake_one(const Key& key);
@@ -162,27 +162,27 @@ class BlockedClients {
   // Wakes the requests that wait for the destinations of BLMOVEs that were just proposed. The loop
   // ends, because a request with an attempt in flight is not woken again.
   void wake_destinations() {
-    while (!destinations_.empty()) {
-      for (const Key& key : std::exchange(destinations_, {})) wake_one(key);
+    while (!destination_keys_.empty()) {
+      for (const Key& key : std::exchange(destination_keys_, {})) wake_one(key);
     }
   }
   void redirect(GroupId group);
   void expire(std::uint64_t now_ms);
 
-  std::map<Id, Waiting> waiting_;  // all requests, oldest first
-  std::map<Key, IdleRequests> idle_;
-  std::set<Id> trying_;
+  std::map<Id, RequestState> requests_;  // all requests, oldest first
+  std::map<Key, IdleRequests> idle_by_key_;
+  std::set<Id> ids_in_flight_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
   // For each Raft group, whether this node redirected its clients at the last serve(). Index 0 is
   // for clients that can't follow redirects (client.on_follower = "auto"), index 1 for the others.
-  std::map<GroupId, std::array<bool, 2>> redirects_;
+  std::map<GroupId, std::array<bool, 2>> was_redirecting_by_group_;
   // Retries and wake-ups that are deferred to serve(). Running them at once would be re-entrant,
   // because a request may end while BlockedClients is calling it.
   std::vector<Id> ids_to_retry_;
   std::vector<Key> keys_to_wake_;
-  std::vector<Key> destinations_;  // destination keys of BLMOVEs; see wake_destinations()
+  std::vector<Key> destination_keys_;  // destination keys of BLMOVEs; see wake_destinations()
   Id last_id_ = 0;
-  bool has_tried_ = false;
+  bool has_started_attempt_ = false;
   bool is_stopping_ = false;
 };
 
@@ -211,109 +211,113 @@ inline bool has_element_of(std::string_view reply, std::string_view key) {
 
 inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKeys awaited) {
   const Id id = ++last_id_;
-  redirects_.try_emplace(awaited.group);
-  trying_.insert(id);
-  Waiting& waiting = waiting_.emplace(id, Waiting{&request, std::move(awaited)}).first->second;
-  if (waiting.awaited.until_ms) set_due(id, waiting, *waiting.awaited.until_ms);
+  was_redirecting_by_group_.try_emplace(awaited.group);
+  ids_in_flight_.insert(id);
+  RequestState& waiting =
+      requests_.emplace(id, RequestState{&request, std::move(awaited)}).first->second;
+  if (waiting.awaited.until_ms) set_due_time(id, waiting, *waiting.awaited.until_ms);
   return id;
 }
 
-// Records whether a request has an attempt in flight, and moves it between idle_ and trying_
+// Records whether a request has an attempt in flight, and moves it between idle_by_key_ and ids_in_flight_
 // accordingly. Tolerates a request that lists the same key twice.
-inline void BlockedClients::set_trying(Id id, Waiting& waiting, bool is_trying) {
-  if (waiting.is_trying == is_trying) return;
-  waiting.is_trying = is_trying;
+inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
+                                                  bool has_attempt_in_flight) {
+  if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;
+  waiting.has_attempt_in_flight = has_attempt_in_flight;
   const AwaitedKeys& awaited = waiting.awaited;
   const std::pair kind(awaited.takes_elements, awaited.shares_with);
-  if (!is_trying) {
-    trying_.erase(id);
-    for (const std::string& key : awaited.keys) idle_[{awaited.database, key}][kind].insert(id);
+  if (!has_attempt_in_flight) {
+    ids_in_flight_.erase(id);
+    for (const std::string& key : awaited.keys)
+      idle_by_key_[{awaited.database, key}][kind].insert(id);
     return;
   }
-  trying_.insert(id);
+  ids_in_flight_.insert(id);
   for (const std::string& key : awaited.keys) {
-    const auto found = idle_.find({awaited.database, key});
-    if (found == idle_.end()) continue;
+    const auto found = idle_by_key_.find({awaited.database, key});
+    if (found == idle_by_key_.end()) continue;
     std::set<Id>& ids = found->second[kind];
     ids.erase(id);
     if (ids.empty()) found->second.erase(kind);
-    if (found->second.empty()) idle_.erase(found);
+    if (found->second.empty()) idle_by_key_.erase(found);
   }
 }
 
-inline void BlockedClients::found_nothing(Id id, bool may_have_missed) {
-  Waiting& waiting = waiting_.at(id);
-  set_trying(id, waiting, false);
+inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed_key_change) {
+  RequestState& waiting = requests_.at(id);
+  set_attempt_in_flight(id, waiting, false);
   if (is_stopping_ && !waiting.end) waiting.end = WaitEnd::kStopping;
   if (waiting.end) return waiting.request->give_up(*waiting.end);
-  if (std::exchange(waiting.is_dirty, false) && may_have_missed) {
+  if (std::exchange(waiting.has_key_changed, false) && may_have_missed_key_change) {
     ids_to_retry_.push_back(id);
   } else {
-    waiting.woken_for.reset();
+    waiting.woken_for_key.reset();
   }
 }
 
 inline void BlockedClients::retry_at(Id id, std::uint64_t ms) {
-  std::optional<Key> woken_for = waiting_.at(id).woken_for;
-  found_nothing(id, false);
-  const auto found = waiting_.find(id);
-  if (found == waiting_.end()) return;
-  found->second.woken_for = std::move(woken_for);
+  std::optional<Key> woken_for_key = requests_.at(id).woken_for_key;
+  on_attempt_found_nothing(id, false);
+  const auto found = requests_.find(id);
+  if (found == requests_.end()) return;
+  found->second.woken_for_key = std::move(woken_for_key);
   const std::uint64_t until_ms = found->second.awaited.until_ms.value_or(ms);
-  set_due(id, found->second, std::min(ms, until_ms));
+  set_due_time(id, found->second, std::min(ms, until_ms));
 }
 
-inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_missed) {
-  const auto found = waiting_.find(id);
-  Waiting waiting = std::move(found->second);
-  waiting_.erase(found);
-  set_due(id, waiting, 0);
-  set_trying(id, waiting, true);
-  trying_.erase(id);
-  if (!waiting.woken_for || !waiting.awaited.takes_elements) return;
-  const bool has_taken = blocked_clients_detail::has_element_of(reply, waiting.woken_for->second);
-  if (has_taken && !(may_have_missed && waiting.is_dirty)) return;
-  keys_to_wake_.push_back(*std::move(waiting.woken_for));
+inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_missed_key_change) {
+  const auto found = requests_.find(id);
+  RequestState waiting = std::move(found->second);
+  requests_.erase(found);
+  set_due_time(id, waiting, 0);
+  set_attempt_in_flight(id, waiting, true);
+  ids_in_flight_.erase(id);
+  if (!waiting.woken_for_key || !waiting.awaited.takes_elements) return;
+  const bool has_taken =
+      blocked_clients_detail::has_element_of(reply, waiting.woken_for_key->second);
+  if (has_taken && !(may_have_missed_key_change && waiting.has_key_changed)) return;
+  keys_to_wake_.push_back(*std::move(waiting.woken_for_key));
 }
 
 inline void BlockedClients::end(Id id, WaitEnd why) {
-  const auto found = waiting_.find(id);
-  if (found == waiting_.end()) return;
+  const auto found = requests_.find(id);
+  if (found == requests_.end()) return;
   found->second.end = why;
-  if (!found->second.is_trying) found->second.request->give_up(why);
+  if (!found->second.has_attempt_in_flight) found->second.request->give_up(why);
 }
 
 // ---- Waking requests ----------------------------------------------------------------------------
 
-inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken_for) {
-  const auto found = waiting_.find(id);
-  if (found == waiting_.end() || found->second.is_trying) return;
-  set_trying(id, found->second, true);
-  std::optional<Key>& before = found->second.woken_for;
-  if (before && before != woken_for) keys_to_wake_.push_back(*before);
-  before = woken_for;
-  found->second.is_dirty = false;
-  has_tried_ = true;
+inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken_for_key) {
+  const auto found = requests_.find(id);
+  if (found == requests_.end() || found->second.has_attempt_in_flight) return;
+  set_attempt_in_flight(id, found->second, true);
+  std::optional<Key>& before = found->second.woken_for_key;
+  if (before && before != woken_for_key) keys_to_wake_.push_back(*before);
+  before = woken_for_key;
+  found->second.has_key_changed = false;
+  has_started_attempt_ = true;
   found->second.request->wake();
-  const auto after_wake = waiting_.find(id);
-  if (after_wake == waiting_.end() || !after_wake->second.is_trying) return;
+  const auto after_wake = requests_.find(id);
+  if (after_wake == requests_.end() || !after_wake->second.has_attempt_in_flight) return;
   const AwaitedKeys& awaited = after_wake->second.awaited;
-  if (awaited.destination) destinations_.emplace_back(awaited.database, *awaited.destination);
+  if (awaited.destination) destination_keys_.emplace_back(awaited.database, *awaited.destination);
 }
 
 inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
   // The number of requests that were already woken for `key`, by their `shares_with` label.
   std::map<std::string, std::uint64_t> takers;
-  for (const Id id : trying_) {
-    Waiting& waiting = waiting_.at(id);
+  for (const Id id : ids_in_flight_) {
+    RequestState& waiting = requests_.at(id);
     const AwaitedKeys& awaited = waiting.awaited;
     const bool awaits = awaited.database == key.first &&
                         std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
-    waiting.is_dirty = waiting.is_dirty || awaits;
-    if (waiting.woken_for == key) ++takers[awaited.shares_with];
+    waiting.has_key_changed = waiting.has_key_changed || awaits;
+    if (waiting.woken_for_key == key) ++takers[awaited.shares_with];
   }
-  const auto found = idle_.find(key);
-  if (found == idle_.end()) return;
+  const auto found = idle_by_key_.find(key);
+  if (found == idle_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
     const auto& [takes_elements, share] = kind;
@@ -328,8 +332,8 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
 // Wakes the request that has waited longest to take an element from `key`. If there are several
 // independent sets of requests, such as consumer groups, wakes one request of each set.
 inline void BlockedClients::wake_one(const Key& key) {
-  const auto found = idle_.find(key);
-  if (found == idle_.end()) return;
+  const auto found = idle_by_key_.find(key);
+  if (found == idle_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
     if (kind.first) chosen.push_back(*ids.begin());
@@ -339,9 +343,9 @@ inline void BlockedClients::wake_one(const Key& key) {
 
 inline void BlockedClients::wake_all(GroupId group) {
   std::vector<Id> ids;
-  for (auto& [id, waiting] : waiting_) {
+  for (auto& [id, waiting] : requests_) {
     if (waiting.awaited.group != group) continue;
-    waiting.is_dirty = waiting.is_trying;
+    waiting.has_key_changed = waiting.has_attempt_in_flight;
     ids.push_back(id);
   }
   for (const Id id : ids) start_attempt(id, std::nullopt);
@@ -351,8 +355,8 @@ inline void BlockedClients::wake_all(GroupId group) {
 
 inline bool BlockedClients::unblock(std::uint64_t client_id, WaitEnd why) {
   const auto found = std::ranges::find_if(
-      waiting_, [&](const auto& entry) { return entry.second.request->client_id() == client_id; });
-  if (found == waiting_.end()) return false;
+      requests_, [&](const auto& entry) { return entry.second.request->client_id() == client_id; });
+  if (found == requests_.end()) return false;
   end(found->first, why);
   return true;
 }
@@ -360,15 +364,15 @@ inline bool BlockedClients::unblock(std::uint64_t client_id, WaitEnd why) {
 inline void BlockedClients::stop() {
   is_stopping_ = true;
   std::vector<Id> ids;
-  ids.reserve(waiting_.size());
-  for (const auto& [id, waiting] : waiting_) ids.push_back(id);
+  ids.reserve(requests_.size());
+  for (const auto& [id, waiting] : requests_) ids.push_back(id);
   for (const Id id : ids) end(id, WaitEnd::kStopping);
 }
 
 inline void BlockedClients::redirect(GroupId group) {
   std::vector<Id> ids;
-  for (const auto& [id, waiting] : waiting_) {
-    const bool is_idle = waiting.awaited.group == group && !waiting.is_trying;
+  for (const auto& [id, waiting] : requests_) {
+    const bool is_idle = waiting.awaited.group == group && !waiting.has_attempt_in_flight;
     if (is_idle && waiting.request->must_redirect()) ids.push_back(id);
   }
   for (const Id id : ids) end(id, WaitEnd::kRedirected);
@@ -377,16 +381,16 @@ inline void BlockedClients::redirect(GroupId group) {
 inline void BlockedClients::expire(std::uint64_t now_ms) {
   while (!deadlines_.empty() && deadlines_.begin()->first <= now_ms) {
     const Id id = deadlines_.begin()->second;
-    Waiting& waiting = waiting_.at(id);
+    RequestState& waiting = requests_.at(id);
     const std::optional<std::uint64_t> until_ms = waiting.awaited.until_ms;
     const bool has_timed_out = until_ms && *until_ms <= now_ms;
-    set_due(id, waiting, has_timed_out ? 0 : until_ms.value_or(0));
+    set_due_time(id, waiting, has_timed_out ? 0 : until_ms.value_or(0));
     has_timed_out ? end(id, WaitEnd::kTimeout) : repeat_attempt(id);
   }
 }
 
 inline bool BlockedClients::serve(ReplicatedStore& store, std::uint64_t now_ms) {
-  for (auto& [group, before] : redirects_) {
+  for (auto& [group, before] : was_redirecting_by_group_) {
     const std::array<bool, 2> now = {store.redirects(group, false), store.redirects(group, true)};
     const bool is_new = (now[0] && !before[0]) || (now[1] && !before[1]);
     before = now;
@@ -399,7 +403,7 @@ inline bool BlockedClients::serve(ReplicatedStore& store, std::uint64_t now_ms) 
   for (const Key& key : std::exchange(keys_to_wake_, {})) wake_one(key);
   expire(now_ms);
   wake_destinations();
-  return std::exchange(has_tried_, false);
+  return std::exchange(has_started_attempt_, false);
 }
 
 }  // namespace seshat

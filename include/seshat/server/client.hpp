@@ -58,43 +58,43 @@ struct Client final : ClientSocket {
         memory(total_memory_bytes) {}
 
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
-  [[nodiscard]] bool is_sending() const { return writing || !connection.output().empty(); }
+  [[nodiscard]] bool is_sending() const { return is_writing || !connection.output().empty(); }
 
   // Returns whether the client is authenticated (or needs no password) and was not refused. A TLS
   // client must also have sent its first bytes after the handshake.
   [[nodiscard]] bool is_admitted() const {
-    return !in_first_read && !is_refused && connection.session().authenticated;
+    return !is_in_first_tls_read && !is_refused && connection.session().authenticated;
   }
 
   // Recomputes `memory` from the sizes of the client's buffers.
   void count_memory() {
-    if (!reading) input_bytes = input.size();
-    if (!writing && !in_first_read) sending_bytes = sending.capacity();
+    if (!is_reading) input_bytes = input.size();
+    if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
     // The buffers of a closed client are freed as soon as its last read and write have ended.
-    const std::size_t buffers = closed ? 0 : input_bytes + sending_bytes;
+    const std::size_t buffers = is_closed ? 0 : input_bytes + send_buffer_bytes;
     memory.set(buffers + connection.memory_bytes());
   }
   void free_buffers() {
-    shared.reset();
+    shared_message.reset();
     input.resize(0);
-    std::string().swap(sending);
+    std::string().swap(send_buffer);
   }
   // Frees the buffers that are kept only to make the next reply faster.
   void free_spare_memory() {
-    if (!writing && !in_first_read) std::string().swap(sending);
-    connection.give_back_memory();
+    if (!is_writing && !is_in_first_tls_read) std::string().swap(send_buffer);
+    connection.release_spare_memory();
     count_memory();
   }
   // Returns whether the unsent output is above the hard limit, or has been above the soft limit for
   // too long.
   [[nodiscard]] bool exceeds_limit(const OutputLimit& limit, std::uint64_t now_ms) {
-    const std::uint64_t waiting_bytes =
-        connection.output_bytes() + sending_bytes + (shared ? shared->size() : 0);
+    const std::uint64_t waiting_bytes = connection.output_bytes() + send_buffer_bytes +
+                                        (shared_message ? shared_message->size() : 0);
     const bool is_over_soft = limit.soft_bytes != 0 && waiting_bytes > limit.soft_bytes;
-    if (!is_over_soft) over_soft_since_ms = 0;
-    if (is_over_soft && over_soft_since_ms == 0) over_soft_since_ms = now_ms;
+    if (!is_over_soft) over_soft_limit_since_ms = 0;
+    if (is_over_soft && over_soft_limit_since_ms == 0) over_soft_limit_since_ms = now_ms;
     return (limit.hard_bytes != 0 && waiting_bytes > limit.hard_bytes) ||
-           (is_over_soft && now_ms - over_soft_since_ms > limit.soft_secs * 1000);
+           (is_over_soft && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
   }
   // Returns whether so many replies are unsent that further requests must wait for the write in
   // flight. Waiting keeps a client that reads large replies slowly from being disconnected. The
@@ -104,7 +104,7 @@ struct Client final : ClientSocket {
   [[nodiscard]] bool has_too_much_output() const {
     constexpr std::size_t kMaxOutputBytes = 4 << 20;
     const bool may_reallocate = tls && thread != nullptr;
-    return writing && !may_reallocate && connection.output_bytes() >= kMaxOutputBytes &&
+    return is_writing && !may_reallocate && connection.output_bytes() >= kMaxOutputBytes &&
            unconsumed().size() < kMaxInputBytes;
   }
   // Returns whether to keep reading from a blocked client (BLPOP), to notice if it disconnects. Its
@@ -120,29 +120,30 @@ struct Client final : ClientSocket {
   // client has too many requests in flight, so that TCP slows it down. After QUIT or a protocol
   // error, input is read and discarded: the client may send everything before it reads a reply.
   [[nodiscard]] bool begin_read(bool saves_memory) {
-    if (reading || closed || has_eof) return false;
+    if (is_reading || is_closed || has_eof) return false;
     const bool discards = is_lingering || connection.closing();
     if (discards) input_begin = input_end;
     if (!discards && !connection.may_consume() && !watches_for_eof()) return false;
     if (saves_memory && unconsumed().empty()) shrink_input(*this);
     make_room(*this);
     input_bytes = input.size();
-    reading = true;
+    is_reading = true;
     return true;
   }
   void take_output(ServerStats& stats) {
-    shared = tls ? nullptr : connection.take_shared_output();
-    if (shared) {
-      sending.clear();
+    shared_message = tls ? nullptr : connection.take_shared_output();
+    if (shared_message) {
+      send_buffer.clear();
     } else {
-      connection.take_output(sending);
+      connection.take_output(send_buffer);
     }
     // With TLS, count the output twice: an encrypted copy exists until the output is sent.
-    sending_bytes = sending.capacity() * (tls ? 2 : 1);
+    send_buffer_bytes = send_buffer.capacity() * (tls ? 2 : 1);
     // A client that pools connections must get the EOF together with the last reply. Otherwise it
     // may send another request on this connection.
-    finish_after_write = connection.closing() && connection.idle() && connection.output().empty();
-    stats.bytes_written += shared ? shared->size() : sending.size();
+    half_close_after_write =
+        connection.closing() && connection.idle() && connection.output().empty();
+    stats.bytes_written += shared_message ? shared_message->size() : send_buffer.size();
     ++stats.writes;
     if (thread != nullptr) ++stats.threaded_writes;
   }
@@ -153,9 +154,9 @@ struct Client final : ClientSocket {
   // Returns how long the client has been idle. Waiting for a reply or for Pub/Sub messages does not
   // count as idle, but failing to read replies does.
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
-    if (connection.is_awaited() || connection.session().subscriber.has_any()) return 0;
+    if (connection.owes_reply() || connection.session().subscriber.has_any()) return 0;
     const std::uint64_t total = total_sent_bytes.load(std::memory_order_relaxed);
-    if (std::exchange(seen_sent_bytes, total) != total) last_io_ms = now_ms;
+    if (std::exchange(sent_bytes_at_idle_check, total) != total) last_io_ms = now_ms;
     return now_ms - std::min(last_io_ms, now_ms);
   }
   void log_tls_problem(std::string_view what, ServerStats& stats, const Logger& logger) const {
@@ -168,28 +169,29 @@ struct Client final : ClientSocket {
 
   Connection connection;
   CountedBytes memory;  // memory usage, without messages that are shared with other clients
-  // The cached sizes of the buffers `input` and `sending`. The buffers themselves must not be
+  // The cached sizes of the buffers `input` and `send_buffer`. The buffers themselves must not be
   // accessed while a read or write is in flight.
   std::size_t input_bytes = 0;
-  std::size_t sending_bytes = 0;
+  std::size_t send_buffer_bytes = 0;
 
-  bool reading = false;
-  bool writing = false;
+  bool is_reading = false;
+  bool is_writing = false;
   // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
-  // uses the buffer `sending`.
-  bool in_first_read = false;
+  // uses the buffer `send_buffer`.
+  bool is_in_first_tls_read = false;
   bool is_queued = false;         // the client is served at the end of this loop iteration
   bool is_delayed = false;        // requests wait because too many replies are unsent
   bool is_refused = false;        // the client gets an error in place of its first reply
   bool awaits_admission = false;  // not logged in yet; listed in Clients::unauthenticated_
   bool has_eof = false;           // the client sends nothing more, but may still read
   bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
-  bool closed = false;
-  std::uint64_t lingers_until_ms = 0;    // deadline for closing the connection; 0: none
-  std::uint64_t last_io_ms = 0;          // when the client last sent bytes or read replies
-  std::uint64_t seen_sent_bytes = 0;     // total_sent_bytes at the last check for idle clients
+  bool is_closed = false;
+  std::uint64_t close_deadline_ms = 0;  // deadline for closing the connection; 0: none
+  std::uint64_t last_io_ms = 0;         // when the client last sent bytes or read replies
+  std::uint64_t sent_bytes_at_idle_check =
+      0;  // total_sent_bytes at the last check for idle clients
   // The time since which the unsent output has exceeded the soft limit; 0 while within the limit.
-  std::uint64_t over_soft_since_ms = 0;
+  std::uint64_t over_soft_limit_since_ms = 0;
 };
 using ClientPtr = std::shared_ptr<Client>;
 
@@ -221,7 +223,7 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
     if (client->connection.is_paused()) ++blocked;
     input_bytes = std::max(input_bytes, client->input_bytes);
     output_bytes =
-        std::max(output_bytes, client->sending_bytes + client->connection.output_bytes());
+        std::max(output_bytes, client->send_buffer_bytes + client->connection.output_bytes());
   }
   node_info::line(out, "connected_clients", clients.size());
   node_info::line(out, "maxclients", max_clients);

@@ -11,7 +11,7 @@
 // first read includes the handshake.
 //
 // Ownership: from read() to its SocketEvent, only this class may use the client's input. The same
-// holds for write() and `sending`.
+// holds for write() and `send_buffer`.
 // Threads:   one at a time.
 #ifndef SESHAT_SERVER_CLIENT_SOCKETS_HPP
 #define SESHAT_SERVER_CLIENT_SOCKETS_HPP
@@ -44,7 +44,7 @@ namespace seshat {
 
 // A port that clients connect to.
 struct ClientListener {
-  explicit ClientListener(asio::io_context& io) : acceptor(io), spare_(io) {}
+  explicit ClientListener(asio::io_context& io) : acceptor(io), spare_socket_(io) {}
 
   // Binds to the address. Clients can connect only after open(). `key` names the setting that holds
   // the address, for error messages.
@@ -76,11 +76,11 @@ struct ClientListener {
   // file descriptor left, so that the client does not hang. Returns false if accepting failed.
   [[nodiscard]] bool refuse_next(std::string_view text) {
     asio::error_code error;
-    spare_.close(error);
-    acceptor.accept(spare_, error);
+    spare_socket_.close(error);
+    acceptor.accept(spare_socket_, error);
     const bool is_accepted = !error;
-    if (is_accepted) spare_.write_some(asio::buffer(text), error);
-    spare_.close(error);
+    if (is_accepted) spare_socket_.write_some(asio::buffer(text), error);
+    spare_socket_.close(error);
     reserve_descriptor();
     return is_accepted;
   }
@@ -98,10 +98,10 @@ struct ClientListener {
   }
   void reserve_descriptor() {
     asio::error_code ignored;
-    spare_.open(asio::ip::tcp::v4(), ignored);
+    spare_socket_.open(asio::ip::tcp::v4(), ignored);
   }
 
-  asio::ip::tcp::socket spare_;  // reserves a file descriptor for refuse_next()
+  asio::ip::tcp::socket spare_socket_;  // reserves a file descriptor for refuse_next()
 };
 
 class IoThread;  // server/io_threads.hpp
@@ -119,23 +119,24 @@ struct ClientSocket : WatchedSocket {
   InputBuffer input;
   std::size_t input_begin = 0;
   std::size_t input_end = 0;
-  std::string sending;
-  // A message that many clients share. If set, it is sent instead of `sending`. It is never set for
+  std::string send_buffer;
+  // A message that many clients share. If set, it is sent instead of `send_buffer`. It is never set for
   // a TLS client, because TLS encrypts the output in place.
-  std::shared_ptr<const std::string> shared;
-  std::size_t sent = 0;  // bytes of `sending` or `shared` that were sent so far
+  std::shared_ptr<const std::string> shared_message;
+  std::size_t sent_bytes = 0;  // bytes of `send_buffer` or `shared_message` that were sent so far
   // Bytes sent since the client connected. Any thread may read this.
   std::atomic<std::uint64_t> total_sent_bytes{0};
   std::unique_ptr<tls::Session> tls;  // null: no TLS
   // Whether to shut down the sending side once the next write() has sent everything.
-  bool finish_after_write = false;
+  bool half_close_after_write = false;
 
   // Only ClientSockets uses the fields below.
-  bool is_readable = false;       // the socket may have unread bytes
-  bool stays_readable = false;    // the socket may have more bytes even after a short read
+  bool is_readable = false;  // the socket may have unread bytes
+  bool is_readable_after_short_read =
+      false;                      // the socket may have more bytes even after a short read
   bool is_read_pending = false;   // a read is in flight
   bool is_write_pending = false;  // a write is in flight
-  bool has_finished = false;      // ClientSockets::finish() has shut down the sending side
+  bool is_half_closed = false;    // ClientSockets::finish() has shut down the sending side
   bool in_handshake = false;      // the write in flight is part of the TLS handshake
 };
 
@@ -165,7 +166,7 @@ class ClientSockets {
   // event when bytes have arrived at input_end, or when the read has failed. After a TLS protocol
   // error, the event's error is invalid_argument, and tls->problem() has the details.
   void read(ClientSocket& client);
-  // Sends the client's output (`sending` or `shared`). Returns true if the write has already
+  // Sends the client's output (`send_buffer` or `shared_message`). Returns true if the write has already
   // completed, or has failed with `error`. Otherwise take() returns an event when the write ends.
   [[nodiscard]] bool write(ClientSocket& client, asio::error_code& error);
   // Shuts down the sending side of the connection. The client can still send.
@@ -177,32 +178,35 @@ class ClientSockets {
   // `events`.
   void take(std::vector<SocketEvent>& events);
   // Returns whether reads or events are queued for take(). They might not wake the event loop.
-  [[nodiscard]] bool has_pending_work() const { return !ready_.empty() || !completed_.empty(); }
+  [[nodiscard]] bool has_pending_work() const {
+    return !readable_sockets_.empty() || !completed_events_.empty();
+  }
   [[nodiscard]] const SocketWatch& watch() const { return watch_; }
   // Queues an event for the next take() to return.
-  void add_event(SocketEvent event) { completed_.push_back(std::move(event)); }
+  void add_event(SocketEvent event) { completed_events_.push_back(std::move(event)); }
 
  private:
-  // The maximum number of sockets in ready_ that one take() reads from.
-  static constexpr std::size_t kMaxReads = 256;
+  // The maximum number of sockets in readable_sockets_ that one take() reads from.
+  static constexpr std::size_t kMaxReadsPerTake = 256;
 
   void continue_read(ClientSocket& client);
   void handle_bytes(ClientSocket& client, std::size_t size);
   void continue_handshake(ClientSocket& client);
   void continue_write(ClientSocket& client);
-  void await(ClientSocket& client, Awaited what) {
+  void await(ClientSocket& client, SocketInterest what) {
     const asio::error_code error = watch_.await(client, what);
     if (!error) return;
-    what == Awaited::kBytes ? end_read(client, error) : end_write(client, error);
+    what == SocketInterest::kReadable ? end_read(client, error) : end_write(client, error);
   }
   void end_read(ClientSocket& client, const asio::error_code& error, std::size_t size = 0);
   void end_write(ClientSocket& client, const asio::error_code& error);
 
   SocketWatch watch_;
-  std::vector<std::shared_ptr<ClientSocket>> ready_;  // sockets that can be read without waiting
-  // The sockets that take() is reading from. Swapped with `ready_`, to reuse the vectors' memory.
-  std::vector<std::shared_ptr<ClientSocket>> taken_;
-  std::vector<SocketEvent> completed_;
+  std::vector<std::shared_ptr<ClientSocket>>
+      readable_sockets_;  // sockets that can be read without waiting
+  // The sockets that take() is reading from. Swapped with `readable_sockets_`, to reuse the vectors' memory.
+  std::vector<std::shared_ptr<ClientSocket>> sockets_being_read_;
+  std::vector<SocketEvent> completed_events_;
 };
 
 // =================================================================================================
@@ -215,7 +219,7 @@ namespace client_sockets_detail {
 inline constexpr std::size_t kFirstReadSizeBytes = 1024;
 inline constexpr std::size_t kUsualReadSizeBytes = 16 * 1024;
 // Buffers larger than this are freed when they are empty.
-inline constexpr std::size_t kKeptBufferSizeBytes = 64 * 1024;
+inline constexpr std::size_t kMaxKeptBufferSizeBytes = 64 * 1024;
 
 }  // namespace client_sockets_detail
 
@@ -225,7 +229,7 @@ inline void make_room(ClientSocket& client) {
   const bool was_filled = size_bytes > 0 && client.input_end == size_bytes;
   if (client.input_begin == client.input_end) {
     client.input_begin = client.input_end = 0;
-    if (client.input.size() > detail::kKeptBufferSizeBytes) client.input.resize(0);
+    if (client.input.size() > detail::kMaxKeptBufferSizeBytes) client.input.resize(0);
   }
   if (client.input.empty()) client.input.resize(detail::kFirstReadSizeBytes);
   if (was_filled && client.input.size() < detail::kUsualReadSizeBytes) {
@@ -253,7 +257,7 @@ inline std::shared_ptr<ClientSocket> pointer_to(ClientSocket& client) {
 
 // Ends the TLS session. Sends its close_notify or alert only if that is possible without blocking.
 inline void end_tls(ClientSocket& client) {
-  if (client.sent < client.sending.size()) return;  // a TLS record is only partly sent
+  if (client.sent_bytes < client.send_buffer.size()) return;  // a TLS record is only partly sent
   client.tls->close();
   if (client.tls->output().empty()) return;
   asio::error_code ignored;
@@ -263,16 +267,16 @@ inline void end_tls(ClientSocket& client) {
 
 // Sends as much as the socket takes without blocking. Returns whether everything is sent.
 inline bool send_some(ClientSocket& client, asio::error_code& error) {
-  const std::string& bytes = client.shared ? *client.shared : client.sending;
+  const std::string& bytes = client.shared_message ? *client.shared_message : client.send_buffer;
   const std::size_t size = client.socket.write_some(
-      asio::buffer(bytes.data() + client.sent, bytes.size() - client.sent), error);
+      asio::buffer(bytes.data() + client.sent_bytes, bytes.size() - client.sent_bytes), error);
   if (error == asio::error::would_block) error.clear();
-  client.sent += size;
+  client.sent_bytes += size;
   client.total_sent_bytes.fetch_add(size, std::memory_order_relaxed);
-  if (client.sent < bytes.size()) return false;
-  if (client.sending.capacity() > kKeptBufferSizeBytes) {
-    std::string().swap(client.sending);
-    client.sent = 0;
+  if (client.sent_bytes < bytes.size()) return false;
+  if (client.send_buffer.capacity() > kMaxKeptBufferSizeBytes) {
+    std::string().swap(client.send_buffer);
+    client.sent_bytes = 0;
   }
   return true;
 }
@@ -283,27 +287,27 @@ inline void ClientSockets::read(ClientSocket& client) {
   client.is_read_pending = true;
   // The bytes of the last read may have ended the TLS session.
   const bool has_ended = client.tls && client.tls->has_ended();
-  if (!client.is_readable && !has_ended) return await(client, Awaited::kBytes);
-  ready_.push_back(client_sockets_detail::pointer_to(client));
+  if (!client.is_readable && !has_ended) return await(client, SocketInterest::kReadable);
+  readable_sockets_.push_back(client_sockets_detail::pointer_to(client));
 }
 
 inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) {
-  client.sent = 0;
-  if (client.tls && !client.tls->seal(client.sending)) {
+  client.sent_bytes = 0;
+  if (client.tls && !client.tls->seal(client.send_buffer)) {
     error = asio::error::invalid_argument;
-    client.sent = client.sending.size();  // nothing was sent, and nothing will be
+    client.sent_bytes = client.send_buffer.size();  // nothing was sent, and nothing will be
     return true;
   }
   const bool all_sent = client_sockets_detail::send_some(client, error);
-  if (all_sent && !error && client.finish_after_write) finish(client);
+  if (all_sent && !error && client.half_close_after_write) finish(client);
   if (all_sent || error) return true;
   client.is_write_pending = true;
-  await(client, Awaited::kRoom);
+  await(client, SocketInterest::kWritable);
   return false;
 }
 
 inline void ClientSockets::finish(ClientSocket& client) {
-  if (std::exchange(client.has_finished, true)) return;  // TLS fails if it is closed twice
+  if (std::exchange(client.is_half_closed, true)) return;  // TLS fails if it is closed twice
   asio::error_code ignored;
   if (client.tls) client_sockets_detail::end_tls(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_send, ignored);
@@ -320,21 +324,23 @@ inline void ClientSockets::close(ClientSocket& client) {
 }
 
 inline void ClientSockets::take(std::vector<SocketEvent>& events) {
-  std::swap(ready_, taken_);
-  const std::size_t count = std::min(taken_.size(), kMaxReads);
-  for (std::size_t i = 0; i < count; ++i) continue_read(*taken_[i]);
-  ready_.insert(ready_.begin(), taken_.begin() + static_cast<std::ptrdiff_t>(count), taken_.end());
-  taken_.clear();
+  std::swap(readable_sockets_, sockets_being_read_);
+  const std::size_t count = std::min(sockets_being_read_.size(), kMaxReadsPerTake);
+  for (std::size_t i = 0; i < count; ++i) continue_read(*sockets_being_read_[i]);
+  readable_sockets_.insert(readable_sockets_.begin(),
+                           sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(count),
+                           sockets_being_read_.end());
+  sockets_being_read_.clear();
   watch_.take([this](WatchedSocket& socket, const Readiness& now) {
     auto& client = static_cast<ClientSocket&>(socket);
-    client.is_readable = client.is_readable || now.has_bytes;
-    client.stays_readable = client.stays_readable || now.may_have_more;
-    if (now.has_room && client.is_write_pending) continue_write(client);
+    client.is_readable = client.is_readable || now.is_readable;
+    client.is_readable_after_short_read = client.is_readable_after_short_read || now.may_have_more;
+    if (now.is_writable && client.is_write_pending) continue_write(client);
     if (client.is_readable) continue_read(client);
   });
-  events.insert(events.end(), std::make_move_iterator(completed_.begin()),
-                std::make_move_iterator(completed_.end()));
-  completed_.clear();
+  events.insert(events.end(), std::make_move_iterator(completed_events_.begin()),
+                std::make_move_iterator(completed_events_.end()));
+  completed_events_.clear();
 }
 
 // Reads from the socket once. One read per take() keeps a busy client from starving the others.
@@ -347,8 +353,8 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
       client.socket.read_some(asio::buffer(client.input.data() + client.input_end, room), error);
   const bool was_empty = error == asio::error::would_block;
   // A short read has usually drained the socket, and the kernel reports any bytes that come later.
-  client.is_readable = !was_empty && (size == room || client.stays_readable);
-  if (was_empty) return await(client, Awaited::kBytes);
+  client.is_readable = !was_empty && (size == room || client.is_readable_after_short_read);
+  if (was_empty) return await(client, SocketInterest::kReadable);
   error ? end_read(client, error) : handle_bytes(client, size);
 }
 
@@ -372,8 +378,8 @@ inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) 
 // yet.
 inline void ClientSockets::continue_handshake(ClientSocket& client) {
   if (client.tls->output().empty()) return read(client);
-  std::swap(client.sending, client.tls->output());
-  client.sent = 0;
+  std::swap(client.send_buffer, client.tls->output());
+  client.sent_bytes = 0;
   client.is_write_pending = client.in_handshake = true;
   continue_write(client);
 }
@@ -381,9 +387,9 @@ inline void ClientSockets::continue_handshake(ClientSocket& client) {
 inline void ClientSockets::continue_write(ClientSocket& client) {
   asio::error_code error;
   const bool all_sent = client_sockets_detail::send_some(client, error);
-  if (all_sent && !error && client.finish_after_write) finish(client);
+  if (all_sent && !error && client.half_close_after_write) finish(client);
   const bool has_ended = all_sent || error;
-  has_ended ? end_write(client, error) : await(client, Awaited::kRoom);
+  has_ended ? end_write(client, error) : await(client, SocketInterest::kWritable);
 }
 
 inline void ClientSockets::end_read(ClientSocket& client, const asio::error_code& error,
@@ -399,7 +405,7 @@ inline void ClientSockets::end_write(ClientSocket& client, const asio::error_cod
         {SocketEvent::What::kWritten, client_sockets_detail::pointer_to(client), error});
   }
   // This write was part of the TLS handshake, so resume the read that started the handshake.
-  client.sending.clear();
+  client.send_buffer.clear();
   error ? end_read(client, error) : read(client);
 }
 

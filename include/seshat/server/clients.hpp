@@ -99,7 +99,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void accept(ClientListener& listener, bool by_tls, asio::error_code& error);
   // Executes requests of the program that embeds the server.
   void execute(std::string requests, InProcessClients::Answer answer) {
-    in_process_.execute(std::move(requests), resp_limits_, std::move(answer));
+    in_process_clients_.execute(std::move(requests), resp_limits_, std::move(answer));
   }
   [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
   void serve_sockets() { threads_.serve_sockets(); }
@@ -109,7 +109,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void end_iteration();
   // Closes half-closed connections whose clients have not disconnected by their deadline.
   void tick() {
-    while (!lingering_.empty() && lingering_.front()->lingers_until_ms <= now_ms()) {
+    while (!lingering_.empty() && lingering_.front()->close_deadline_ms <= now_ms()) {
       close(ClientPtr(lingering_.front()));
     }
   }
@@ -152,11 +152,11 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     blocked_.stop();
     resume_paused();
   }
-  // Ends each connection with its next reply, or once the client has been idle for kSilenceMs.
+  // Ends each connection with its next reply, or once the client has been idle for kShutdownIdleMs.
   // Closing at once could leave a client unsure of a request's outcome. During shutdown, call it on
   // each tick once the node has no work left.
   void end_connections() {
-    ends_connections_ = true;
+    is_ending_connections_ = true;
     for (const ClientPtr& client : open_clients()) {
       const bool has_requests = client->is_delayed || !client->connection.needs_input();
       if (has_requests || !is_silent(*client)) continue;
@@ -173,7 +173,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     };
     const auto has_left = [this](const ClientPtr& client) { return is_silent(*client); };
     return std::ranges::all_of(clients_, awaits_exit) &&
-           std::ranges::all_of(lingering_, has_left) && in_process_.idle();
+           std::ranges::all_of(lingering_, has_left) && in_process_clients_.idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
@@ -190,7 +190,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     const auto found = clients_.find(connection_id);
     if (found != clients_.end()) enqueue(found->second);
   }
-  [[nodiscard]] bool has_memory() const override {
+  [[nodiscard]] bool has_free_memory() const override {
     return max_memory_bytes_ == 0 || memory_bytes() <= max_memory_bytes_;
   }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
@@ -202,9 +202,9 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   static constexpr std::uint64_t kHandshakeTimeoutMs = 10'000;  // measured from accept()
   // Refused clients use resources during their TLS handshake, so their number is limited.
-  static constexpr std::size_t kMaxHandshakesOfRefused = 64;
+  static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
-  static constexpr std::uint64_t kSilenceMs = 200;  // idle time before disconnecting
+  static constexpr std::uint64_t kShutdownIdleMs = 200;  // idle time before disconnecting
   static constexpr std::string_view kMaxClientsText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   // How long requests wait for the cluster's ACL users to arrive, once a leader is elected.
@@ -220,7 +220,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // must also send a request and read the error within this timeout.
   void start_handshake(const ClientPtr& client) {
     client->tls = std::make_unique<tls::Session>(*environment_.credentials.clients);
-    client->in_first_read = true;
+    client->is_in_first_tls_read = true;
     handshakes_.emplace_back(now_ms() + kHandshakeTimeoutMs, client->id());
     if (handshakes_.size() == 1) schedule_handshake_check();
   }
@@ -240,27 +240,27 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t size);
   // Completes a write that had to wait for the client, or was made by an I/O thread.
   void handle_written(const ClientPtr& client, const asio::error_code& error) {
-    client->writing = false;
-    client->shared.reset();
-    if (error) return close_broken(client);
+    client->is_writing = false;
+    client->shared_message.reset();
+    if (error) return close_after_io_error(client);
     enqueue(client);
   }
   void consume(const ClientPtr& client) {
     client->is_delayed = client->has_too_much_output();
     if (!client->is_delayed) {
       client->input_begin += client->connection.consume(client->unconsumed());
-      if (ends_connections_ && !client->has_input()) client->connection.end_for_shutdown();
+      if (is_ending_connections_ && !client->has_input()) client->connection.end_for_shutdown();
     }
     if (client->awaits_admission && client->is_admitted()) forget_unauthenticated(*client);
     check_memory(client);
   }
   void serve(const ClientPtr& client);
   void write_output(const ClientPtr& client);
-  void send_monitored();
+  void send_monitor_output();
   void enqueue(const ClientPtr& client) {
     client->count_memory();  // count now: many large replies may pile up before serve()
     if (std::exchange(client->is_queued, true)) return;
-    queue_.push_back(client);
+    serve_queue_.push_back(client);
   }
 
   // ---- Invalidations::Host
@@ -274,13 +274,13 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // Closing connections
   [[nodiscard]] bool is_silent(const Client& client) const {
-    return now_ms() >= client.last_io_ms + kSilenceMs;
+    return now_ms() >= client.last_io_ms + kShutdownIdleMs;
   }
   void linger(const ClientPtr& client);
   // Closes a connection after a failed read or write, and logs the TLS error, if any.
-  void close_broken(const ClientPtr& client) {
+  void close_after_io_error(const ClientPtr& client) {
     const std::string problem = client->tls ? client->tls->problem() : std::string();
-    if (!client->closed && !problem.empty())
+    if (!client->is_closed && !problem.empty())
       client->log_tls_problem(problem, control().stats, environment_.logger);
     close(client);
   }
@@ -290,18 +290,18 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void check_memory(const ClientPtr& client);
   void evict();
   void disconnect_for_memory(const ClientPtr& client, std::string_view limit) {
-    environment_.control.note_eviction(client->connection.session(), client->memory.size_bytes(),
-                                       limit);
+    environment_.control.record_client_eviction(client->connection.session(),
+                                                client->memory.size_bytes(), limit);
     close(client);
   }
   void schedule_idle_check();
-  [[nodiscard]] bool serve_blocked();
+  [[nodiscard]] bool serve_blocked_clients();
 
   [[nodiscard]] std::uint64_t now_ms() const { return environment_.loop.now_ms(); }
   [[nodiscard]] std::vector<ClientPtr> open_clients() const {
     std::vector<ClientPtr> clients;
     for (const auto& [id, client] : clients_) {
-      if (!client->closed) clients.push_back(client);
+      if (!client->is_closed) clients.push_back(client);
     }
     return clients;
   }
@@ -310,8 +310,8 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   AccessControl& access_;
   kv::Limits limits_;
   resp::Limits resp_limits_;
-  bool ends_when_unknown_ = false;
-  const std::size_t max_lingering_;
+  bool closes_on_unknown_outcome_ = false;
+  const std::size_t max_lingering_clients_;
 
   std::uint64_t users_awaited_until_ms_ = 0;  // when requests stop waiting for ACL users; 0: unset
 
@@ -327,23 +327,23 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   HashMap<std::uint64_t, ClientPtr> clients_;  // all clients, by session id
   std::uint64_t next_id_ = 1;
   UnauthenticatedConnections unauthenticated_;  // clients that have not logged in yet
-  std::vector<ClientPtr> queue_;                // clients to serve at the end of this iteration
-  std::vector<ClientPtr> serving_;              // clients that serve() is serving now
+  std::vector<ClientPtr> serve_queue_;          // clients to serve at the end of this iteration
+  std::vector<ClientPtr> serve_batch_;          // clients that serve() is serving now
   std::deque<ClientPtr> lingering_;             // half-closed, oldest first; not in clients_
   std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // (deadline in ms, client id)
 
-  InProcessClients in_process_{*this};
+  InProcessClients in_process_clients_{*this};
   RemoteReads remote_reads_{*this};
   BlockedClients blocked_;
   Invalidations invalidations_{environment_.control.tracked_keys, *this};
-  std::optional<std::uint64_t> blocked_due_ms_;
+  std::optional<std::uint64_t> blocked_timer_deadline_ms_;
 
   LoopTimer handshake_timer_;
   LoopTimer pause_timer_;
   LoopTimer idle_timer_;
   LoopTimer blocked_timer_;
   bool is_stopping_ = false;
-  bool ends_connections_ = false;
+  bool is_ending_connections_ = false;
   bool any_over_soft_limit_ = false;  // some client's output may be above its soft limit
 };
 
@@ -354,13 +354,14 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 inline Clients::Clients(Environment environment, const Config& config)
     : environment_(environment),
       access_(environment.control.access),
-      max_lingering_(file_shares(config).closing),
+      max_lingering_clients_(file_shares(config).closing),
       threads_(environment.loop, [this](SocketEvent& event) { handle(event); }),
       handshake_timer_(environment.loop),
       pause_timer_(environment.loop),
       idle_timer_(environment.loop),
       blocked_timer_(environment.loop) {
-  ends_when_unknown_ = config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
+  closes_on_unknown_outcome_ =
+      config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
   if (!environment_.store.has_cluster_users()) {
     access_.users.begin_waiting(all_commands());
     access_.awaits_users = true;
@@ -370,7 +371,7 @@ inline Clients::Clients(Environment environment, const Config& config)
 
 // Closes all sockets. The node is already destroyed, so no request may be executed any more.
 inline Clients::~Clients() {
-  threads_.abandon();
+  threads_.stop_and_drop_events();
   asio::error_code ignored;
   for (auto& [id, client] : clients_) client->socket.close(ignored);
   for (const ClientPtr& client : lingering_) client->socket.close(ignored);
@@ -453,7 +454,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   session.address = addresses->peer;
   session.local_address = addresses->local;
   session.databases = limits_.databases;
-  session.closes_on_unknown_outcome = ends_when_unknown_;
+  session.closes_on_unknown_outcome = closes_on_unknown_outcome_;
   session.connected_at_ms = session.last_active_ms = now_ms();
   const bool is_denied = access_.refuses(session.address, session.local_address);
   const bool makes_room = clients_.size() >= max_clients_ && !is_denied;
@@ -462,15 +463,15 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
     close(ClientPtr(clients_.at(*id)));
   }
   // Despite eviction, memory can exceed its limit while requests of disconnected clients hold it.
-  const bool too_many = clients_.size() >= max_clients_ || !has_memory();
+  const bool too_many = clients_.size() >= max_clients_ || !has_free_memory();
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
   if (refused && !by_tls) {
     return refuse(std::move(socket), thread, std::move(session),
-                  too_many ? kMaxClientsText : kDeniedText);
+                  too_many ? kMaxClientsText : kProtectedModeError);
   }
   // With TLS, sending an error needs a handshake. If overloaded, just disconnect, as Redis does.
-  if (too_many || (refused && handshakes_.size() >= kMaxHandshakesOfRefused)) return;
+  if (too_many || (refused && handshakes_.size() >= kMaxRefusedClientHandshakes)) return;
   connection_commands::reset_to_default_user(session, access_);
   session.by_tls = by_tls;
   auto client = std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
@@ -505,7 +506,7 @@ inline void Clients::check_handshakes() {
     const auto found = clients_.find(id);
     const ClientPtr client = found == clients_.end() ? nullptr : found->second;
     const bool is_done =
-        !client || client->closed || (client->tls->is_established() && !client->is_refused);
+        !client || client->is_closed || (client->tls->is_established() && !client->is_refused);
     if (!is_done && due_ms > now_ms()) return schedule_handshake_check();
     if (!is_done && !client->is_refused)
       client->log_tls_problem("the handshake timed out", control().stats, environment_.logger);
@@ -530,36 +531,36 @@ inline void Clients::handle(SocketEvent& event) {
 
 inline void Clients::handle_read(const ClientPtr& client, const asio::error_code& error,
                                  std::size_t size) {
-  client->reading = client->in_first_read = false;
-  if (client->closed) return;
+  client->is_reading = client->is_in_first_tls_read = false;
+  if (client->is_closed) return;
   // A client that only shuts down its sending side still waits for replies.
   const bool needs_handshake = client->tls && !client->tls->is_established();
   client->has_eof = error == asio::error::eof && !needs_handshake;
   if (client->has_eof) client->connection.input_ended();
   const bool lingers_too_long =
-      !client->has_eof && client->lingers_until_ms != 0 && now_ms() > client->lingers_until_ms;
-  if ((error && !client->has_eof) || lingers_too_long) return close_broken(client);
+      !client->has_eof && client->close_deadline_ms != 0 && now_ms() > client->close_deadline_ms;
+  if ((error && !client->has_eof) || lingers_too_long) return close_after_io_error(client);
   if (client->is_lingering) return client->has_eof ? close(client) : read_next(client);
   client->input_end += size;
   client->last_io_ms = now_ms();
   environment_.control.stats.bytes_read += size;
   ++environment_.control.stats.reads;
   if (client->thread != nullptr) ++environment_.control.stats.threaded_reads;
-  client->is_refused ? client->connection.reject(kDeniedText) : consume(client);
+  client->is_refused ? client->connection.reject(kProtectedModeError) : consume(client);
   enqueue(client);
 }
 
 // ---- Replying -----------------------------------------------------------------------------------
 
 // Serves blocked requests and sets their timer. Returns whether any request was retried.
-inline bool Clients::serve_blocked() {
+inline bool Clients::serve_blocked_clients() {
   const bool has_tried = blocked_.serve(environment_.store, now_ms());
-  if (const auto due_ms = blocked_.due_ms(); due_ms != blocked_due_ms_) {
-    blocked_due_ms_ = due_ms;
+  if (const auto due_ms = blocked_.due_ms(); due_ms != blocked_timer_deadline_ms_) {
+    blocked_timer_deadline_ms_ = due_ms;
     blocked_timer_.stop();
     if (due_ms) {
       blocked_timer_.start(environment_.loop.time_until(*due_ms),
-                           [this] { blocked_due_ms_.reset(); });
+                           [this] { blocked_timer_deadline_ms_.reset(); });
     }
   }
   return has_tried;
@@ -567,45 +568,46 @@ inline bool Clients::serve_blocked() {
 
 inline void Clients::serve() {
   renew_users();
-  (void)serve_blocked();
+  (void)serve_blocked_clients();
   invalidations_.serve(environment_.store);
-  if (std::exchange(environment_.control.tracked_keys.awaits_reports, false)) resume_paused();
-  in_process_.serve();
-  remote_reads_.forget_answered();
-  std::swap(queue_, serving_);
-  for (const ClientPtr& client : serving_) serve(client);
-  serving_.clear();
-  if (environment_.control.monitor.is_on()) send_monitored();
+  if (std::exchange(environment_.control.tracked_keys.awaits_key_change_reports, false))
+    resume_paused();
+  in_process_clients_.serve();
+  remote_reads_.free_answered_reads();
+  std::swap(serve_queue_, serve_batch_);
+  for (const ClientPtr& client : serve_batch_) serve(client);
+  serve_batch_.clear();
+  if (environment_.control.monitor.is_on()) send_monitor_output();
   threads_.submit_tasks();
 }
 
 inline void Clients::end_iteration() {
-  const bool has_tried = serve_blocked();
+  const bool has_tried = serve_blocked_clients();
   invalidations_.serve(environment_.store);
-  if (has_tried || !queue_.empty()) environment_.loop.run_again();
+  if (has_tried || !serve_queue_.empty()) environment_.loop.run_again();
 }
 
 inline void Clients::serve(const ClientPtr& client) {
   client->is_queued = false;
-  if (client->closed) {
+  if (client->is_closed) {
     if (client->connection.idle()) clients_.erase(client->id());
     return;
   }
   if (client->is_lingering) return;
   Connection& connection = client->connection;
   if (client->is_delayed || !connection.needs_input()) consume(client);
-  if (!client->closed) write_output(client);
-  if (!client->closed) check_memory(client);
-  if (client->closed) return;
+  if (!client->is_closed) write_output(client);
+  if (!client->is_closed) check_memory(client);
+  if (client->is_closed) return;
   const bool is_closing = connection.closing();
-  if (is_closing && client->lingers_until_ms == 0) {
-    client->lingers_until_ms = now_ms() + kLingerTimeoutMs;
+  if (is_closing && client->close_deadline_ms == 0) {
+    client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
   }
   const bool is_input_done = is_closing || (client->has_eof && connection.needs_input());
   if (is_input_done && connection.idle() && !client->is_sending()) {
     return client->has_eof ? close(client) : linger(client);
   }
-  if (!client->writing && !connection.output().empty()) enqueue(client);
+  if (!client->is_writing && !connection.output().empty()) enqueue(client);
   const bool reads_more =
       client->is_delayed || connection.needs_input() || client->watches_for_eof();
   if (is_closing || reads_more) return read_next(client);
@@ -613,13 +615,13 @@ inline void Clients::serve(const ClientPtr& client) {
 }
 
 inline void Clients::write_output(const ClientPtr& client) {
-  if (client->writing || client->connection.output().empty()) return;
+  if (client->is_writing || client->connection.output().empty()) return;
   client->take_output(environment_.control.stats);
   asio::error_code error;
-  client->writing = true;
-  client->writing = !threads_.write(client, error);
-  if (!client->writing) client->shared.reset();
-  if (error) close_broken(client);
+  client->is_writing = true;
+  client->is_writing = !threads_.write(client, error);
+  if (!client->is_writing) client->shared_message.reset();
+  if (error) close_after_io_error(client);
 }
 
 // ---- Messages
@@ -658,7 +660,7 @@ inline SharedText Clients::shared(std::string text) {
 }
 
 // Sends new lines to MONITOR clients. Disconnects any that fall behind, to bound their memory.
-inline void Clients::send_monitored() {
+inline void Clients::send_monitor_output() {
   constexpr std::size_t kMaxWaitingBytes = 8 << 20;
   const std::string lines = environment_.control.monitor.take_lines();
   if (lines.empty()) return;
@@ -668,7 +670,7 @@ inline void Clients::send_monitored() {
     const ClientPtr client = found->second;
     const Connection& connection = client->connection;
     if (connection.closing() || !connection.session().is_monitor) return true;
-    client->connection.send_monitored(lines);
+    client->connection.send_monitor_output(lines);
     enqueue(client);
     if (client->memory.size_bytes() <= kMaxWaitingBytes) return false;
     ++environment_.control.stats.clients_over_output_limit;
@@ -684,9 +686,9 @@ inline void Clients::send_monitored() {
 inline void Clients::linger(const ClientPtr& client) {
   forget_unauthenticated(*client);
   clients_.erase(client->id());
-  if (lingering_.size() >= max_lingering_) close(ClientPtr(lingering_.front()));
+  if (lingering_.size() >= max_lingering_clients_) close(ClientPtr(lingering_.front()));
   client->is_lingering = true;
-  client->lingers_until_ms = now_ms() + kLingerTimeoutMs;
+  client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
   lingering_.push_back(client);
   threads_.finish(client);
   read_next(client);
@@ -694,8 +696,8 @@ inline void Clients::linger(const ClientPtr& client) {
 
 // Closes the socket. The client stays in clients_ while unanswered requests still refer to it.
 inline void Clients::close(const ClientPtr& client) {
-  if (client->closed) return;
-  client->closed = true;
+  if (client->is_closed) return;
+  client->is_closed = true;
   forget_unauthenticated(*client);
   client->connection.disconnected();
   if (threads_.close(client)) client->free_buffers();
@@ -712,10 +714,10 @@ inline void Clients::check_memory(const ClientPtr& client) {
   if (client->exceeds_limit(is_pubsub ? output_limits_.pubsub : output_limits_.normal, now_ms())) {
     ++environment_.control.stats.clients_over_output_limit;
     disconnect_for_memory(client, "client-output-buffer-limit");
-  } else if (client->over_soft_since_ms != 0 && !std::exchange(any_over_soft_limit_, true)) {
+  } else if (client->over_soft_limit_since_ms != 0 && !std::exchange(any_over_soft_limit_, true)) {
     schedule_idle_check();
   }
-  if (!has_memory()) evict();
+  if (!has_free_memory()) evict();
 }
 
 // Disconnects the clients that use the most memory, as Redis does. Continues until a sixteenth of
@@ -743,7 +745,7 @@ inline void Clients::schedule_idle_check() {
     any_over_soft_limit_ = false;  // check_memory() sets the flag again if needed
     for (const ClientPtr& client : open_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
-      if (!client->closed && client->over_soft_since_ms != 0) check_memory(client);
+      if (!client->is_closed && client->over_soft_limit_since_ms != 0) check_memory(client);
     }
     schedule_idle_check();
   });
@@ -776,7 +778,7 @@ inline void Clients::pause_changed() {
 // Resumes all paused clients; a request that still has to wait is paused again. The client that has
 // waited longest goes first, because the awaited resource may not suffice for all.
 inline void Clients::resume_paused() {
-  in_process_.pause_changed();
+  in_process_clients_.pause_changed();
   std::vector<ClientPtr> paused;
   for (const auto& [id, client] : clients_) {
     if (client->connection.is_paused()) paused.push_back(client);

@@ -113,7 +113,7 @@ class Connection {
     return replies_.memory_bytes() + session_.transaction.memory_bytes() +
            session_.subscriber.memory_bytes() + session_.tracking.memory_bytes;
   }
-  void give_back_memory() { replies_.free_spare_memory(); }
+  void release_spare_memory() { replies_.free_spare_memory(); }
 
   // ---- State
   [[nodiscard]] const Session& session() const { return session_; }
@@ -122,7 +122,8 @@ class Connection {
   void end_moved_subscriptions() {
     constexpr SubscriptionKind kKind = SubscriptionKind::kShardChannel;
     for (const std::string& channel : session_.subscriber.names(kKind)) {
-      if (closing() || !is_channel_elsewhere(requests_.host.store(), session_, channel)) continue;
+      if (closing() || !is_channel_on_other_node(requests_.host.store(), session_, channel))
+        continue;
       const std::array<std::string_view, 2> args = {"sunsubscribe", channel};
       requests_.reply_at_once(
           [&](std::string& out) {
@@ -137,7 +138,7 @@ class Connection {
   [[nodiscard]] bool idle() const { return replies_.empty(); }
   // Returns how many requests have entered the reply queue because they could not be answered at
   // once.
-  [[nodiscard]] std::uint64_t requests_begun() const { return replies_.added(); }
+  [[nodiscard]] std::uint64_t requests_enqueued() const { return replies_.added(); }
   // Returns how many requests have left the reply queue with their reply.
   [[nodiscard]] std::uint64_t answered() const { return replies_.answered(); }
   // Returns whether the oldest unanswered request is blocked on keys, as BLPOP can be.
@@ -149,7 +150,7 @@ class Connection {
   // or a leader is elected.
   [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
   // Returns whether the client is waiting for a reply from this node.
-  [[nodiscard]] bool is_awaited() const {
+  [[nodiscard]] bool owes_reply() const {
     return is_paused() || (!replies_.empty() && !replies_.front().is_complete);
   }
 
@@ -174,13 +175,13 @@ class Connection {
   // Records that the client has shut down its sending side or has disconnected.
   void input_ended() { requests_.input_ended(); }
   // Sends MONITOR output, after all pending replies.
-  void send_monitored(std::string_view lines) {
+  void send_monitor_output(std::string_view lines) {
     requests_.reply_at_once([&](std::string& out) { out += lines; });
   }
   // Sends a Pub/Sub or invalidation message. If the client's own command caused the message, it is
   // sent after that command's reply.
   void send_message(SharedText message) {
-    if (is_executing_) return own_messages_.push_back(std::move(message));
+    if (is_executing_) return deferred_messages_.push_back(std::move(message));
     replies_.add_message(std::move(message));
   }
   // Records that the target of CLIENT TRACKING REDIRECT has disconnected, and notifies a RESP3
@@ -261,16 +262,16 @@ class Connection {
     if (command != nullptr) {
       run(*command, args, now_us);
     } else {
-      session_.next_trace = 0;
+      session_.next_trace_id = 0;
       executor_.refuse(args, admission_.reply());
     }
-    const bool is_notice =
+    const bool is_push_reply =
         command != nullptr && command->has(kRepliesWithPush) && !session_.queues(*command);
-    if (is_direct && session_.is_muted() && !is_notice) {
+    if (is_direct && session_.is_muted() && !is_push_reply) {
       replies_.direct_output().resize(output_size);
     }
     is_executing_ = false;
-    if (!own_messages_.empty()) send_own_messages();
+    if (!deferred_messages_.empty()) send_deferred_messages();
     session_.tracking.end_command(command != nullptr ? command->name : "",
                                   session_.transaction.active());
     return true;
@@ -280,7 +281,7 @@ class Connection {
   void run(const Command& command, Args args, std::uint64_t& now_us) {
     if (session_.queues(command)) return executor_.execute(command, args);
     const std::uint64_t began_us = now_us;
-    if (server_.traces.is_on() || session_.next_trace != 0) begin_trace(command);
+    if (server_.traces.is_on() || session_.next_trace_id != 0) begin_trace(command);
     const std::size_t waiting = replies_.size();
     const std::size_t output_size = replies_.direct_output().size();
     executor_.execute(command, args);
@@ -316,13 +317,13 @@ class Connection {
   // Starts tracing the request. Skips MULTI, because a transaction is traced as its EXEC.
   void begin_trace(const Command& command) {
     if (command.name == "multi") return;
-    session_.traced = server_.traces.begin(std::exchange(session_.next_trace, 0));
+    session_.traced = server_.traces.begin(std::exchange(session_.next_trace_id, 0));
   }
   // Sends the messages that the client's own command has caused, after that command's reply.
-  void send_own_messages() {
+  void send_deferred_messages() {
     if (!replies_.empty()) replies_.order_before_messages(replies_.back());
-    for (SharedText& message : own_messages_) replies_.add_message(std::move(message));
-    own_messages_.clear();
+    for (SharedText& message : deferred_messages_) replies_.add_message(std::move(message));
+    deferred_messages_.clear();
   }
   // Returns the error text for a request that the parser has rejected. For "request too large",
   // appends the name of the setting that limits the size, which the parser does not know.
@@ -344,7 +345,7 @@ class Connection {
   Admission admission_{requests_};
   Executor executor_;
   // Pub/Sub and invalidation messages that the running command has caused for its own client.
-  std::vector<SharedText> own_messages_;
+  std::vector<SharedText> deferred_messages_;
   bool needs_input_ = true;
   bool is_executing_ = false;
   bool closing_ = false;

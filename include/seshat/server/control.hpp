@@ -63,10 +63,10 @@ struct Session {
   // Whether the node disconnects instead of sending an error when it can't tell if a write has
   // committed (client.on_unknown_outcome = "disconnect").
   bool closes_on_unknown_outcome = false;
-  TransactionQueue transaction;            // state of MULTI and WATCH
-  bool close_after_reply = false;          // set by QUIT, for example
-  bool awaits_exit = false;                // the client has sent SHUTDOWN
-  std::uint64_t connected_at_ms = 0;       // ServerControl::now_ms() when the client connected
+  TransactionQueue transaction;       // state of MULTI and WATCH
+  bool close_after_reply = false;     // set by QUIT, for example
+  bool awaits_exit = false;           // the client has sent SHUTDOWN
+  std::uint64_t connected_at_ms = 0;  // ServerControl::now_ms() when the client connected
   std::uint64_t last_active_ms = 0;
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
   std::string_view last_command = "NULL";  // name of the latest command, for CLIENT LIST
@@ -82,17 +82,17 @@ struct Session {
   bool replies_off = false;                        // set by CLIENT REPLY OFF
   bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
   bool skips_next_reply = false;                   // this request is CLIENT REPLY SKIP
-  std::uint64_t next_trace = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
-  Traced traced;                 // trace of the request that is being executed
-  bool by_tls = false;           // the client uses TLS, so redirections name TLS ports
-  bool wants_only_dump = false;  // set by REPLCONF rdb-only 1
-  Subscriber subscriber;         // the client's Pub/Sub subscriptions
-  bool may_subscribe = true;     // false for in-process clients, which can't receive messages
-  ClientTracking tracking;       // state of CLIENT TRACKING
+  std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
+  TraceHandle traced;               // trace of the request that is being executed
+  bool by_tls = false;              // the client uses TLS, so redirections name TLS ports
+  bool wants_rdb_only = false;      // set by REPLCONF rdb-only 1
+  Subscriber subscriber;            // the client's Pub/Sub subscriptions
+  bool may_subscribe = true;        // false for in-process clients, which can't receive messages
+  ClientTracking tracking;          // state of CLIENT TRACKING
 
   // Returns whether `command` is queued instead of executed, as most commands are after MULTI.
   [[nodiscard]] bool queues(const Command& command) const {
-    return transaction.active() && !command.has(kRunsInMulti);
+    return transaction.active() && !command.has(kNotQueuedInMulti);
   }
   [[nodiscard]] bool is_muted() const { return replies_off || skips_reply; }
   // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
@@ -112,16 +112,16 @@ class ServerControl {
   RequestTraces traces;
   Monitor monitor;
   Subscriptions subscriptions;
-  TrackedKeys tracked_keys;             // keys that clients cache (CLIENT TRACKING)
-  MasterChanges master_changes;         // leader changes, for clients of Redis Sentinel
-  const Logger* clients_log = nullptr;  // log for limit violations and audit records
+  TrackedKeys tracked_keys;              // keys that clients cache (CLIENT TRACKING)
+  SwitchMasterAnnouncer master_changes;  // leader changes, for clients of Redis Sentinel
+  const Logger* clients_log = nullptr;   // log for limit violations and audit records
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
   // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
   // the cluster is useful because tools that detect a cluster use only database 0.
-  [[nodiscard]] bool seems_standalone(const Session& session) const {
+  [[nodiscard]] bool acts_as_standalone(const Session& session) const {
     return hides_cluster && !session.follows_moved;
   }
   // Whether shutdown has begun. The node stops once the requests in flight are answered.
@@ -155,7 +155,7 @@ class ServerControl {
            "them";
   }
   // Applies the settings that are fixed at startup. `logger` must outlive all requests.
-  void set_up(const Config::Client& settings, const Logger& logger) {
+  void apply_startup_settings(const Config::Client& settings, const Logger& logger) {
     clients_log = &logger;
     master_names = settings.master_names;
     hides_cluster =
@@ -182,7 +182,8 @@ class ServerControl {
   }
   // Counts and logs the disconnection of a client that used too much memory. `limit` names the
   // exceeded setting, as CONFIG SET spells it.
-  void note_eviction(const Session& session, std::uint64_t size_bytes, std::string_view limit) {
+  void record_client_eviction(const Session& session, std::uint64_t size_bytes,
+                              std::string_view limit) {
     if (const auto count = stats.limit_refusals.find(limit); count != stats.limit_refusals.end())
       ++count->second;
     if (clients_log == nullptr) return;
@@ -224,7 +225,7 @@ class ServerControl {
   virtual std::size_t publish(const PublishedMessage& message) = 0;
   // Records that a script has published Pub/Sub messages in the given log entry. Messages that are
   // published later are then delivered after the script's messages.
-  virtual void published_in(GroupId /*group*/, Index /*entry*/) {}
+  virtual void note_script_published(GroupId /*group*/, Index /*entry*/) {}
   // Returns whether PUBLISH may run now. It may not while earlier messages await delivery
   // (server/message_backlog.hpp). The server retries delayed requests when that backlog is empty.
   [[nodiscard]] virtual bool may_publish() const { return true; }
@@ -266,7 +267,7 @@ struct LocalCall {
   // before it replies.
   [[nodiscard]] resp::Writer reply() const { return resp::Writer(out, session.protocol); }
   // Replies with the error for a subcommand that has too many arguments.
-  void refuse_arguments() const {
+  void reply_arity_error() const {
     reply().error("ERR unknown subcommand or wrong number of arguments for " + shown(args[1]) +
                   ". Try " + to_upper(args[0]) + " HELP.");
   }

@@ -2,7 +2,7 @@
 // seshat/server/event_loop.hpp - handles sockets, timers and signals in iterations.
 //
 //   loop's thread    wait ──> [ handlers ──> serve_sockets() ──> flush() ] ──> wait ...
-//   other threads    bring work ──> [ take_work() ──> flush() ]
+//   other threads    bring work ──> [ handle_pending_work() ──> flush() ]
 //                                   └ one iteration; iterations never overlap
 //
 // flush() handles all results of an iteration together: one write to the log for the requests of
@@ -38,7 +38,7 @@ namespace seshat {
 inline constexpr int kMaxHandlersPerIteration = 256;
 
 // Runs the handlers that are ready, without blocking. Call it after io.run_one().
-inline void run_ready(asio::io_context& io) {
+inline void run_ready_handlers(asio::io_context& io) {
   for (int i = 1; i < kMaxHandlersPerIteration && io.poll_one() != 0; ++i) {
   }
 }
@@ -52,7 +52,7 @@ class EventLoop {
    public:
     [[nodiscard]] virtual std::uint64_t clock_ms() const = 0;
     // Handles the work that another thread has announced with wake() or run_or_wake().
-    virtual void take_work() = 0;
+    virtual void handle_pending_work() = 0;
     // Handles pending socket events. Only the loop's thread calls it.
     virtual void serve_sockets() = 0;
     // Sends the log writes, messages and replies that an iteration has produced. Runs at its end.
@@ -80,37 +80,37 @@ class EventLoop {
   // Runs the loop until Owner::is_done() is true. After run() returns, no thread runs iterations
   // any more, so the caller may access the owner's state without a lock.
   void run() {
-    enter();
+    enter_iteration();
     is_running_ = true;
     schedule_tick();
     while (!owner_.is_done()) {
-      leave();
+      leave_iteration();
       io_.run_one();
       // Run further ready handlers, unless socket events are waiting: polling costs a system call.
-      if (watch_ == nullptr || !watch_->has_results()) run_ready(io_);
-      enter();
+      if (socket_watch_ == nullptr || !socket_watch_->has_results()) run_ready_handlers(io_);
+      enter_iteration();
       owner_.serve_sockets();
       flush();
     }
     is_running_ = false;
-    leave();
+    leave_iteration();
   }
 
   // ---- Any thread
-  // Makes the loop's thread call take_work().
+  // Makes the loop's thread call handle_pending_work().
   void wake() {
-    post([this] { owner_.take_work(); });
+    post([this] { owner_.handle_pending_work(); });
   }
-  // Runs one iteration with Owner::take_work() on the calling thread. If another thread is in an
+  // Runs one iteration with Owner::handle_pending_work() on the calling thread. If another thread is in an
   // iteration, leaves the work to that thread. Work that remains after one iteration goes to the
   // loop's thread, so that the caller can return to its own I/O. The caller must hold no lock.
   void run_or_wake() {
     const bool has_more = lock_.try_run([this] {
       if (!is_running_) return wake();
-      begin();
-      owner_.take_work();
+      record_iteration_start();
+      owner_.handle_pending_work();
       flush();
-      end();
+      report_iteration_end();
       // Wake the loop's thread, because only that thread checks whether the loop should exit.
       if (owner_.is_stopping()) run_again();
     });
@@ -132,14 +132,14 @@ class EventLoop {
   template <class Handler>
   [[nodiscard]] auto bind(Handler handler) {
     return [this, handler = std::move(handler)](auto&&... arguments) mutable {
-      enter();
+      enter_iteration();
       handler(std::forward<decltype(arguments)>(arguments)...);
     };
   }
   [[nodiscard]] asio::io_context& context() { return io_; }
   // Registers the poller of the sockets that serve_sockets() handles. `watch` must live until run()
   // returns.
-  void set_watch(const SocketWatch& watch) { watch_ = &watch; }
+  void set_socket_watch(const SocketWatch& watch) { socket_watch_ = &watch; }
   // Returns the owner's clock as of the beginning of this iteration.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
   // Returns the time left until `due_ms`, or 0 if it has passed.
@@ -150,27 +150,28 @@ class EventLoop {
  private:
   // Takes the lock and begins an iteration on the loop's thread. Does nothing if that thread is
   // already in an iteration.
-  void enter() {
+  void enter_iteration() {
     if (is_loop_thread_iterating_) return;
     lock_.lock();
     is_loop_thread_iterating_ = true;
-    begin();
+    record_iteration_start();
   }
   // Ends the iteration on the loop's thread, unlocks, and runs work that other threads have left.
-  void leave() {
-    end();
+  void leave_iteration() {
+    report_iteration_end();
     is_loop_thread_iterating_ = false;
     if (lock_.unlock()) run_or_wake();
   }
   // Records the start time of an iteration. Any thread that holds the lock may call it.
-  void begin() {
-    began_at_ = Clock::now();
+  void record_iteration_start() {
+    iteration_began_at_ = Clock::now();
     now_ms_ = owner_.clock_ms();
   }
   void flush() {
     // Heartbeats wake an idle node more often than its timer does. Tick now, while awake, to save a
     // separate wake-up by the timer.
-    if (is_idle() && began_at_ - ticked_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
+    if (is_idle() &&
+        iteration_began_at_ - last_tick_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
       tick();
     }
     owner_.flush();
@@ -181,22 +182,22 @@ class EventLoop {
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
   }
-  void end() { owner_.iteration_ended(to_us(Clock::now() - began_at_)); }
+  void report_iteration_end() { owner_.iteration_ended(to_us(Clock::now() - iteration_began_at_)); }
 
   [[nodiscard]] bool is_idle() const { return tick_interval_ms_ > busy_tick_interval_ms_; }
   void tick() {
-    ticked_at_ = Clock::now();
+    last_tick_at_ = Clock::now();
     owner_.tick();
     if (is_loop_thread_iterating_) schedule_tick();
   }
   void schedule_tick() {
     tick_interval_ms_ = owner_.tick_interval_ms();
-    tick_timer_.expires_at(ticked_at_ + std::chrono::milliseconds(tick_interval_ms_));
+    tick_timer_.expires_at(last_tick_at_ + std::chrono::milliseconds(tick_interval_ms_));
     tick_timer_.async_wait([this](const asio::error_code& error) {
       if (error) return;
-      enter();
+      enter_iteration();
       // Recompute the deadline, because another thread may have run tick() since the timer was set.
-      const auto due = ticked_at_ + std::chrono::milliseconds(tick_interval_ms_);
+      const auto due = last_tick_at_ + std::chrono::milliseconds(tick_interval_ms_);
       due <= Clock::now() ? tick() : schedule_tick();
     });
   }
@@ -205,14 +206,14 @@ class EventLoop {
   const std::uint64_t busy_tick_interval_ms_;
   asio::io_context io_{1};
   CombiningLock<> lock_;  // held by the thread that runs an iteration
-  const SocketWatch* watch_ = nullptr;
+  const SocketWatch* socket_watch_ = nullptr;
   bool is_loop_thread_iterating_ = false;
   bool is_running_ = false;
   std::uint64_t now_ms_ = 0;
-  Clock::time_point began_at_;
+  Clock::time_point iteration_began_at_;
   asio::steady_timer tick_timer_{io_};
   std::uint64_t tick_interval_ms_ = 0;  // interval with which tick_timer_ was set
-  Clock::time_point ticked_at_ = Clock::now();
+  Clock::time_point last_tick_at_ = Clock::now();
 };
 
 // A one-shot timer whose callback runs within an iteration of the event loop.

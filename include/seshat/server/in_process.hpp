@@ -43,13 +43,13 @@ class InProcessClients final : private ConnectionHost {
     ConnectionHost& host = *this;
     clients_.try_emplace(id, host, limits, std::move(session), std::move(requests),
                          std::move(answer));
-    ready_.push_back(id);
+    ready_client_ids_.push_back(id);
   }
   // Executes waiting requests, and calls the `answer` callback of each finished execute(). Call it
   // at the end of each iteration of the event loop.
   void serve() {
-    while (!ready_.empty()) {
-      for (const std::uint64_t id : std::exchange(ready_, {})) serve(id);
+    while (!ready_client_ids_.empty()) {
+      for (const std::uint64_t id : std::exchange(ready_client_ids_, {})) serve(id);
     }
   }
   // Makes the next serve() retry paused requests.
@@ -57,7 +57,7 @@ class InProcessClients final : private ConnectionHost {
     for (auto& [id, client] : clients_) {
       if (!client.connection.is_paused()) continue;
       client.connection.pause_changed();
-      ready_.push_back(id);
+      ready_client_ids_.push_back(id);
     }
   }
   [[nodiscard]] bool idle() const { return clients_.empty(); }
@@ -72,7 +72,7 @@ class InProcessClients final : private ConnectionHost {
 
     Connection connection;
     std::string input;
-    std::size_t consumed = 0;
+    std::size_t consumed_bytes = 0;
     std::string replies;
     Answer answer;
   };
@@ -82,13 +82,14 @@ class InProcessClients final : private ConnectionHost {
     if (found == clients_.end()) return;
     Client& client = found->second;
     Connection& connection = client.connection;
-    while (client.consumed < client.input.size() && connection.may_consume()) {
-      client.consumed += connection.consume(std::string_view(client.input).substr(client.consumed));
+    while (client.consumed_bytes < client.input.size() && connection.may_consume()) {
+      client.consumed_bytes +=
+          connection.consume(std::string_view(client.input).substr(client.consumed_bytes));
     }
     for (std::string block; !connection.output().empty(); client.replies += block) {
       connection.take_output(block);
     }
-    const bool has_ended = client.consumed == client.input.size() || connection.closing();
+    const bool has_ended = client.consumed_bytes == client.input.size() || connection.closing();
     if (!has_ended || !connection.idle()) return;
     const Answer answer = std::move(client.answer);
     std::string replies = std::move(client.replies);
@@ -100,7 +101,7 @@ class InProcessClients final : private ConnectionHost {
   [[nodiscard]] ServerControl& control() override { return server_.control(); }
   [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
   void schedule_connection(std::uint64_t connection_id) override {
-    ready_.push_back(connection_id);
+    ready_client_ids_.push_back(connection_id);
   }
   void renew_users() override { server_.renew_users(); }
   [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
@@ -110,7 +111,8 @@ class InProcessClients final : private ConnectionHost {
   // The id of the next in-process client. The ids start far above the ids of socket clients, so
   // that CLIENT UNBLOCK can't hit the wrong client.
   std::uint64_t next_id_ = std::uint64_t{1} << 62;
-  std::vector<std::uint64_t> ready_;  // clients that serve() must visit; may have duplicates
+  std::vector<std::uint64_t>
+      ready_client_ids_;  // clients that serve() must visit; may have duplicates
 };
 
 }  // namespace seshat

@@ -46,35 +46,35 @@ class Invalidations {
     ~Host() = default;
   };
 
-  Invalidations(TrackedKeys& tracked, Host& host) : tracked_(tracked), host_(host) {}
+  Invalidations(TrackedKeys& tracked, Host& host) : tracked_keys_(tracked), host_(host) {}
 
   // Sends invalidation messages for the keys that log entries have changed since the last serve().
   // Call it after completing the requests that waited for those entries.
   void serve(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing().shards();
-    if (!held_.empty()) send_held();
-    if (tracked_.clients().empty()) {
-      tracked_.forget_writers();
-      tracked_.forget_all();
-      map_epoch_ = store.routing().routing_epoch();
-      tracked_.uncacheable.clear();
-      if (tracked_.awaits_reports) return;
+    if (!held_messages_.empty()) send_held_messages();
+    if (tracked_keys_.clients().empty()) {
+      tracked_keys_.forget_writers();
+      tracked_keys_.forget_all();
+      routing_epoch_ = store.routing().routing_epoch();
+      tracked_keys_.uncacheable_keys.clear();
+      if (tracked_keys_.awaits_key_change_reports) return;
       for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
       return;
     }
     // If the shard map has changed, ask every shard to report changed keys, then invalidate all
     // keys. Cached keys may have moved to a shard that was not reporting its changes.
     const auto reports = [&](GroupId shard) { return store.reports().report_changed_keys(shard); };
-    if (map_epoch_ != store.routing().routing_epoch() && std::ranges::all_of(shards, reports)) {
-      map_epoch_ = store.routing().routing_epoch();
+    if (routing_epoch_ != store.routing().routing_epoch() && std::ranges::all_of(shards, reports)) {
+      routing_epoch_ = store.routing().routing_epoch();
       invalidate_all();
     }
     for (const GroupId shard : shards)
       invalidate_changed(shard, store.reports().take_changed_keys(shard));
-    tracked_.forget_writers();
-    for (const auto& [client, key] : std::exchange(still_cached_, {}))
-      tracked_.remember(client, key);
-    if (!tracked_.uncacheable.empty()) invalidate_uncacheable();
+    tracked_keys_.forget_writers();
+    for (const auto& [client, key] : std::exchange(keys_to_track_again_, {}))
+      tracked_keys_.remember(client, key);
+    if (!tracked_keys_.uncacheable_keys.empty()) invalidate_uncacheable();
   }
 
  private:
@@ -89,14 +89,14 @@ class Invalidations {
     if (changed.has_all()) {
       invalidate_all();
     } else if (!changed.empty()) {
-      tracked_.forget(changed, notify_clients);
+      tracked_keys_.forget(changed, notify_clients);
     }
-    tracked_.make_room(notify_clients);
+    tracked_keys_.make_room(notify_clients);
   }
   void invalidate_all() {
-    tracked_.forget_all();
+    tracked_keys_.forget_all();
     EncodedMessages texts;
-    for (const std::uint64_t id : tracked_.clients()) {
+    for (const std::uint64_t id : tracked_keys_.clients()) {
       Connection* const client = host_.connection_of(id);
       if (client != nullptr) send(*client, nullptr, texts);
     }
@@ -110,14 +110,15 @@ class Invalidations {
       Connection* const client = host_.connection_of(id);
       if (client == nullptr) continue;
       const ClientTracking& tracking = client->session().tracking;
-      if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale.by_prefix) continue;
+      if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale.is_prefix_match)
+        continue;
       const StaleKeys others =
           tracking.skips_own_writes ? changed_by_others(group, stale, id) : StaleKeys{};
       if (!tracking.skips_own_writes || others.keys.size() == stale.keys.size()) {
         send(*client, &stale, texts);
         continue;
       }
-      if (!stale.by_prefix) still_cached_.emplace_back(id, stale.keys.front().first);
+      if (!stale.is_prefix_match) keys_to_track_again_.emplace_back(id, stale.keys.front().first);
       EncodedMessages own_texts;
       if (!others.keys.empty()) send(*client, &others, own_texts);
     }
@@ -126,8 +127,9 @@ class Invalidations {
   [[nodiscard]] StaleKeys changed_by_others(GroupId group, const StaleKeys& stale,
                                             std::uint64_t client) const {
     StaleKeys others = stale;
-    std::erase_if(others.keys,
-                  [&](const auto& key) { return tracked_.has_written(group, key.second, client); });
+    std::erase_if(others.keys, [&](const auto& key) {
+      return tracked_keys_.has_written(group, key.second, client);
+    });
     return others;
   }
   // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
@@ -152,14 +154,15 @@ class Invalidations {
     // BLPOP, which may never end.
     const bool must_hold = redirect != 0 && !client.idle() && !client.waits_for_keys();
     if (must_hold)
-      return held_.push_back({client.session().id, client.requests_begun(), redirect, text});
+      return held_messages_.push_back(
+          {client.session().id, client.requests_enqueued(), redirect, text});
     receiver->send_message(text);
     host_.schedule_connection(receiver->session().id);
   }
-  void send_held() {
-    std::erase_if(held_, [this](const HeldMessage& held) {
+  void send_held_messages() {
+    std::erase_if(held_messages_, [this](const HeldMessage& held) {
       const Connection* const client = host_.connection_of(held.client);
-      const bool must_hold = client != nullptr && client->answered() < held.after_requests &&
+      const bool must_hold = client != nullptr && client->answered() < held.required_reply_count &&
                              !client->waits_for_keys();
       if (must_hold) return false;
       Connection* const receiver = host_.connection_of(held.receiver);
@@ -171,7 +174,7 @@ class Invalidations {
     });
   }
   void invalidate_uncacheable() {
-    for (const auto& [id, key] : std::exchange(tracked_.uncacheable, {})) {
+    for (const auto& [id, key] : std::exchange(tracked_keys_.uncacheable_keys, {})) {
       Connection* const client = host_.connection_of(id);
       if (client == nullptr) continue;
       StaleKeys stale;
@@ -183,19 +186,20 @@ class Invalidations {
 
   // An invalidation for a REDIRECT target, delayed until the caching client has its replies.
   struct HeldMessage {
-    std::uint64_t client;          // id of the client that caches the keys
-    std::uint64_t after_requests;  // number of the client's requests that must be answered first
-    std::uint64_t receiver;  // id of the REDIRECT target
+    std::uint64_t client;  // id of the client that caches the keys
+    std::uint64_t
+        required_reply_count;  // number of the client's requests that must be answered first
+    std::uint64_t receiver;    // id of the REDIRECT target
     SharedText text;
   };
 
-  TrackedKeys& tracked_;
+  TrackedKeys& tracked_keys_;
   Host& host_;
-  std::uint64_t map_epoch_ = 0;
-  std::vector<HeldMessage> held_;
+  std::uint64_t routing_epoch_ = 0;
+  std::vector<HeldMessage> held_messages_;
   // Pairs of client id and key that must be tracked again. The client changed the key itself under
   // NOLOOP, so it got no invalidation and still caches the key.
-  std::vector<std::pair<std::uint64_t, std::string>> still_cached_;
+  std::vector<std::pair<std::uint64_t, std::string>> keys_to_track_again_;
 };
 
 }  // namespace seshat

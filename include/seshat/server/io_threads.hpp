@@ -52,8 +52,8 @@ class IoThread {
   // Returns the io_context on which to accept sockets that this thread will serve.
   [[nodiscard]] asio::io_context& context() { return sockets_.context(); }
   // Increments this thread's client count. close() decrements the count.
-  void add_client() { ++clients_; }
-  [[nodiscard]] std::size_t clients() const { return clients_; }
+  void add_client() { ++client_count_; }
+  [[nodiscard]] std::size_t clients() const { return client_count_; }
 
   // read(), write() and finish() queue the ClientSockets operation of the same name for the I/O
   // thread. The operation starts at the next submit_tasks().
@@ -62,7 +62,7 @@ class IoThread {
   void finish(ClientPtr client) { add(Task::What::kFinish, std::move(client)); }
   // Queues the closing of the socket. No other call for this client may follow.
   void close(ClientPtr client) {
-    --clients_;
+    --client_count_;
     add(Task::What::kClose, std::move(client));
   }
   void submit_tasks() { tasks_.push_all(unsubmitted_tasks_); }
@@ -93,7 +93,7 @@ class IoThread {
 
   // Only the event loop uses the following members.
   std::vector<Task> unsubmitted_tasks_;
-  std::size_t clients_ = 0;
+  std::size_t client_count_ = 0;
 
   // The event loop and the I/O thread communicate through these mailboxes.
   Mailbox<Task> tasks_;
@@ -154,7 +154,7 @@ class IoThreads {
   // Handles the events of the sockets that the event loop serves itself, without an I/O thread.
   void serve_sockets() {
     sockets_.take(socket_events_);
-    for (SocketEvent& event : socket_events_) handle_(event);
+    for (SocketEvent& event : socket_events_) handle_event_(event);
     socket_events_.clear();
   }
   // Passes the queued tasks to the I/O threads. Call it at the end of each event loop iteration.
@@ -163,7 +163,7 @@ class IoThreads {
   // sockets directly.
   void stop();
   // Stops the I/O threads without handling their remaining events.
-  void abandon() {
+  void stop_and_drop_events() {
     for (const auto& thread : threads_) thread->stop();
   }
 
@@ -171,27 +171,27 @@ class IoThreads {
   // Handles events from the I/O threads, up to the limit for one iteration. submit_tasks()
   // schedules the remaining events for the next iteration.
   void handle_thread_events() {
-    for (; events_allowed_ > 0; --events_allowed_) {
+    for (; event_budget_ > 0; --event_budget_) {
       if (next_event_ == thread_events_.size()) {
         mailbox_.take(thread_events_);
         next_event_ = 0;
         if (thread_events_.empty()) return;
       }
-      handle_(thread_events_[next_event_++]);
+      handle_event_(thread_events_[next_event_++]);
     }
   }
 
   EventLoop& loop_;
-  std::function<void(SocketEvent&)> handle_;
+  std::function<void(SocketEvent&)> handle_event_;
   std::vector<std::unique_ptr<IoThread>> threads_;
   ClientSockets sockets_{loop_.context()};  // sockets of clients without an I/O thread
   std::vector<SocketEvent> socket_events_;
 
   Mailbox<SocketEvent> mailbox_;
-  std::vector<SocketEvent> thread_events_;         // events taken from mailbox_
-  std::size_t next_event_ = 0;                     // first unhandled index in thread_events_
+  std::vector<SocketEvent> thread_events_;  // events taken from mailbox_
+  std::size_t next_event_ = 0;              // first unhandled index in thread_events_
   // The number of I/O thread events that the current event loop iteration may still handle.
-  int events_allowed_ = kMaxHandlersPerIteration;
+  int event_budget_ = kMaxHandlersPerIteration;
 };
 
 // =================================================================================================
@@ -217,7 +217,7 @@ inline void IoThread::run(const std::string& name) {
   const auto keeps_running = asio::make_work_guard(io_);
   while (!stopping_) {
     io_.run_one();
-    if (!sockets_.watch().has_results()) run_ready(io_);
+    if (!sockets_.watch().has_results()) run_ready_handlers(io_);
     sockets_.take(completed_events_);
     events_.push_all(completed_events_);
     if (sockets_.has_pending_work()) asio::post(io_, [] {});
@@ -245,9 +245,9 @@ inline void IoThread::perform(Task& task) {
 
 inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle)
     : loop_(loop),
-      handle_(std::move(handle)),
+      handle_event_(std::move(handle)),
       mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
-  loop_.set_watch(sockets_.watch());
+  loop_.set_socket_watch(sockets_.watch());
 }
 
 // Returns the I/O thread with the fewest clients, or null if the event loop should serve the
@@ -276,16 +276,16 @@ inline bool IoThreads::close(const ClientPtr& client) {
 inline void IoThreads::submit_tasks() {
   for (const auto& thread : threads_) thread->submit_tasks();
   if (sockets_.has_pending_work()) loop_.run_again();
-  if (events_allowed_ == 0) loop_.post([this] { handle_thread_events(); });
-  events_allowed_ = kMaxHandlersPerIteration;
+  if (event_budget_ == 0) loop_.post([this] { handle_thread_events(); });
+  event_budget_ = kMaxHandlersPerIteration;
 }
 
 inline void IoThreads::stop() {
-  abandon();
+  stop_and_drop_events();
   do {
-    events_allowed_ = kMaxHandlersPerIteration;
+    event_budget_ = kMaxHandlersPerIteration;
     handle_thread_events();
-  } while (events_allowed_ == 0);
+  } while (event_budget_ == 0);
 }
 
 }  // namespace seshat

@@ -64,7 +64,7 @@ namespace seshat {
   metrics.keyspace_misses = stats.keyspace_misses;
   for (const SubscriptionKind kind :
        {SubscriptionKind::kChannel, SubscriptionKind::kPattern, SubscriptionKind::kShardChannel}) {
-    metrics.subscribed_names += server.subscriptions.count(kind);
+    metrics.subscribed_channels_and_patterns += server.subscriptions.count(kind);
   }
   metrics.messages_delivered = stats.messages_delivered;
   metrics.clients = clients.count();
@@ -85,7 +85,7 @@ class LiveEvents final : private EventSink {
     ServerStats& stats;
     const Clients& clients;
     NodeId id;
-    std::string page_addr;                                     // the setting admin.page_addr
+    std::string page_addr;  // the setting admin.page_addr
     // Returns the metrics of the SQL server, or nullopt if sql.enabled is off.
     std::function<std::optional<sql::Metrics>()> sql_metrics;
   };
@@ -107,19 +107,19 @@ class LiveEvents final : private EventSink {
         environment_.id, [&clock] { return EventWriter::Time{wall_clock_us(), clock.now_ms()}; },
         sink);
     environment_.node.recorder().forward_events_to(&*writer_);
-    environment_.stats.on_answered = [this](const ServerStats::Answered& request) {
+    environment_.stats.on_answered = [this](const ServerStats::RequestSummary& request) {
       write_request(request);
     };
-    totals_ = totals();
-    ticked_ms_ = now_ms;
+    baseline_totals_ = totals();
+    last_update_at_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
     update_endpoint_members(topology);
     write_overview(topology, 0);
   }
   void tick(std::uint64_t now_ms) {
-    const std::uint64_t elapsed_ms = now_ms - ticked_ms_;
-    if (elapsed_ms < kIntervalMs) return;
-    ticked_ms_ = now_ms;
+    const std::uint64_t elapsed_ms = now_ms - last_update_at_ms_;
+    if (elapsed_ms < kOverviewIntervalMs) return;
+    last_update_at_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
     update_endpoint_members(topology);
     if (writer_) write_overview(topology, elapsed_ms);
@@ -132,9 +132,9 @@ class LiveEvents final : private EventSink {
  private:
   // The minimum time between two calls of write_overview() by tick(). The goal is one per second;
   // the value is lower because ticks are imprecise and up to a second apart.
-  static constexpr std::uint64_t kIntervalMs = 900;
-  static constexpr std::uint64_t kSliceUs = 250'000;
-  // The rate limit for frequent events: at most this many of each kind per kSliceUs.
+  static constexpr std::uint64_t kOverviewIntervalMs = 900;
+  static constexpr std::uint64_t kRateWindowUs = 250'000;
+  // The rate limit for frequent events: at most this many of each kind per kRateWindowUs.
   static constexpr unsigned kMaxEventsPerKind = 20;
 
   // Counts of successful requests, and request latencies, since the node started.
@@ -147,12 +147,12 @@ class LiveEvents final : private EventSink {
   // ---- EventSink
   [[nodiscard]] bool wants(EventKind kind) override {
     if (!is_frequent(kind)) return true;
-    const std::uint64_t slice = wall_clock_us() / kSliceUs;
-    if (std::exchange(slice_, slice) != slice) {
-      events_in_slice_ = {};
+    const std::uint64_t slice = wall_clock_us() / kRateWindowUs;
+    if (std::exchange(rate_window_, slice) != slice) {
+      events_in_window_ = {};
       write_dropped_count();
     }
-    if (++events_in_slice_[static_cast<std::size_t>(kind)] <= kMaxEventsPerKind) return true;
+    if (++events_in_window_[static_cast<std::size_t>(kind)] <= kMaxEventsPerKind) return true;
     ++dropped_events_;
     return false;
   }
@@ -180,26 +180,27 @@ class LiveEvents final : private EventSink {
   // Returns the error's code, such as "MOVED", if it is in a fixed list, and "ERR" otherwise.
   // Events must not leak user data, which an error text, or an error code from a script, may
   // contain.
-  [[nodiscard]] static std::string_view code_of(std::string_view error) {
+  [[nodiscard]] static std::string_view safe_error_code(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
     }
     return "ERR";
   }
   // Excludes a read by one of Seshat's own tools from the next statistics event.
-  void exclude_tool_request(const ServerStats::Answered& request) {
+  void exclude_tool_request(const ServerStats::RequestSummary& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
-    // totals_ is the baseline that the next statistics event subtracts, so adding to it hides the
+    // baseline_totals_ is the baseline that the next statistics event subtracts, so adding to it hides the
     // read.
-    if (request.error.empty()) ++totals_.reads;
-    totals_.took.add(request.took_us);
+    if (request.error.empty()) ++baseline_totals_.reads;
+    baseline_totals_.took.add(request.took_us);
   }
   // Writes two events for an answered request: its arrival, with the time at which the request
   // began, and its reply.
-  void write_request(const ServerStats::Answered& request) {
-    if (request.client_name.starts_with(kToolPrefix)) return exclude_tool_request(request);
+  void write_request(const ServerStats::RequestSummary& request) {
+    if (request.client_name.starts_with(kToolClientNamePrefix))
+      return exclude_tool_request(request);
     if (!wants(EventKind::kRequest)) return;
-    const std::uint64_t number = next_request_++;
+    const std::uint64_t number = next_request_id_++;
     const std::uint64_t now_us = wall_clock_us();
     const auto write = [&](std::uint64_t time_us, EventKind kind, auto add_details) {
       EventLine line(time_us, {.node = environment_.id}, kind);
@@ -212,7 +213,7 @@ class LiveEvents final : private EventSink {
     });
     write(now_us, EventKind::kReply, [&](EventLine& line) {
       line.add("ok", request.error.empty());
-      if (!request.error.empty()) line.add("text", code_of(request.error));
+      if (!request.error.empty()) line.add("text", safe_error_code(request.error));
       line.add_time("took", request.took_us);
     });
   }
@@ -225,8 +226,8 @@ class LiveEvents final : private EventSink {
       if (!node.http_addr.empty()) members.push_back(node.http_addr);
     }
     if (!environment_.page_addr.empty()) members.push_back(environment_.page_addr);
-    if (members == members_) return;
-    members_ = members;
+    if (members == member_http_addrs_) return;
+    member_http_addrs_ = members;
     environment_.endpoint.set_members(std::move(members));
   }
   // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
@@ -276,26 +277,27 @@ class LiveEvents final : private EventSink {
     return json + "]";
   }
   void write_statistics(std::uint64_t elapsed_ms) {
-    const Totals before = std::exchange(totals_, totals());
+    const Totals before = std::exchange(baseline_totals_, totals());
     // Converts two readings of a counter to a rate. The counter may have restarted at 0 in between,
     // after CONFIG RESETSTAT.
     const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
       return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };
-    const Histogram took = totals_.took.since(before.took);
+    const Histogram took = baseline_totals_.took.since(before.took);
     EventLine line = this->line(EventKind::kFigures);
-    line.add("writes", per_sec(totals_.writes, before.writes));
-    line.add("reads", per_sec(totals_.reads, before.reads));
+    line.add("writes", per_sec(baseline_totals_.writes, before.writes));
+    line.add("reads", per_sec(baseline_totals_.reads, before.reads));
     line.add_time("p50", took.percentile_us(500)).add_time("p99", took.percentile_us(990));
     std::uint64_t clients = 0;
-    environment_.clients.for_each_session(
-        [&](const Session& session) { clients += session.name.starts_with(kToolPrefix) ? 0 : 1; });
+    environment_.clients.for_each_session([&](const Session& session) {
+      clients += session.name.starts_with(kToolClientNamePrefix) ? 0 : 1;
+    });
     line.add("clients", clients);
     line.add("lag", environment_.node.view().metrics().entries_behind);
-    line.add("all_writes", totals_.writes);
+    line.add("all_writes", baseline_totals_.writes);
     if (const auto metrics = environment_.sql_metrics()) {
       line.add("sql", role_of(*metrics)).add("sql_primary", metrics->primary);
-      line.add("sql_commits_wait", metrics->commits_wait);
+      line.add("sql_commits_wait", metrics->are_commits_blocked);
     }
     write(EventKind::kFigures, line.finish());
   }
@@ -321,15 +323,16 @@ class LiveEvents final : private EventSink {
   }
 
   const Environment environment_;
-  std::optional<EventWriter> writer_;  // set while an HTTP client reads the events
-  std::uint64_t ticked_ms_ = 0;        // time of the last periodic update in tick()
-  std::vector<std::string> members_;   // members' HTTP addresses, as last given to the endpoint
-  Totals totals_;                      // totals at the time of the last statistics event
-  std::uint64_t next_request_ = 1;
+  std::optional<EventWriter> writer_;    // set while an HTTP client reads the events
+  std::uint64_t last_update_at_ms_ = 0;  // time of the last periodic update in tick()
+  std::vector<std::string>
+      member_http_addrs_;   // members' HTTP addresses, as last given to the endpoint
+  Totals baseline_totals_;  // totals at the time of the last statistics event
+  std::uint64_t next_request_id_ = 1;
 
-  std::uint64_t slice_ = 0;  // current rate limit window: Unix time / kSliceUs
+  std::uint64_t rate_window_ = 0;  // current rate limit window: Unix time / kRateWindowUs
   std::array<unsigned, kEventNames.size()>
-      events_in_slice_{};  // event counts by kind in the current rate limit window
+      events_in_window_{};  // event counts by kind in the current rate limit window
   std::uint64_t dropped_events_ = 0;
 };
 

@@ -31,7 +31,7 @@ namespace seshat {
 class MessageBacklog {
  public:
   // The budget for pattern matching in one event loop iteration. A step compares about one byte.
-  static constexpr std::uint64_t kStepsPerIteration = 4'000'000;
+  static constexpr std::uint64_t kMatchStepsPerIteration = 4'000'000;
   static constexpr std::size_t kMaxBytes = 32 << 20;
 
   // A callback that sends a message to the given clients and returns how many get it. It must not
@@ -43,12 +43,14 @@ class MessageBacklog {
       : subscriptions_(subscriptions), send_(std::move(send)) {}
 
   // Returns whether new messages have to wait for next_iteration().
-  [[nodiscard]] bool is_busy() const { return steps_ >= kStepsPerIteration || !waiting_.empty(); }
+  [[nodiscard]] bool is_busy() const {
+    return match_steps_ >= kMatchStepsPerIteration || !queued_messages_.empty();
+  }
 
   // Sends the message to its subscribers, or queues it while is_busy(). Returns the number of
   // receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver(const PublishedMessage& message) {
-    Subscriptions::Search search;
+    Subscriptions::MatchCursor search;
     const std::size_t receivers = is_busy() ? direct_subscribers(message) : send(message, search);
     if (!search.has_ended) enqueue(message, std::move(search));
     return receivers;
@@ -56,28 +58,29 @@ class MessageBacklog {
   // Returns the number of receivers that deliver() would report, without sending the message.
   [[nodiscard]] std::size_t count(const PublishedMessage& message) {
     if (is_busy()) return direct_subscribers(message);
-    Subscriptions::Search search;
+    Subscriptions::MatchCursor search;
     std::size_t receivers = 0;
-    steps_ += subscriptions_.match(message, search, kStepsPerIteration,
-                                   [&](const auto*, const auto& ids) { receivers += ids.size(); });
+    match_steps_ +=
+        subscriptions_.match(message, search, kMatchStepsPerIteration,
+                             [&](const auto*, const auto& ids) { receivers += ids.size(); });
     return receivers;
   }
 
   // Resets the work budget and delivers queued messages. Call it once per event loop iteration.
   void next_iteration() {
-    steps_ = 0;
-    while (!waiting_.empty() && steps_ < kStepsPerIteration) {
-      QueuedMessage& next = waiting_.front();
+    match_steps_ = 0;
+    while (!queued_messages_.empty() && match_steps_ < kMatchStepsPerIteration) {
+      QueuedMessage& next = queued_messages_.front();
       const PublishedMessage message{next.channel, next.text, next.is_sharded, next.by_tls};
-      steps_ += Subscriptions::kStepsToSend;
+      match_steps_ += Subscriptions::kStepsPerDelivery;
       (void)send(message, next.search);
       if (!next.search.has_ended) return;
       size_bytes_ -= size_of(message);
-      waiting_.pop_front();
+      queued_messages_.pop_front();
     }
   }
   // Returns how many messages were dropped since the last call.
-  [[nodiscard]] std::uint64_t take_lost() { return std::exchange(lost_, 0); }
+  [[nodiscard]] std::uint64_t take_lost_count() { return std::exchange(lost_message_count_, 0); }
 
  private:
   struct QueuedMessage {
@@ -85,7 +88,7 @@ class MessageBacklog {
     std::string text;
     bool is_sharded;
     std::optional<bool> by_tls;
-    Subscriptions::Search search;
+    Subscriptions::MatchCursor search;
   };
 
   [[nodiscard]] static std::size_t size_of(const PublishedMessage& message) {
@@ -97,30 +100,31 @@ class MessageBacklog {
   // Sends the message to matching subscribers and returns their number. Each message gets the
   // pattern-matching budget of a full event loop iteration, so that the reply to PUBLISH nearly
   // always counts all receivers.
-  [[nodiscard]] std::size_t send(const PublishedMessage& message, Subscriptions::Search& search) {
+  [[nodiscard]] std::size_t send(const PublishedMessage& message,
+                                 Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
       receivers += send_(message, pattern, ids);
     };
-    steps_ += subscriptions_.match(message, search, kStepsPerIteration, visit);
+    match_steps_ += subscriptions_.match(message, search, kMatchStepsPerIteration, visit);
     return receivers;
   }
-  void enqueue(const PublishedMessage& message, Subscriptions::Search search) {
+  void enqueue(const PublishedMessage& message, Subscriptions::MatchCursor search) {
     if (size_bytes_ >= kMaxBytes) {
-      ++lost_;
+      ++lost_message_count_;
       return;
     }
     size_bytes_ += size_of(message);
-    waiting_.push_back({std::string(message.channel), std::string(message.text), message.is_sharded,
-                        message.by_tls, std::move(search)});
+    queued_messages_.push_back({std::string(message.channel), std::string(message.text),
+                                message.is_sharded, message.by_tls, std::move(search)});
   }
 
   const Subscriptions& subscriptions_;
   const Send send_;
-  std::deque<QueuedMessage> waiting_;
+  std::deque<QueuedMessage> queued_messages_;
   std::size_t size_bytes_ = 0;
-  std::uint64_t steps_ = 0;  // pattern-matching work done in this event loop iteration
-  std::uint64_t lost_ = 0;
+  std::uint64_t match_steps_ = 0;  // pattern-matching work done in this event loop iteration
+  std::uint64_t lost_message_count_ = 0;
 };
 
 }  // namespace seshat

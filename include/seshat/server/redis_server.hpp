@@ -102,7 +102,7 @@ class RedisServer final : public Server,
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
   static constexpr std::uint64_t kLastRepliesMs = 500;     // shutdown time kept for final replies
-  static constexpr std::uint64_t kMinLoggedWaitMs = 1000;  // minimum gap between "not ready" logs
+  static constexpr std::uint64_t kWaitLogPeriodMs = 1000;  // minimum gap between "not ready" logs
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
@@ -127,17 +127,17 @@ class RedisServer final : public Server,
   void tick_shutdown();
   // Wakes the event loop no later than `until`, the deadline for sending the batched Raft
   // proposals. If the batch is sent earlier, as is usual, the timer stays set for the next batch.
-  void await_batch(std::chrono::steady_clock::time_point until) {
+  void set_batch_timer(std::chrono::steady_clock::time_point until) {
     if (batch_timer_is_set_ && batch_timer_.expiry() <= until) return;
     batch_timer_is_set_ = true;
     batch_timer_.start_at(until, [this] { batch_timer_is_set_ = false; });
   }
   // Passes a changed shard map to the clients, and records whether an election is in progress.
   // Resumes the requests that waited for a leader once the election has ended or timed out.
-  void note_election() {
+  void refresh_cluster_state() {
     if (routing().is_known() && map_epoch_ != routing().routing_epoch())
       clients_->use_map(live_, !std::exchange(map_epoch_, routing().routing_epoch()));
-    const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
+    const bool awaited = std::exchange(access.awaits_leader, node_->check_pending_elections());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
   void announce_leaders();
@@ -153,9 +153,9 @@ class RedisServer final : public Server,
 
   // ---- EventLoop::Owner
   [[nodiscard]] std::uint64_t clock_ms() const override { return node_->view().clock().now_ms(); }
-  void take_work() override {
+  void handle_pending_work() override {
     node_->drain();
-    note_election();
+    refresh_cluster_state();
     if (node_->publishing().has_messages()) loop_.run_again();  // deliver in serve_sockets()
   }
   void serve_sockets() override {
@@ -167,7 +167,7 @@ class RedisServer final : public Server,
   void iteration_ended(std::uint64_t duration_us) override {
     stats.longest_iteration_us = std::max(stats.longest_iteration_us, duration_us);
     if (http_) http_->record_loop_activity(now_ms());
-    if (stats.latency.wants(duration_us)) {
+    if (stats.latency.should_record(duration_us)) {
       stats.latency.add("event-loop", wall_us() / 1'000'000, duration_us);
     }
   }
@@ -206,14 +206,14 @@ class RedisServer final : public Server,
   [[nodiscard]] std::uint64_t wall_us() const override { return wall_clock_us(); }
   [[nodiscard]] std::vector<std::pair<std::string, std::string>> settings() const override {
     auto all = all_settings(config_, live_);
-    ignored_.append_to(all);
+    ignored_settings_.append_to(all);
     return all;
   }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override;
   [[nodiscard]] std::optional<std::string> load_users() override {
     if (config_.client.acl_file.empty()) return ServerControl::load_users();
-    const Result<void> read = read_own_users();
+    const Result<void> read = load_acl_file_users();
     if (read) return std::nullopt;
     return "ERR " + read.error().text + "; nothing was changed";
   }
@@ -242,8 +242,8 @@ class RedisServer final : public Server,
         node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
     return is_next ? backlog_.deliver(message) : backlog_.count(message);
   }
-  void published_in(GroupId group, Index entry) override {
-    node_->publishing().published_in(group, entry);
+  void note_script_published(GroupId group, Index entry) override {
+    node_->publishing().note_script_published(group, entry);
   }
   [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
   [[nodiscard]] bool subscribe_to_other_nodes() override {
@@ -251,7 +251,7 @@ class RedisServer final : public Server,
   }
   void query_other_nodes(const std::string& rpc,
                          const std::function<void(const Answers&)>& done) override {
-    node_->publishing().ask(rpc, done);
+    node_->publishing().query_peers(rpc, done);
   }
 
   // ---- LocalSubscribers
@@ -265,9 +265,9 @@ class RedisServer final : public Server,
   [[nodiscard]] std::shared_ptr<const ServerMetrics> metrics() const;
 
   // ---- Settings
-  void use_settings();
+  void apply_live_settings();
   // Loads the users of client.acl_file. The file is short, so the event loop can read it.
-  [[nodiscard]] Result<void> read_own_users() {
+  [[nodiscard]] Result<void> load_acl_file_users() {
     if (config_.client.acl_file.empty()) return {};
     const Result<AclFileUsers> users = read_acl_file(config_.client.acl_file, all_commands());
     if (!users) return users.error();
@@ -281,17 +281,17 @@ class RedisServer final : public Server,
   std::size_t use_credentials(Credentials reloaded) {
     if (http_ && reloaded.http != credentials_.http) http_->set_tls(reloaded.http);
     const std::size_t changes = renew_credentials(logger_, credentials_, std::move(reloaded));
-    if (sql_) sql_->set_tls(credentials_.sql_clients);
+    if (sql_) sql_->set_tls(credentials_.sql_tls_context);
     node_->set_security(credentials_.peers);
     return changes;
   }
 
   const Config& config_;  // configuration at startup
-  Config last_read_;      // configuration as last read from the file
+  Config file_config_;    // configuration as last read from the file
   Config live_;           // configuration in effect, including changes by CONFIG SET and SIGHUP
-  IgnoredSettings ignored_;
+  IgnoredSettings ignored_settings_;
   Logger logger_;
-  const ReloadSettings reload_;
+  const ReloadSettings reload_settings_;
   Credentials credentials_;  // certificates and secrets for new connections
 
   EventLoop loop_{*this, kTickIntervalMs};
@@ -319,8 +319,8 @@ class RedisServer final : public Server,
   bool accepts_clients_ = false;
   bool was_ready_ = false;
   std::optional<std::uint64_t> map_epoch_;  // epoch of the shard map that clients_ uses
-  std::string logged_wait_;                 // last logged reason why the node is not ready
-  std::uint64_t logged_wait_ms_ = 0;
+  std::string logged_wait_reason_;          // last logged reason why the node is not ready
+  std::uint64_t wait_logged_at_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;
   RateLimit disconnect_rate_limit_{1};
@@ -355,10 +355,10 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
 inline RedisServer::RedisServer(const Config& config, const Credentials& credentials,
                                 const Logger& logger, ReloadSettings reload)
     : config_(config),
-      last_read_(config),
+      file_config_(config),
       live_(config),
       logger_(logger.with({{"node", config.node.id}})),
-      reload_(std::move(reload)),
+      reload_settings_(std::move(reload)),
       credentials_(credentials) {
   set_client_limit(config.limits.max_concurrent_client_connections);
   if (file_shares(config).store < FileShares::kSafeStoreFiles) {
@@ -369,7 +369,7 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
   }
 #ifdef SIGHUP
   asio::error_code ignored;
-  if (reload_) signals_.add(SIGHUP, ignored);  // a SIGHUP before run() stays pending
+  if (reload_settings_) signals_.add(SIGHUP, ignored);  // a SIGHUP before run() stays pending
 #endif
 }
 
@@ -416,16 +416,16 @@ inline Result<void> RedisServer::open() {
   }
   clients_.emplace(Clients::Environment{loop_, node_->store(), *this, credentials_, logger_},
                    config_);
-  use_settings();
+  apply_live_settings();
   node_->publishing().set_subscribers(this);
   node_->set_remote_reader(&clients_->remote_reader());
-  set_up(config_.client, logger_);
+  apply_startup_settings(config_.client, logger_);
   if (http_) {
     live_events_.emplace(LiveEvents::Environment{
         *http_, *node_, stats, *clients_, NodeId{config_.node.id}, config_.admin.page_addr,
         [this] { return sql_ ? std::optional(sql_->metrics()) : std::nullopt; }});
   }
-  if (Result<void> read = read_own_users(); !read) return read;
+  if (Result<void> read = load_acl_file_users(); !read) return read;
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
     if (Result<void> opened = listener->open(); !opened) return opened;
   }
@@ -442,7 +442,8 @@ inline Result<void> RedisServer::open_sql() {
     return {};
   }
   sql_keys_.emplace(*this, node_->store(), clients_->limits(), config_);
-  auto opened = open_sql_server({config_, *group, *sql_keys_, credentials_.sql_clients}, logger_);
+  auto opened =
+      open_sql_server({config_, *group, *sql_keys_, credentials_.sql_tls_context}, logger_);
   if (!opened) return opened.error();
   sql_ = *std::move(opened);
   return {};
@@ -451,7 +452,7 @@ inline Result<void> RedisServer::open_sql() {
 // ---- Running ------------------------------------------------------------------------------------
 
 inline Result<void> RedisServer::run() {
-  if (reload_) {
+  if (reload_settings_) {
     asio::error_code ignored;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
     await_signals();
@@ -482,7 +483,7 @@ inline Result<void> RedisServer::run() {
 
 inline void RedisServer::flush() {
   node_->end_iteration();
-  note_election();
+  refresh_cluster_state();
   const bool may_write = node_->end_write_pause();
   const bool was_busy = backlog_.is_busy();
   backlog_.next_iteration();
@@ -494,14 +495,14 @@ inline void RedisServer::flush() {
   clients_->end_iteration();
   if (backlog_.is_busy()) {
     loop_.run_again();
-  } else if (const std::uint64_t lost = backlog_.take_lost(); lost != 0) {
+  } else if (const std::uint64_t lost = backlog_.take_lost_count(); lost != 0) {
     logger_.warn(
         "messages were lost, because comparing them with the patterns of subscribers took "
         "too long; find these clients with CLIENT LIST TYPE pubsub",
         {{"messages", lost}});
   }
   if (traces.has_pending()) traces.complete(now_us());
-  if (const auto until = node_->batch_deadline()) await_batch(*until);
+  if (const auto until = node_->batch_deadline()) set_batch_timer(*until);
 }
 
 // Announces new leaders to Sentinel clients. Skips a leader until its address is known.
@@ -513,7 +514,8 @@ inline void RedisServer::announce_leaders() {
     const ClusterNode* node = topology.find(leader);
     if (node == nullptr || node->host.empty()) continue;
     clients_->end_moved_subscriptions();
-    const MasterChanges::Texts texts = master_changes.new_leader(routing(), shard, *node);
+    const SwitchMasterAnnouncer::Texts texts =
+        master_changes.record_new_leader(routing(), shard, *node);
     for (const bool by_tls : {false, true}) {
       for (const std::string& text : by_tls ? texts.tls : texts.plain)
         (void)backlog_.deliver({kSwitchMasterChannel, text, false, by_tls});
@@ -526,13 +528,13 @@ inline void RedisServer::tick() {
   node_->set_short_of_cpu(is_busy && cpu_shortage_ &&
                           cpu_shortage_->measure(CpuShortage::Clock::now()));
   node_->tick();
-  note_election();
+  refresh_cluster_state();
   announce_leaders();
   if (sql_) tick_sql();
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();
-  if (node_->view().is_cut_off() && disconnect_rate_limit_.try_take(now_us()))
+  if (node_->view().is_partitioned() && disconnect_rate_limit_.try_take(now_us()))
     disconnect_passive_clients();
   if (is_shutting_down) tick_shutdown();
   if (live_events_) live_events_->tick(now_ms());
@@ -572,7 +574,7 @@ inline void RedisServer::accept_clients() {
 // ready: their requests get an error with the reason, and tools can query the status.
 inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().waits_for();
-  const bool is_first_report = logged_wait_.empty();
+  const bool is_first_report = logged_wait_reason_.empty();
   if (wait.empty()) {
     was_ready_ = true;
     const bool plain = plain_listener_.acceptor.is_open();
@@ -580,10 +582,10 @@ inline void RedisServer::report_readiness() {
                                        {"tls_port", config_.client.tls_port},
                                        {"data", config_.node.data_dir}});
   } else {
-    if (wait == logged_wait_) return;
-    if (now_ms() < std::max(started_ms_, logged_wait_ms_) + kMinLoggedWaitMs) return;
-    logged_wait_ = wait;
-    logged_wait_ms_ = now_ms();
+    if (wait == logged_wait_reason_) return;
+    if (now_ms() < std::max(started_ms_, wait_logged_at_ms_) + kWaitLogPeriodMs) return;
+    logged_wait_reason_ = wait;
+    wait_logged_at_ms_ = now_ms();
     logger_.info("not ready yet: waiting for " + wait);
   }
   if (!http_ || !is_first_report) return;
@@ -620,7 +622,7 @@ inline void RedisServer::begin_shutdown() {
   awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // hand over the SQL primary role first
   if (awaits_sql_handover_) return;
   logger_.info("stopping");
-  if (reload_) systemd::notify_stopping();
+  if (reload_settings_) systemd::notify_stopping();
   is_shutting_down = true;
   if (live_events_) live_events_->stop();
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
@@ -655,7 +657,7 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
   if (credentials_.clients) {
     metrics->client_certificate_expires_at_secs = credentials_.clients->expires_at_secs();
   }
-  metrics->peer_certificate_expires_at_secs = credentials_.peers_expire_at_secs;
+  metrics->peer_certificate_expires_at_secs = credentials_.peer_cert_expires_at_secs;
   metrics->started_at_secs = (wall_us() / 1000 - (now_ms() - started_ms_)) / 1000;
   return metrics;
 }
@@ -663,7 +665,7 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
 // ---- Settings -----------------------------------------------------------------------------------
 
 // Applies the configuration in effect (live_) to the clients, the node and the HTTP endpoint.
-inline void RedisServer::use_settings() {
+inline void RedisServer::apply_live_settings() {
   access.password = live_.client.requirepass;
   access.protected_mode = live_.client.protected_mode;
   stats.slow_log.slower_than_us = live_.client.slowlog_slower_than_us;
@@ -691,7 +693,8 @@ inline void RedisServer::set_client_limit(std::size_t wanted) {
 
 inline void RedisServer::reload() {
   systemd::notify_reloading();
-  Settings reloaded = reload_();  // reads files, so it runs before the loop's lock is taken
+  Settings reloaded =
+      reload_settings_();  // reads files, so it runs before the loop's lock is taken
   loop_.bind([&] {
     const CommandLine& line = reloaded.line;
     for (const Problem& problem : line.problems) {
@@ -700,14 +703,14 @@ inline void RedisServer::reload() {
     }
     if (!line.problems.empty()) return;
     for (const Problem& warning : line.warnings) logger_.warn(warning.text());
-    ReloadResult read = merge_reloaded(config_, last_read_, line.config, std::move(live_));
-    last_read_ = line.config;
+    ReloadResult read = merge_reloaded(config_, file_config_, line.config, std::move(live_));
+    file_config_ = line.config;
     live_ = std::move(read.live);
     log_changes(logger_, live_, read);
     set_client_limit(live_.limits.max_concurrent_client_connections);
-    use_settings();
+    apply_live_settings();
     node_->set_dial(live_.cluster.dial);
-    if (Result<void> users = read_own_users(); !users) {
+    if (Result<void> users = load_acl_file_users(); !users) {
       logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
     }
     certificates_->use(live_);
@@ -721,7 +724,7 @@ inline void RedisServer::reload() {
 
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
-  IgnoredSettings ignored = ignored_;
+  IgnoredSettings ignored = ignored_settings_;
   std::vector<std::string_view> others;
   if (auto problem = ignored.change(names_and_values, others)) return problem;
   Config changed = live_;
@@ -737,8 +740,8 @@ inline std::optional<std::string> RedisServer::change_settings(
     }
   }
   live_ = std::move(changed);
-  ignored_ = std::move(ignored);
-  use_settings();
+  ignored_settings_ = std::move(ignored);
+  apply_live_settings();
   logger_.set_levels(log_levels(live_));
   return std::nullopt;
 }

@@ -22,7 +22,7 @@ inline void log_changes(const Logger& logger, const Config& live, const ReloadRe
                                                     : text != nullptr ? *text
                                                                       : config::show(value)}});
   }
-  for (const config::Key* key : read.need_restart) {
+  for (const config::Key* key : read.keys_needing_restart) {
     logger.warn("a changed setting needs a restart", {{"key", key->path}});
   }
 }
@@ -36,13 +36,13 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
     if (has_changed) logger.info(what);
     changes += has_changed ? 1 : 0;
   };
-  if (used.clients && reloaded.clients && reloaded.clients_hash != used.clients_hash) {
+  if (used.clients && reloaded.clients && reloaded.client_tls_hash != used.client_tls_hash) {
     note(true, "new client connections use the new certificate, key and authorities");
     used.clients = std::move(reloaded.clients);
-    used.clients_hash = reloaded.clients_hash;
+    used.client_tls_hash = reloaded.client_tls_hash;
   }
-  if (used.sql_clients && reloaded.sql_clients) {
-    used.sql_clients = std::move(reloaded.sql_clients);
+  if (used.sql_tls_context && reloaded.sql_tls_context) {
+    used.sql_tls_context = std::move(reloaded.sql_tls_context);
   }
   if (reloaded.http != used.http) {
     note(true, "the HTTP endpoint uses the new certificate, key and authorities");
@@ -58,7 +58,7 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
     note(reloaded.peers != peers,
          "new connections between nodes use the new certificate, key and authorities");
     peers = std::move(reloaded.peers);
-    used.peers_expire_at_secs = reloaded.peers_expire_at_secs;
+    used.peer_cert_expires_at_secs = reloaded.peer_cert_expires_at_secs;
   }
   used.peers = peers;
   return changes;
@@ -72,7 +72,7 @@ class CertificateWatch {
   CertificateWatch(const Config& config, Logger logger, std::function<void(Credentials)> on_renewed)
       : config_(config), logger_(std::move(logger)), on_renewed_(std::move(on_renewed)) {
     if (config.has_peer_tls() || config.has_redis_or_http_tls() || config.has_sql_tls())
-      thread_.start("certificates", std::chrono::seconds(2), [this] { check(); });
+      thread_.start("certificates", std::chrono::seconds(2), [this] { reload_if_changed(); });
   }
 
   // Switches to the file paths in `config`, after a reload by SIGHUP.
@@ -95,19 +95,19 @@ class CertificateWatch {
   // Reloads the certificates if their files have changed. A renewal replaces the files one by one,
   // so they are loaded only after two consecutive checks have seen the same contents. Invalid files
   // are retried, because a new certificate's validity period may not have begun yet.
-  void check() {
+  void reload_if_changed() {
     Settings settings;
     {
       const std::lock_guard lock(mutex_);
       settings.line.config = config_;
     }
     const std::uint64_t hash = hash_of_files(settings.line.config);
-    if (std::exchange(seen_hash_, hash) != hash || hash == used_hash_) return;
+    if (std::exchange(last_seen_files_hash_, hash) != hash || hash == loaded_files_hash_) return;
     credentials_detail::Loader(settings).load_certificates();
     if (settings.line.problems.empty()) {
-      used_hash_ = hash;
+      loaded_files_hash_ = hash;
       on_renewed_(std::move(settings.credentials));
-    } else if (std::exchange(refused_hash_, hash) != hash) {
+    } else if (std::exchange(invalid_files_hash_, hash) != hash) {
       logger_.error("keeps its certificates, because the changed files are invalid",
                     {{"reason", settings.line.problems.front().text()}});
     }
@@ -119,9 +119,9 @@ class CertificateWatch {
   const std::function<void(Credentials)> on_renewed_;
   // The hash of the TLS files that were last loaded. It starts at 0 to force one reload, because
   // the files may have changed during startup.
-  std::uint64_t used_hash_ = 0;
-  std::uint64_t seen_hash_ = 0;
-  std::uint64_t refused_hash_ = 0;
+  std::uint64_t loaded_files_hash_ = 0;
+  std::uint64_t last_seen_files_hash_ = 0;
+  std::uint64_t invalid_files_hash_ = 0;
   PeriodicThread thread_;  // declared last, so that it is stopped first
 };
 

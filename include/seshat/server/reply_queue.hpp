@@ -57,7 +57,7 @@ class ReplyQueue {
   static constexpr std::size_t kMaxCopiedBytes = 16 << 10;
 
   [[nodiscard]] bool empty() const { return replies_.empty(); }
-  [[nodiscard]] std::size_t size() const { return added_ - answered_; }
+  [[nodiscard]] std::size_t size() const { return added_count_ - answered_count_; }
   [[nodiscard]] const Reply& front() const { return *replies_.front(); }
   [[nodiscard]] Reply& back() { return *replies_.back(); }
   template <class Visit>
@@ -69,9 +69,9 @@ class ReplyQueue {
   }
 
   // Returns how many replies were ever added.
-  [[nodiscard]] std::uint64_t added() const { return added_; }
+  [[nodiscard]] std::uint64_t added() const { return added_count_; }
   // Returns how many replies were ever moved to the output.
-  [[nodiscard]] std::uint64_t answered() const { return answered_; }
+  [[nodiscard]] std::uint64_t answered() const { return answered_count_; }
 
   // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `Type`
   // must derive from Reply.
@@ -81,7 +81,7 @@ class ReplyQueue {
     replies_.push_back(std::move(added));
     reply.reserved_bytes = reserved_bytes;
     reserved_bytes_ += reserved_bytes;
-    ++added_;
+    ++added_count_;
     return reply;
   }
   // Marks `reply` as complete, and moves the complete replies at the front of the queue to the
@@ -90,10 +90,10 @@ class ReplyQueue {
     reply.is_complete = true;
     if (reply.is_muted) reply.reply.clear();
     reserved_bytes_ += reply.reply.size() - std::exchange(reply.reserved_bytes, reply.reply.size());
-    set_memory(reply, reply.reply.capacity());
+    set_memory_usage(reply, reply.reply.capacity());
     move_to_output();
   }
-  void set_memory(Reply& reply, std::size_t size_bytes) {
+  void set_memory_usage(Reply& reply, std::size_t size_bytes) {
     memory_bytes_ += size_bytes - std::exchange(reply.memory_bytes, size_bytes);
   }
 
@@ -197,11 +197,11 @@ class ReplyQueue {
       if (is_moved && !is_discarding_) output_.swap(next.reply);
       if (!is_moved && !is_discarding_) output_ += next.reply;
       reserved_bytes_ -= next.reserved_bytes;
-      set_memory(next, 0);
+      set_memory_usage(next, 0);
       if (message_barrier_ == &next) message_barrier_ = nullptr;
       const std::vector<SharedText> messages = std::move(next.messages);
       replies_.pop_front();
-      ++answered_;
+      ++answered_count_;
       for (const SharedText& message : messages) {
         shared_bytes_ -= message->size();
         if (!is_discarding_) append_message(message);
@@ -226,8 +226,8 @@ class ReplyQueue {
   }
 
   std::deque<std::unique_ptr<Reply>> replies_;
-  std::uint64_t added_ = 0;
-  std::uint64_t answered_ = 0;
+  std::uint64_t added_count_ = 0;
+  std::uint64_t answered_count_ = 0;
   std::size_t reserved_bytes_ = 0;
   std::size_t memory_bytes_ = 0;
   std::deque<Block> blocks_;  // finished blocks of output, which are sent before output_

@@ -9,7 +9,7 @@
 // A request is traced if its client asked for it (SESHAT.TRACE), if it is one in `one_in`, or if it
 // took `slower_than_ms`. For the last of these, every request is recorded while it runs.
 //
-// Cost:    one branch for each request while nothing is traced. At most kMaxPerSecond traces are
+// Cost:    one branch for each request while nothing is traced. At most kMaxTracesPerSecond traces are
 //          made from samples and slow requests; others are left out.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUEST_TRACES_HPP
@@ -44,9 +44,9 @@ struct RequestTrace {
 
 class RequestTraces {
  public:
-  static constexpr std::size_t kMaxRecent = 128;
-  static constexpr std::size_t kMaxPending = 256;
-  static constexpr std::uint64_t kMaxPerSecond = 100;
+  static constexpr std::size_t kMaxRecentTraces = 128;
+  static constexpr std::size_t kMaxPendingTraces = 256;
+  static constexpr std::uint64_t kMaxTracesPerSecond = 100;
   // How long a trace waits for the responses of slow peers after its request is complete.
   static constexpr std::uint64_t kPeerTimeoutUs = 10'000;
   static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
@@ -62,49 +62,50 @@ class RequestTraces {
   // Configures tracing: samples every `one_in`-th request, and traces every request slower than
   // `slower_than_ms`. Passing 0 for a parameter disables its rule.
   void set(std::uint64_t one_in, std::uint64_t slower_than_ms) {
-    const bool records_all = slower_than_us_ != 0;
-    one_in_ = one_in;
-    slower_than_us_ = slower_than_ms * 1000;
+    const bool records_all = slow_threshold_us_ != 0;
+    sample_one_in_ = one_in;
+    slow_threshold_us_ = slower_than_ms * 1000;
     // A request is known to be slow only at its end, so recording must be on all the time.
-    if (!records_all && slower_than_us_ != 0) recorder_->begin();
-    if (records_all && slower_than_us_ == 0) recorder_->end();
+    if (!records_all && slow_threshold_us_ != 0) recorder_->begin();
+    if (records_all && slow_threshold_us_ == 0) recorder_->end();
   }
 
-  [[nodiscard]] bool is_on() const { return one_in_ != 0 || slower_than_us_ != 0; }
+  [[nodiscard]] bool is_on() const { return sample_one_in_ != 0 || slow_threshold_us_ != 0; }
   // Returns a new trace id.
   [[nodiscard]] std::uint64_t new_id() { return recorder_->new_id(); }
 
   // Decides whether to trace a request, and starts recording if so. The caller must pass a started
   // trace to end(). Call begin() for every request while is_on(), and for every request that a
   // client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or 0.
-  [[nodiscard]] Traced begin(std::uint64_t requested_id) {
-    const bool is_sample = one_in_ != 0 && ++requests_ % one_in_ == 0;
+  [[nodiscard]] TraceHandle begin(std::uint64_t requested_id) {
+    const bool is_sample = sample_one_in_ != 0 && ++request_count_ % sample_one_in_ == 0;
     if (requested_id == 0 && !is_sample) {
-      if (slower_than_us_ == 0) return {};
+      if (slow_threshold_us_ == 0) return {};
       return {new_id(),
-              static_cast<std::uint32_t>(std::min<std::uint64_t>(slower_than_us_, UINT32_MAX))};
+              static_cast<std::uint32_t>(std::min<std::uint64_t>(slow_threshold_us_, UINT32_MAX))};
     }
     recorder_->begin();
     if (requested_id != 0) return {requested_id, kAnyDuration, true};
     return {new_id(), kAnyDuration};
   }
   // Records that the traced request has reached the processing phase `kind`.
-  void note(const Traced& traced, RequestEvent::Kind kind) {
+  void note(const TraceHandle& traced, RequestEvent::Kind kind) {
     recorder_->on_request({.kind = kind, .request = traced.id});
   }
   // Ends the trace of an answered request: discards the trace, or keeps it pending for complete().
-  void end(const Traced& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
+  void end(const TraceHandle& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_us - request.began_us;
     if (traced.min_us != kAnyDuration) {
-      if (slower_than_us_ == 0 || took_us < slower_than_us_) return recorder_->forget(traced.id);
+      if (slow_threshold_us_ == 0 || took_us < slow_threshold_us_)
+        return recorder_->forget(traced.id);
       recorder_->begin();
     }
-    const bool is_full = pending_.size() >= kMaxPending;
-    if (!traced.is_requested_by_client && (is_full || !limit_.try_take(request.ended_us))) {
+    const bool is_full = pending_traces_.size() >= kMaxPendingTraces;
+    if (!traced.is_requested_by_client && (is_full || !rate_limit_.try_take(request.ended_us))) {
       recorder_->forget(traced.id);
       return recorder_->end();
     }
-    Pending pending;
+    PendingTrace pending;
     pending.trace.id = traced.id;
     pending.trace.at_us = wall_us - took_us;
     pending.trace.command = request.command;
@@ -112,55 +113,56 @@ class RequestTraces {
     pending.trace.group = request.group;
     pending.trace.index = request.index;
     pending.request = request;
-    pending.until_us =
+    pending.peer_deadline_us =
         request.ended_us +
         (traced.is_requested_by_client ? kExplicitTracePeerTimeoutUs : kPeerTimeoutUs);
-    pending_.push_back(std::move(pending));
+    pending_traces_.push_back(std::move(pending));
   }
 
-  [[nodiscard]] bool has_pending() const { return !pending_.empty(); }
+  [[nodiscard]] bool has_pending() const { return !pending_traces_.empty(); }
   [[nodiscard]] bool is_pending(std::uint64_t id) const {
-    return std::ranges::any_of(pending_, [&](const Pending& each) { return each.trace.id == id; });
+    return std::ranges::any_of(pending_traces_,
+                               [&](const PendingTrace& each) { return each.trace.id == id; });
   }
   // Completes the pending traces whose peers have all responded or whose deadline has passed.
   void complete(std::uint64_t now_us) {
-    std::erase_if(pending_, [&](Pending& pending) {
-      if (now_us < std::min(pending.next_check_us, pending.until_us)) return false;
+    std::erase_if(pending_traces_, [&](PendingTrace& pending) {
+      if (now_us < std::min(pending.next_check_us, pending.peer_deadline_us)) return false;
       const AnsweredRequest& request = pending.request;
       pending.next_check_us = now_us + std::max(kFirstCheckDelayUs, now_us - request.ended_us);
       const RequestTimes times = recorder_->times_of(pending.trace.id, request);
-      if (now_us < pending.until_us && !times.all_answered()) return false;
+      if (now_us < pending.peer_deadline_us && !times.have_all_peers_replied()) return false;
       pending.trace.steps = recorder_->steps_of(request, times);
       recorder_->forget(pending.trace.id);
       recorder_->end();
       if (on_complete) on_complete(pending.trace);
-      recent_.push_front(std::move(pending.trace));
-      if (recent_.size() > kMaxRecent) recent_.pop_back();
+      recent_traces_.push_front(std::move(pending.trace));
+      if (recent_traces_.size() > kMaxRecentTraces) recent_traces_.pop_back();
       return true;
     });
   }
   // Returns the latest complete traces, newest first.
-  [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_; }
+  [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_traces_; }
 
  private:
-  struct Pending {
+  struct PendingTrace {
     RequestTrace trace;
     AnsweredRequest request;
-    std::uint64_t until_us = 0;
+    std::uint64_t peer_deadline_us = 0;
     std::uint64_t next_check_us = 0;
   };
 
-  // The minimum duration (Traced::min_us) that means "keep the trace however fast the request was".
+  // The minimum duration (TraceHandle::min_us) that means "keep the trace however fast the request was".
   // Sampled traces and traces that a client has requested use this value.
   static constexpr std::uint32_t kAnyDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;
-  std::uint64_t one_in_ = 0;
-  std::uint64_t slower_than_us_ = 0;
-  std::uint64_t requests_ = 0;
-  RateLimit limit_{kMaxPerSecond};  // rate limit for traces that no client has requested
-  std::deque<Pending> pending_;
-  std::deque<RequestTrace> recent_;
+  std::uint64_t sample_one_in_ = 0;
+  std::uint64_t slow_threshold_us_ = 0;
+  std::uint64_t request_count_ = 0;
+  RateLimit rate_limit_{kMaxTracesPerSecond};  // rate limit for traces that no client has requested
+  std::deque<PendingTrace> pending_traces_;
+  std::deque<RequestTrace> recent_traces_;
 };
 
 }  // namespace seshat

@@ -75,7 +75,7 @@ class ConnectionHost {
   // handles the connection at the end of this iteration of the event loop.
   virtual void schedule_connection(std::uint64_t connection_id) = 0;
   // Returns whether clients are within their memory limit. If not, reads wait for a loop iteration.
-  [[nodiscard]] virtual bool has_memory() const { return true; }
+  [[nodiscard]] virtual bool has_free_memory() const { return true; }
   // Returns the maximum size of a reply.
   [[nodiscard]] virtual std::size_t max_reply_bytes() const { return 256U << 20; }
   // Updates the permissions of all clients, after log entries have changed ACL users.
@@ -103,11 +103,11 @@ void count_command(ServerControl& server, const Session& session, const Command&
   if (failed && command.has(kScripting) && session.permissions != nullptr) {
     acl_commands::log_script_denial(server, session, command, reply.substr(1));
   }
-  if (stats.slow_log.wants(took_us) && !command.has(kSkipSlowlog)) {
+  if (stats.slow_log.should_record(took_us) && !command.has(kSkipSlowlog)) {
     stats.slow_log.add(
         {0, server.wall_us() / 1'000'000, took_us, arguments(), session.address, session.name});
   }
-  if (stats.latency.wants(took_us)) {
+  if (stats.latency.should_record(took_us)) {
     stats.latency.add(command.has(kFast) ? "fast-command" : "command", server.wall_us() / 1'000'000,
                       took_us);
   }
@@ -134,7 +134,7 @@ class CommandTimer {
     server.traces.end(traced, request, server.wall_us());
   }
 
-  Traced traced;  // the request's trace; if set, call trace() after stop()
+  TraceHandle traced;  // the request's trace; if set, call trace() after stop()
 
  private:
   const Command* command_;
@@ -175,7 +175,7 @@ class Request : public Waiter, public QueuedReply {
   enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
 
   // Creates a request. `its_command` is null if the request only holds an already known reply.
-  Request(Requests& of_connection, const Command* its_command);
+  Request(Requests& owner, const Command* its_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
   virtual ~Request() = default;
@@ -189,7 +189,7 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] bool wants_reply() const override;
   [[nodiscard]] bool follows_moved() const override;
   [[nodiscard]] bool is_forwarded() const override { return route.is_forwarded; }
-  [[nodiscard]] Traced traced() const override;
+  [[nodiscard]] TraceHandle traced() const override;
 
   // Returns whether the request was restarted while its connection had nothing else in flight.
   [[nodiscard]] bool runs_alone() const { return runs_alone_; }
@@ -197,7 +197,7 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] std::uint64_t waited_ms() const;
   // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
   [[nodiscard]] std::uint64_t sequence_number() const {
-    return part != nullptr ? part->parent_request().sequence_number() : number_;
+    return part != nullptr ? part->parent_request().sequence_number() : sequence_number_;
   }
   // Releases the request's resources. Requests::finish() calls it before completing the reply.
   virtual void on_finish() {}
@@ -232,7 +232,7 @@ class Request : public Waiter, public QueuedReply {
   // Updates `route` during restart(). If routing fails, finishes the request with an error and
   // returns false.
   [[nodiscard]] bool reroute(const Router& router);
-  virtual void rerouted() {}
+  virtual void on_rerouted() {}
   // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
   void wait_for(WaitReason reason);
   // Changes the request's state. Exactly one of the old and the new state must be kRunning.
@@ -256,7 +256,7 @@ class Request : public Waiter, public QueuedReply {
   bool runs_alone_ = false;
   bool delays_later_requests_ = false;  // later requests can't start until this one is answered
   std::optional<Wait> wait_;            // the current or most recent wait in the retry queue
-  std::uint64_t number_ = 0;            // position among the requests of the connection
+  std::uint64_t sequence_number_ = 0;   // position among the requests of the connection
   std::size_t reserved_values_ = 0;     // number of stored values that the reply may contain
 };
 
@@ -289,12 +289,12 @@ class ValueSizeEstimate {
 class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
-    const bool is_simple = command.has(kFast) || command.plain != OperationType::kCommand;
+    const bool is_simple = command.has(kFast) || command.plain_operation != OperationType::kCommand;
     return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
   }
   [[nodiscard]] bool has_room(const Command& command) const {
     if (last_was_slow_) return writes_in_flight_ == 0;
-    return maybe_slow_in_flight_ < slow_limit_ || !may_be_slow(command);
+    return maybe_slow_in_flight_ < slow_write_limit_ || !may_be_slow(command);
   }
   void begin(bool may_be_slow) {
     ++writes_in_flight_;
@@ -306,16 +306,17 @@ class SlowWriteLimiter {
   }
   void learn(bool may_be_slow, bool was_slow) {
     last_was_slow_ = was_slow;
-    if (was_slow) slow_limit_ = 1;
-    if (!was_slow && may_be_slow) slow_limit_ = std::min(slow_limit_ + 1, kMaxSlowLimit);
+    if (was_slow) slow_write_limit_ = 1;
+    if (!was_slow && may_be_slow)
+      slow_write_limit_ = std::min(slow_write_limit_ + 1, kMaxSlowWrites);
   }
 
  private:
-  // The cap on slow_limit_. It is high enough for one client to saturate a node with short scripts.
-  static constexpr std::size_t kMaxSlowLimit = 32;
+  // The cap on slow_write_limit_. It is high enough for one client to saturate a node with short scripts.
+  static constexpr std::size_t kMaxSlowWrites = 32;
   std::size_t writes_in_flight_ = 0;      // all writes in flight
   std::size_t maybe_slow_in_flight_ = 0;  // writes in flight that may be slow
-  std::size_t slow_limit_ = 1;
+  std::size_t slow_write_limit_ = 1;
   bool last_was_slow_ = false;
 };
 
@@ -341,9 +342,9 @@ class Requests {
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
   // Calls `write(std::string&)` to produce a complete reply, which is sent after all earlier
-  // replies. `is_notice` marks a reply like that of SUBSCRIBE, which CLIENT REPLY can't suppress.
+  // replies. `is_push_reply` marks a reply like that of SUBSCRIBE, which CLIENT REPLY can't suppress.
   template <class Write>
-  void reply_at_once(Write write, bool is_notice = false);
+  void reply_at_once(Write write, bool is_push_reply = false);
   void reply_error(std::string_view text) {
     reply_at_once([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
@@ -356,7 +357,7 @@ class Requests {
     session.close_after_reply = true;
   }
   // Makes the next added request a sub-request, whose reply goes to `part`.
-  void begin_part(RequestPart& part) { next_part_ = &part; }
+  void begin_sub_request(RequestPart& part) { next_part_ = &part; }
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
   // ---- Routing
@@ -379,7 +380,7 @@ class Requests {
   }
 
   // Returns true unless `type` runs scripts and a member lacks Lua; then replies with an error.
-  [[nodiscard]] bool check_lua(OperationType type);
+  [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
   // ---- What later reads must see
   [[nodiscard]] WriteMark last_write(GroupId group) const {
@@ -400,8 +401,8 @@ class Requests {
   // Queues a request that has had no effect, for a retry. Returns false if it may not wait longer.
   [[nodiscard]] bool enqueue(Request& request, WaitReason reason);
   // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
-  void serve_queue_soon() {
-    if (!queue_.empty()) schedule_queue(std::nullopt);
+  void retry_queued_soon() {
+    if (!queue_.empty()) schedule_retry(std::nullopt);
   }
   [[nodiscard]] bool has_queued_before(const Request& request) const {
     return !queue_.empty() && queue_.begin()->first < request.sequence_number();
@@ -414,18 +415,18 @@ class Requests {
   // after delay_later_requests(). It also must after the shard map has changed, because a request
   // with a new route could overtake earlier requests.
   [[nodiscard]] bool must_drain() {
-    if (replies.empty()) map_epoch_ = routing.routing_epoch();
-    return delaying_requests_ != 0 || map_epoch_ != routing.routing_epoch();
+    if (replies.empty()) routing_epoch_ = routing.routing_epoch();
+    return delaying_requests_ != 0 || routing_epoch_ != routing.routing_epoch();
   }
   // Returns whether no earlier request is in flight.
   [[nodiscard]] bool is_first(const Request& request) const {
-    return request.runs_alone() || request.sequence_number() == replies.front().number_;
+    return request.runs_alone() || request.sequence_number() == replies.front().sequence_number_;
   }
   // For each shard, the log index of this connection's last write that the shard refused, as it
   // does when a key is locked or has moved (kv/shards/guard.hpp).
-  std::map<GroupId, Index> refused_at;
+  std::map<GroupId, Index> last_refused_index;
   // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
-  std::function<void(Request&, Args)> run_in_parts;
+  std::function<void(Request&, Args)> rerun_as_multi_shard;
 
   // ---- Waiting for keys
   // Returns whether a command such as BLPOP is blocked or may yet block. Later requests must wait.
@@ -440,19 +441,19 @@ class Requests {
   void remember_keys(const Command& command, Args args);
   // Returns the timestamp that remember_script_keys() needs later. Call it before the script runs.
   [[nodiscard]] ScriptTracking track_script(const Command& command) const {
-    const bool is_script = command.has(kScripting) && command.keys.count_at != 0;
+    const bool is_script = command.has(kScripting) && command.keys.numkeys_at != 0;
     if (!is_script || !session.tracking.remembers_reads()) return std::nullopt;
     return host.control().tracked_keys.reports();
   }
   // Records a script's reads for CLIENT TRACKING. `report`, from CalledCommands, lists the keys.
   void remember_script_keys(ScriptTracking tracking, std::string_view report) {
     if (tracking)
-      host.control().tracked_keys.remember_script_reads(session.id, CalledCommands::keys_in(report),
-                                                        *tracking);
+      host.control().tracked_keys.remember_script_reads(
+          session.id, CalledCommands::read_keys_in_report(report), *tracking);
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain old
   // values, which the client would keep cached if their invalidation arrived first.
-  void keep_before_messages(Request& request) {
+  void order_before_invalidations(Request& request) {
     if (session.tracking.is_on()) replies.order_before_messages(request);
   }
 
@@ -471,7 +472,7 @@ class Requests {
 
   // Records that the request has reached the processing phase `kind`, if the request is traced.
   void note(const Request& request, RequestEvent::Kind kind) {
-    if (const Traced traced = request.traced()) host.control().traces.note(traced, kind);
+    if (const TraceHandle traced = request.traced()) host.control().traces.note(traced, kind);
   }
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view permissions() const {
@@ -488,7 +489,7 @@ class Requests {
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
   std::size_t session_changes_in_flight = 0;
-  SlowWriteLimiter slow_writes;
+  SlowWriteLimiter slow_write_limiter;
   std::string_view remote_permissions;  // ACL rules of another node's client whose read runs here
   Request* blocked = nullptr;           // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
@@ -498,9 +499,9 @@ class Requests {
   using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
   // A request waits kLeaderWaitMs for a leader, not counting the duration of elections. Each retry
-  // uses up kAttemptMs of that time, however long the retry really takes.
+  // uses up kRetryCostMs of that time, however long the retry really takes.
   static constexpr std::uint64_t kLeaderWaitMs = 2'400;
-  static constexpr std::uint64_t kAttemptMs = 12;
+  static constexpr std::uint64_t kRetryCostMs = 12;
 
   [[nodiscard]] std::optional<Route> route(const Router& router);
   [[nodiscard]] Request& dequeue(Queue::iterator place) {
@@ -510,28 +511,28 @@ class Requests {
   }
   // Schedules a retry of the queued requests. With a `group`, the retry waits for the next tick, or
   // until the group's leader, locks or key ownership change. Otherwise it runs as soon as possible.
-  void schedule_queue(std::optional<GroupId> group);
-  void serve_queue();
-  [[nodiscard]] bool has_in_flight();
+  void schedule_retry(std::optional<GroupId> group);
+  void retry_queued_requests();
+  [[nodiscard]] bool has_running_request();
   [[nodiscard]] bool wait_for_election();
-  void refuse_overtaken();
-  void note_executed(const Request& request) {
+  void refuse_overtaken_writes();
+  void record_execution(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
-    std::uint64_t& last = last_executed_[request.route.group];
+    std::uint64_t& last = last_executed_sequence_[request.route.group];
     last = std::max(last, request.sequence_number());
   }
 
   RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
-  // For each group, the highest sequence_number() of an executed request; see refuse_overtaken().
-  std::map<GroupId, std::uint64_t> last_executed_;
+  // For each group, the highest sequence_number() of an executed request; see refuse_overtaken_writes().
+  std::map<GroupId, std::uint64_t> last_executed_sequence_;
   ValueSizeEstimate value_size_estimate_;
   Queue queue_;
   std::size_t delaying_requests_ = 0;
-  std::uint64_t map_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
-  std::uint64_t restarted_ms_ = 0;
-  bool has_new_in_queue_ = false;  // if set, only the first request is retried next
-  bool is_queue_scheduled_ = false;
+  std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
+  std::uint64_t last_retry_ms_ = 0;
+  bool has_newly_queued_request_ = false;  // if set, only the first request is retried next
+  bool is_retry_scheduled_ = false;
   std::shared_ptr<Requests*> self_;  // lets callbacks detect that this object was destroyed
 };
 
@@ -539,14 +540,16 @@ class Requests {
 // Bodies
 // =================================================================================================
 
-inline Request::Request(Requests& of_connection, const Command* its_command)
-    : QueuedReply(of_connection.session.protocol), requests(of_connection), command(its_command) {}
+inline Request::Request(Requests& owner, const Command* its_command)
+    : QueuedReply(owner.session.protocol), requests(owner), command(its_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::follows_moved() const { return requests.session.follows_moved; }
 // Returns the request's trace. The trace is stored in the session while Executor::execute() runs,
 // and in the request's timer afterwards.
-inline Traced Request::traced() const { return timer ? timer->traced : requests.session.traced; }
+inline TraceHandle Request::traced() const {
+  return timer ? timer->traced : requests.session.traced;
+}
 
 inline void Request::refuse(Refusal refusal) {
   ConnectionHost& host = requests.host;
@@ -573,7 +576,7 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
   Type& request =
       replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
                   reserved_bytes + values * value_size_estimate_.bytes());
-  request.number_ = replies.added();
+  request.sequence_number_ = replies.added();
   request.reserved_values_ = values;
   request.is_muted = session.is_muted();
   request.part = std::exchange(next_part_, nullptr);
@@ -584,10 +587,10 @@ inline void Requests::finish(Request& request) {
   raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
   request.on_finish();
   if (request.delays_later_requests_) --delaying_requests_;
-  serve_queue_soon();
+  retry_queued_soon();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
   if (was_for_group && request.refused != Refusal::kNotLeader && request.refused != Refusal::kRetry)
-    note_executed(request);
+    record_execution(request);
   if (request.timer) {
     request.timer->stop(host.control(), session, request.reply);
     if (request.timer->traced) {
@@ -613,13 +616,13 @@ inline void Requests::finish(Request& request) {
 }
 
 template <class Write>
-void Requests::reply_at_once(Write write, bool is_notice) {
+void Requests::reply_at_once(Write write, bool is_push_reply) {
   if (replies.empty()) return write(replies.direct_output());
   Request& request = add(nullptr, 0);
   write(request.reply);
   // Check for muting again, because `write` may have executed CLIENT REPLY.
-  request.is_muted = session.is_muted() && !is_notice;
-  if (is_notice) replies.order_before_messages(request);
+  request.is_muted = session.is_muted() && !is_push_reply;
+  if (is_push_reply) replies.order_before_messages(request);
   finish(request);
 }
 
@@ -634,7 +637,7 @@ inline std::optional<Route> Requests::route(const Router& router) {
   return std::nullopt;
 }
 
-inline bool Requests::check_lua(OperationType type) {
+inline bool Requests::require_lua_on_all_nodes(OperationType type) {
   if (!has_scripts(type) || host.store().all_have_lua()) return true;
   std::string nodes;
   for (const MemberStatus& member : host.control().cluster_status().members) {
@@ -667,7 +670,7 @@ inline bool Request::reroute(const Router& router) {
     return false;
   }
   route = router.route();
-  rerouted();
+  on_rerouted();
   return true;
 }
 
@@ -682,9 +685,9 @@ inline bool Requests::enqueue(Request& request, WaitReason reason) {
   std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
   if (reason == WaitReason::kLeader) {
     const bool is_repeated = last && last->reason == reason;
-    deadline_ms = std::min(deadline_ms,
-                           is_repeated ? last->deadline_ms + (now_ms - restarted_ms_) - kAttemptMs
-                                       : now_ms + kLeaderWaitMs);
+    deadline_ms = std::min(
+        deadline_ms, is_repeated ? last->deadline_ms + (now_ms - last_retry_ms_) - kRetryCostMs
+                                 : now_ms + kLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
   const bool would_fail_again =
@@ -692,39 +695,39 @@ inline bool Requests::enqueue(Request& request, WaitReason reason) {
   request.wait_ = {reason, since_ms, deadline_ms};
   request.set_state(Request::State::kQueued);
   queue_[request.sequence_number()] = &request;
-  has_new_in_queue_ = true;
+  has_newly_queued_request_ = true;
   delay_later_requests(request);
-  schedule_queue(would_fail_again ? std::optional(request.route.group) : std::nullopt);
+  schedule_retry(would_fail_again ? std::optional(request.route.group) : std::nullopt);
   return true;
 }
 
-inline void Requests::schedule_queue(std::optional<GroupId> group) {
-  if (std::exchange(is_queue_scheduled_, true)) return;
+inline void Requests::schedule_retry(std::optional<GroupId> group) {
+  if (std::exchange(is_retry_scheduled_, true)) return;
   if (!self_) self_ = std::make_shared<Requests*>(this);
   auto serve = [self = std::weak_ptr(self_)] {
-    if (const auto requests = self.lock()) (*requests)->serve_queue();
+    if (const auto requests = self.lock()) (*requests)->retry_queued_requests();
   };
   if (!group) return host.store().post(std::move(serve));
   host.store().await_change(std::max(*group, kFirstDataGroup), std::move(serve));
 }
 
-inline void Requests::serve_queue() {
-  is_queue_scheduled_ = false;
-  if (queue_.empty() || has_in_flight()) return;
-  refuse_overtaken();
+inline void Requests::retry_queued_requests() {
+  is_retry_scheduled_ = false;
+  if (queue_.empty() || has_running_request()) return;
+  refuse_overtaken_writes();
   if (queue_.empty() || wait_for_election()) return;
-  restarted_ms_ = host.control().now_ms();
-  const bool is_alone = std::exchange(has_new_in_queue_, false);
+  last_retry_ms_ = host.control().now_ms();
+  const bool is_alone = std::exchange(has_newly_queued_request_, false);
   do {
     Request& request = dequeue(queue_.begin());
     request.runs_alone_ = is_alone;
     request.restart();
-  } while (!is_alone && !has_new_in_queue_ && !queue_.empty());
+  } while (!is_alone && !has_newly_queued_request_ && !queue_.empty());
 }
 
 // Returns whether any running request is routed to a data group or accesses keys. A command such as
 // BLPOP does not count once it has blocked, because it may never end.
-inline bool Requests::has_in_flight() {
+inline bool Requests::has_running_request() {
   bool found = false;
   replies.for_each([&](const Request& other) {
     if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
@@ -738,14 +741,14 @@ inline bool Requests::has_in_flight() {
 // Refuses queued writes that a later request has overtaken, because a retry would reorder them.
 // This happens when an old leader refuses one write of a pipeline and a new leader executes a later
 // request. Locked or moved keys can't cause it: the shard then refuses the later requests, too.
-inline void Requests::refuse_overtaken() {
-  if (blocked != nullptr && blocked->has_waited()) note_executed(*blocked);
-  auto executed = std::exchange(last_executed_, {});
+inline void Requests::refuse_overtaken_writes() {
+  if (blocked != nullptr && blocked->has_waited()) record_execution(*blocked);
+  auto executed = std::exchange(last_executed_sequence_, {});
   for (auto next = queue_.begin(); next != queue_.end();) {
     const auto place = next++;
     const Request& request = *place->second;
     if (request.wait_->reason == WaitReason::kLeader && !request.is_read() &&
-        executed[request.route.group] > request.number_)
+        executed[request.route.group] > request.sequence_number_)
       dequeue(place).refuse(Refusal::kNotLeader);
   }
 }
@@ -760,7 +763,7 @@ inline bool Requests::wait_for_election() {
   for (const auto& [sequence_number, request] : queue_) {
     if (request->wait_->reason == WaitReason::kLeader) request->wait_->deadline_ms = deadline_ms;
   }
-  schedule_queue(first.route.group);
+  schedule_retry(first.route.group);
   return true;
 }
 

@@ -49,7 +49,7 @@ class SavedArguments {
   // `inline_bytes_` if the data does not fit.
   std::array<char, 256> inline_bytes_;
   std::string heap_bytes_;
-  std::size_t count_;
+  std::size_t argument_count_;
 };
 
 class SlowLog {
@@ -65,7 +65,7 @@ class SlowLog {
 
   std::int64_t slower_than_us = 10'000;  // threshold; 0 logs every command, a negative value none
 
-  [[nodiscard]] bool wants(std::uint64_t took_us) const {
+  [[nodiscard]] bool should_record(std::uint64_t took_us) const {
     return slower_than_us >= 0 && max_entries_ > 0 &&
            took_us >= static_cast<std::uint64_t>(slower_than_us);
   }
@@ -103,7 +103,7 @@ class LatencyMonitor {
 
   std::uint64_t threshold_ms = 0;  // 0: no samples are taken
 
-  [[nodiscard]] bool wants(std::uint64_t took_us) const {
+  [[nodiscard]] bool should_record(std::uint64_t took_us) const {
     return threshold_ms > 0 && took_us / 1000 >= threshold_ms;
   }
   // Records a latency sample. `event` must be one of a few fixed names.
@@ -128,8 +128,8 @@ class LatencyMonitor {
 
 namespace monitor_detail {
 
-inline void append_origin(std::string& out, std::uint64_t wall_us, std::string_view address,
-                          std::uint32_t database = 0) {
+inline void append_line_prefix(std::string& out, std::uint64_t wall_us, std::string_view address,
+                               std::uint32_t database = 0) {
   const std::string micros = std::to_string(wall_us % 1'000'000);
   out += "+" + std::to_string(wall_us / 1'000'000) + ".";
   out.append(6 - micros.size(), '0').append(micros);
@@ -153,12 +153,12 @@ class Monitor {
   [[nodiscard]] bool is_on() const { return !watchers.empty(); }
   void show(std::uint64_t wall_us, std::string_view address, std::span<const std::string_view> args,
             std::uint32_t database = 0) {
-    last_us_ = wall_us;
+    last_request_at_us_ = wall_us;
     if (lines_.size() >= kMaxLinesBytes) {
       ++dropped_lines_;
       return;
     }
-    monitor_detail::append_origin(lines_, wall_us, address, database);
+    monitor_detail::append_line_prefix(lines_, wall_us, address, database);
     for (const std::string& argument : logged_arguments(args)) {
       lines_ += ' ';
       append_c_string(lines_, argument);
@@ -167,9 +167,9 @@ class Monitor {
   }
   // Adds a line for a command that a script has called. In `arguments`, each argument is already
   // quoted and preceded by a space.
-  void show_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
+  void show_script_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
     if (lines_.size() >= kMaxLinesBytes) return (void)++dropped_lines_;
-    monitor_detail::append_origin(lines_, wall_us, "lua", database);
+    monitor_detail::append_line_prefix(lines_, wall_us, "lua", database);
     lines_.append(arguments).append("\r\n");
   }
 
@@ -177,7 +177,7 @@ class Monitor {
   // line gives their number. That line is formatted like a request, because clients parse it.
   [[nodiscard]] std::string take_lines() {
     if (dropped_lines_ > 0) {
-      monitor_detail::append_origin(lines_, last_us_, "127.0.0.1:0");
+      monitor_detail::append_line_prefix(lines_, last_request_at_us_, "127.0.0.1:0");
       lines_ +=
           " \"... (" + std::to_string(std::exchange(dropped_lines_, 0)) + " more requests)\"\r\n";
     }
@@ -186,7 +186,7 @@ class Monitor {
 
  private:
   std::string lines_;
-  std::uint64_t last_us_ = 0;
+  std::uint64_t last_request_at_us_ = 0;
   std::uint64_t dropped_lines_ = 0;
 };
 
@@ -247,9 +247,9 @@ inline std::vector<std::string> logged_arguments(std::span<const std::string_vie
 }
 
 inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
-    : count_(args.size()) {
+    : argument_count_(args.size()) {
   namespace detail = slow_log_detail;
-  args = args.first(std::min(count_, detail::kMaxArguments));
+  args = args.first(std::min(argument_count_, detail::kMaxArguments));
   std::size_t kept_bytes = 0;
   for (const std::string_view arg : args) {
     kept_bytes += sizeof(std::size_t) + std::min(arg.size(), detail::kMaxArgumentSizeBytes);
@@ -266,7 +266,7 @@ inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
 
 inline std::vector<std::string> SavedArguments::logged() const {
   namespace detail = slow_log_detail;
-  std::vector<std::size_t> sizes(std::min(count_, detail::kMaxArguments));
+  std::vector<std::size_t> sizes(std::min(argument_count_, detail::kMaxArguments));
   std::vector<std::string_view> args;
   const char* next = heap_bytes_.empty() ? inline_bytes_.data() : heap_bytes_.data();
   for (std::size_t& size_bytes : sizes) {
@@ -274,7 +274,7 @@ inline std::vector<std::string> SavedArguments::logged() const {
     next += sizeof(size_bytes);
     next += args.emplace_back(next, std::min(size_bytes, detail::kMaxArgumentSizeBytes)).size();
   }
-  return detail::logged(args, count_, [&](std::size_t i) { return sizes[i]; });
+  return detail::logged(args, argument_count_, [&](std::size_t i) { return sizes[i]; });
 }
 
 }  // namespace seshat

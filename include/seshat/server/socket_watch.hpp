@@ -45,11 +45,11 @@ struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
   bool is_watched = false;  // registered with epoll; only EpollWatch uses this
 };
 
-enum class Awaited : std::uint8_t { kBytes, kRoom };
+enum class SocketInterest : std::uint8_t { kReadable, kWritable };
 
 struct Readiness {
-  bool has_bytes = false;  // also set at the end of the stream or after an error
-  bool has_room = false;   // the socket's send buffer has room
+  bool is_readable = false;  // also set at the end of the stream or after an error
+  bool is_writable = false;  // the socket's send buffer has room
   // Whether the caller must read again even after a short read. The socket may still hold an EOF,
   // an error, or bytes that follow TCP urgent data, and epoll reports these only once.
   bool may_have_more = false;
@@ -64,7 +64,7 @@ class AsioWatch {
   [[nodiscard]] asio::io_context& context() { return loop_; }
 
   // Makes take() report the socket when it is ready. Call this after an incomplete read or write.
-  [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
+  [[nodiscard]] asio::error_code await(WatchedSocket& socket, SocketInterest interest);
   // Stops watching a socket. Call this before the socket is closed.
   void forget(WatchedSocket& /*socket*/) {}
   // Returns whether take() can find all ready sockets without another poll of the io_context.
@@ -76,14 +76,14 @@ class AsioWatch {
   void take(const OnReady& on_ready);
 
  private:
-  struct Signal {
+  struct ReadyEvent {
     std::weak_ptr<WatchedSocket> socket;
-    Awaited what;
+    SocketInterest interest;
   };
 
   asio::io_context& loop_;
-  std::vector<Signal> signals_;
-  std::vector<Signal> taken_signals_;
+  std::vector<ReadyEvent> ready_events_;
+  std::vector<ReadyEvent> events_being_reported_;
 };
 
 #if defined(__linux__)
@@ -95,24 +95,24 @@ class EpollWatch {
   [[nodiscard]] asio::io_context& context() { return idle_context_; }
 
   // Registers the socket on first use. Returns an error if the system can watch no more sockets.
-  [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
+  [[nodiscard]] asio::error_code await(WatchedSocket& socket, SocketInterest interest);
   void forget(WatchedSocket& socket);
-  [[nodiscard]] bool has_results() const { return is_dirty_; }
+  [[nodiscard]] bool has_results() const { return has_epoll_events_; }
   template <class OnReady>
   void take(const OnReady& on_ready);
 
  private:
   // Arranges for the event loop to wake up once, when epoll has events.
-  void wake_loop() {
+  void arm_wakeup() {
     epoll_.async_wait(asio::posix::stream_descriptor::wait_read,
-                      [this](const asio::error_code&) { is_dirty_ = true; });
+                      [this](const asio::error_code&) { has_epoll_events_ = true; });
   }
 
   // The io_context that owns the sockets. It is never run, so that socket events do not also wake
   // asio's own reactor.
   asio::io_context idle_context_{1};
   asio::posix::stream_descriptor epoll_;
-  bool is_dirty_ = false;
+  bool has_epoll_events_ = false;
 };
 
 #endif
@@ -128,14 +128,15 @@ using SocketWatch = AsioWatch;
 // Bodies
 // =================================================================================================
 
-inline asio::error_code AsioWatch::await(WatchedSocket& socket, Awaited what) {
+inline asio::error_code AsioWatch::await(WatchedSocket& socket, SocketInterest interest) {
   using Tcp = asio::ip::tcp;
-  const auto wait = what == Awaited::kBytes ? Tcp::socket::wait_read : Tcp::socket::wait_write;
+  const auto wait =
+      interest == SocketInterest::kReadable ? Tcp::socket::wait_read : Tcp::socket::wait_write;
   const auto signal = [this, watched = socket.weak_from_this(),
-                       what](const asio::error_code& error) {
+                       interest](const asio::error_code& error) {
     if (error == asio::error::operation_aborted) return;
-    signals_.push_back(
-        {watched, what});  // errors count as ready; the next read or write reports them
+    ready_events_.push_back(
+        {watched, interest});  // errors count as ready; the next read or write reports them
   };
   socket.socket.async_wait(wait, signal);
   return {};
@@ -143,13 +144,14 @@ inline asio::error_code AsioWatch::await(WatchedSocket& socket, Awaited what) {
 
 template <class OnReady>
 void AsioWatch::take(const OnReady& on_ready) {
-  std::swap(signals_, taken_signals_);
-  for (const auto& [socket, what] : taken_signals_) {
+  std::swap(ready_events_, events_being_reported_);
+  for (const auto& [socket, interest] : events_being_reported_) {
     const std::shared_ptr<WatchedSocket> watched = socket.lock();
-    const bool has_bytes = what == Awaited::kBytes;
-    if (watched) on_ready(*watched, Readiness{.has_bytes = has_bytes, .has_room = !has_bytes});
+    const bool is_readable = interest == SocketInterest::kReadable;
+    if (watched)
+      on_ready(*watched, Readiness{.is_readable = is_readable, .is_writable = !is_readable});
   }
-  taken_signals_.clear();
+  events_being_reported_.clear();
 }
 
 #if defined(__linux__)
@@ -158,10 +160,10 @@ inline EpollWatch::EpollWatch(asio::io_context& loop) : epoll_(loop) {
   const int descriptor = ::epoll_create1(EPOLL_CLOEXEC);
   if (descriptor < 0) throw asio::system_error(errno, asio::error::get_system_category());
   epoll_.assign(descriptor);
-  wake_loop();
+  arm_wakeup();
 }
 
-inline asio::error_code EpollWatch::await(WatchedSocket& socket, Awaited) {
+inline asio::error_code EpollWatch::await(WatchedSocket& socket, SocketInterest) {
   if (std::exchange(socket.is_watched, true)) return {};
   epoll_event changes{};
   changes.events = EPOLLIN | EPOLLOUT | EPOLLPRI | EPOLLRDHUP | EPOLLET;
@@ -182,19 +184,19 @@ inline void EpollWatch::forget(WatchedSocket& socket) {
 // Reports up to 256 ready sockets. The next call reports the rest.
 template <class OnReady>
 void EpollWatch::take(const OnReady& on_ready) {
-  if (!std::exchange(is_dirty_, false)) return;
-  constexpr std::uint32_t kEnded = EPOLLRDHUP | EPOLLHUP | EPOLLERR;
-  constexpr std::uint32_t kMore = kEnded | EPOLLPRI;
+  if (!std::exchange(has_epoll_events_, false)) return;
+  constexpr std::uint32_t kHangupEvents = EPOLLRDHUP | EPOLLHUP | EPOLLERR;
+  constexpr std::uint32_t kReadAgainEvents = kHangupEvents | EPOLLPRI;
   std::array<epoll_event, 256> ready_events;
   const int count =
       ::epoll_wait(epoll_.native_handle(), ready_events.data(), ready_events.size(), 0);
-  wake_loop();
+  arm_wakeup();
   for (int i = 0; i < count; ++i) {
     const epoll_event& event = ready_events[static_cast<std::size_t>(i)];
     on_ready(*static_cast<WatchedSocket*>(event.data.ptr),
-             Readiness{.has_bytes = (event.events & (EPOLLIN | kMore)) != 0,
-                       .has_room = (event.events & (EPOLLOUT | kEnded)) != 0,
-                       .may_have_more = (event.events & kMore) != 0});
+             Readiness{.is_readable = (event.events & (EPOLLIN | kReadAgainEvents)) != 0,
+                       .is_writable = (event.events & (EPOLLOUT | kHangupEvents)) != 0,
+                       .may_have_more = (event.events & kReadAgainEvents) != 0});
   }
 }
 

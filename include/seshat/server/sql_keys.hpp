@@ -39,7 +39,7 @@ class SqlKeys final : public sql::Keys {
   SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits, const Config& config)
       : server_(server),
         store_(store),
-        databases_(static_cast<std::uint32_t>(config.client.databases)),
+        database_count_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
     // Use the size limit that all nodes share, because any node may have to execute a Redis command
     // that an SQL transaction has committed.
@@ -50,16 +50,16 @@ class SqlKeys final : public sql::Keys {
     const std::lock_guard lock(mutex_);
     if (routing_.map().epoch != store_.routing().map().epoch) {
       routing_ = store_.routing();
-      queues_ = queues_of(routing_);
+      outbox_routing_ = outbox_routing_of(routing_);
     }
-    limits_.databases = std::min(databases_, routing_.databases());
+    limits_.databases = std::min(database_count_, routing_.databases());
     access_ = access;
     cluster_version_ = store_.cluster_version();
-    has_lua_ = store_.all_have_lua();
+    all_nodes_have_lua_ = store_.all_have_lua();
   }
   [[nodiscard]] Access access() const override { return access_; }
   [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& key_command) const override {
-    return !has_lua_ && is_script(key_command);
+    return !all_nodes_have_lua_ && is_script(key_command);
   }
 
   void run(sql::KeyCommand key_command, bool may_write,
@@ -81,9 +81,9 @@ class SqlKeys final : public sql::Keys {
     resp::append_command(bytes, {"SELECT", std::to_string(key_command.database)});
     resp::append_command(bytes, args);
     server_.execute(std::move(bytes), [done = std::move(done)](std::string replies) {
-      constexpr std::string_view kPrepared = "+OK\r\n+OK\r\n";
-      const bool is_prepared = replies.starts_with(kPrepared);
-      replies.erase(0, is_prepared ? kPrepared.size() : replies.find('-'));
+      constexpr std::string_view kSetupReplies = "+OK\r\n+OK\r\n";
+      const bool is_prepared = replies.starts_with(kSetupReplies);
+      replies.erase(0, is_prepared ? kSetupReplies.size() : replies.find('-'));
       done(std::move(replies));
     });
   }
@@ -96,7 +96,7 @@ class SqlKeys final : public sql::Keys {
     }
     if (outbox::is_publish(args) && key_command.database < limits_.databases) {
       if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLarge)};
-      return queues_.shard_of(key_command.database, slot_of(args[1]));
+      return outbox_routing_.shard_of(key_command.database, slot_of(args[1]));
     }
     const Result<const Command*> found = find(key_command.database, args);
     if (!found) return found.error();
@@ -122,13 +122,14 @@ class SqlKeys final : public sql::Keys {
             "tag, or set seshat.database to a single-shard database"};
       }
     }
-    return queues_.shard_of(key_command.database, slot);
+    return outbox_routing_.shard_of(key_command.database, slot);
   }
 
   void execute(Batch batch, std::function<void(BatchResult)> done) override {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
       tick(access_);
-      if (std::ranges::any_of(batch.rows, [this](const Row& row) { return is_too_new(row); }))
+      if (std::ranges::any_of(batch.rows,
+                              [this](const Row& row) { return needs_newer_cluster_version(row); }))
         return done({});
       const auto all = std::make_shared<std::pair<BatchResult, std::size_t>>(
           BatchResult{BatchResult::Status::kDone}, 1);
@@ -162,7 +163,7 @@ class SqlKeys final : public sql::Keys {
   // Returns the table that maps keys to outbox queues, in which Redis commands from SQL
   // transactions wait. There is one queue for each of the cluster's initial shards. So the commands
   // for a key stay in one queue, and in order, even if the key moves to another shard.
-  [[nodiscard]] static RoutingTable queues_of(const RoutingTable& routing) {
+  [[nodiscard]] static RoutingTable outbox_routing_of(const RoutingTable& routing) {
     return RoutingTable(founding_map(founding_shards(routing.map())));
   }
   void propose(const Batch& batch, const std::function<void(BatchResult)>& done) {
@@ -205,7 +206,7 @@ class SqlKeys final : public sql::Keys {
     if (!arity_fits(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
     }
-    if (command->waits != nullptr && command->waits(args)) {
+    if (command->block_timeout != nullptr && command->block_timeout(args)) {
       return Error{"ERR '" + name + "' may wait for keys, which SQL can't do"};
     }
     return command;
@@ -214,7 +215,7 @@ class SqlKeys final : public sql::Keys {
   // Returns whether the row's command needs a newer cluster version than this node has seen. The
   // caller can retry: an earlier SQL primary accepted the command, so the version has already
   // risen.
-  [[nodiscard]] bool is_too_new(const Row& row) const {
+  [[nodiscard]] bool needs_newer_cluster_version(const Row& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);
     return command != nullptr && command->first_version > cluster_version_;
@@ -239,15 +240,15 @@ class SqlKeys final : public sql::Keys {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_, queues_ and limits_, which tick() changes and other threads read.
+  // Guards routing_, outbox_routing_ and limits_, which tick() changes and other threads read.
   mutable std::mutex mutex_;
   RoutingTable routing_ = store_.routing();
-  RoutingTable queues_ = queues_of(routing_);
-  const std::uint32_t databases_;
+  RoutingTable outbox_routing_ = outbox_routing_of(routing_);
+  const std::uint32_t database_count_;
   kv::Limits limits_;
   CallbackWaiters waiters_;
   std::atomic<Access> access_{Access::kUnknown};
-  std::atomic<bool> has_lua_{false};
+  std::atomic<bool> all_nodes_have_lua_{false};
   std::atomic<ClusterVersion> cluster_version_{ClusterVersion::k1_0};
 };
 

@@ -53,7 +53,7 @@ namespace seshat::process_info {
 }
 
 // Formats a size in KiB with two decimal places: 1536 becomes "1.50".
-[[nodiscard]] inline std::string kilobytes(std::uint64_t size_bytes) {
+[[nodiscard]] inline std::string format_kilobytes(std::uint64_t size_bytes) {
   return format_hundredths(size_bytes / 1024 * 100 + size_bytes % 1024 * 100 / 1024);
 }
 
@@ -137,7 +137,7 @@ class Rate {
  public:
   // Records `count`, the total number of events so far. Calls need not be evenly spaced.
   void sample(std::uint64_t now_ms, std::uint64_t count) {
-    if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleMs) return;
+    if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleIntervalMs) return;
     samples_.push_back({now_ms, count});
     while (samples_.size() > 1 && now_ms - samples_.front().at_ms > kWindowMs) samples_.pop_front();
   }
@@ -147,7 +147,7 @@ class Rate {
   }
 
  private:
-  static constexpr std::uint64_t kSampleMs = 100;
+  static constexpr std::uint64_t kSampleIntervalMs = 100;
   static constexpr std::uint64_t kWindowMs = 1600;
   struct Sample {
     std::uint64_t at_ms;
@@ -168,7 +168,7 @@ class ServerStats {
     std::uint64_t rejected = 0;  // calls refused before they ran; not timed
     std::uint64_t nested = 0;    // calls inside transactions and scripts; not timed
   };
-  struct Answered {
+  struct RequestSummary {
     std::string_view client;  // the client's address
     std::string_view client_name;
     std::string_view command;
@@ -215,20 +215,20 @@ class ServerStats {
   std::uint64_t in_flight = 0;                  // number of requests that await their reply
   std::uint64_t used_memory_startup_bytes = 0;  // memory usage after startup, excluding data
   std::uint64_t used_memory_peak_bytes = 0;
-  std::uint64_t memory_sampled_ms = 0;
+  std::uint64_t memory_sampled_at_ms = 0;
 
   SlowLog slow_log;
   LatencyMonitor latency;
   // An optional callback that is called for each answered request.
-  std::function<void(const Answered&)> on_answered;
+  std::function<void(const RequestSummary&)> on_answered;
 
   // Samples the rates and, once a second, the memory usage. Call this on each tick.
   void sample(std::uint64_t now_ms) {
     command_rate.sample(now_ms, commands_processed);
     input_rate.sample(now_ms, bytes_read);
     output_rate.sample(now_ms, bytes_written);
-    if (now_ms - memory_sampled_ms < 1000) return;
-    memory_sampled_ms = now_ms;
+    if (now_ms - memory_sampled_at_ms < 1000) return;
+    memory_sampled_at_ms = now_ms;
     used_memory_peak_bytes = std::max(used_memory_peak_bytes, process_memory().used_bytes);
   }
   // Resets the counters, for CONFIG RESETSTAT.
@@ -237,7 +237,7 @@ class ServerStats {
     next.in_flight = in_flight;
     next.used_memory_startup_bytes = used_memory_startup_bytes;
     next.used_memory_peak_bytes = used_memory_peak_bytes;
-    next.memory_sampled_ms = memory_sampled_ms;
+    next.memory_sampled_at_ms = memory_sampled_at_ms;
     next.slow_log = std::move(slow_log);
     next.latency = std::move(latency);
     next.on_answered = std::move(on_answered);
@@ -274,20 +274,20 @@ class ServerStats {
   // Counts a request that was refused before its command ran. `command` must point into the command
   // table, or be empty for an unknown command.
   void count_refused(std::string_view command) {
-    ++refused_;
+    ++refused_request_count_;
     if (!command.empty()) ++commands_[command].rejected;
   }
-  [[nodiscard]] std::uint64_t refused() const { return refused_; }
+  [[nodiscard]] std::uint64_t refused() const { return refused_request_count_; }
   // Counts errors by their first word, such as "ERR". The number of different words is bounded.
   void count_error(std::string_view text) {
     ++error_count_;
     const std::string_view word =
         text.substr(0, std::min(text.find_first_of(" \r\n"), text.size()));
-    const auto found = errors_.find(word);
-    if (found != errors_.end()) {
+    const auto found = error_counts_by_prefix_.find(word);
+    if (found != error_counts_by_prefix_.end()) {
       ++found->second;
-    } else if (errors_.size() < kMaxErrorKinds && word.size() <= 32) {
-      errors_.emplace(word, 1);
+    } else if (error_counts_by_prefix_.size() < kMaxErrorKinds && word.size() <= 32) {
+      error_counts_by_prefix_.emplace(word, 1);
     }
   }
   [[nodiscard]] std::uint64_t errors() const { return error_count_; }
@@ -309,7 +309,7 @@ class ServerStats {
   }
   // Appends one line for each error prefix: "errorstat_ERR:count=2".
   void append_error_stats(std::string& out) const {
-    for (const auto& [word, count] : errors_) {
+    for (const auto& [word, count] : error_counts_by_prefix_) {
       out += "errorstat_" + word + ":count=" + std::to_string(count) + "\r\n";
     }
   }
@@ -333,9 +333,9 @@ class ServerStats {
   std::map<std::string_view, CommandStats> commands_;
   std::string_view last_command_;  // the command counted last; last_stats_ caches its entry
   CommandStats* last_stats_ = nullptr;
-  std::map<std::string, std::uint64_t, std::less<>> errors_;
+  std::map<std::string, std::uint64_t, std::less<>> error_counts_by_prefix_;
   std::uint64_t error_count_ = 0;
-  std::uint64_t refused_ = 0;
+  std::uint64_t refused_request_count_ = 0;
 };
 
 }  // namespace seshat

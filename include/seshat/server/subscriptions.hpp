@@ -118,7 +118,7 @@ class Subscriptions {
   bool add(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
            std::string_view name) {
     if (subscriber.names_.contains({kind, name})) return false;
-    Names& names = names_[static_cast<std::size_t>(kind)];
+    SubscribersByName& names = names_[static_cast<std::size_t>(kind)];
     auto found = names.find(name);
     if (found == names.end()) found = names.emplace(std::string(name), ClientIds{}).first;
     found->second.push_back(client);
@@ -133,29 +133,29 @@ class Subscriptions {
     if (subscriber.names_.erase({kind, name}) == 0) return false;
     --subscriber.counts_[static_cast<std::size_t>(kind)];
     subscriber.memory_bytes_ -= name.size() + kOverheadBytes;
-    forget(client, kind, name);
+    remove_subscriber(client, kind, name);
     return true;
   }
   // Removes all subscriptions of a client. Call it before the client is destroyed.
   void remove_all(std::uint64_t client, Subscriber& subscriber) {
-    for (const auto& [kind, name] : subscriber.names_) forget(client, kind, name);
+    for (const auto& [kind, name] : subscriber.names_) remove_subscriber(client, kind, name);
     subscriber = Subscriber();
   }
 
   // The progress of match() for one message, so that matching can pause and resume.
-  struct Search {
+  struct MatchCursor {
     std::optional<std::string> next_pattern;  // nullopt: matching has not begun
     bool has_ended = false;
   };
   // The cost of delivering a message to one client, in units of pattern-matching work (steps).
-  static constexpr std::uint64_t kStepsToSend = 100;
+  static constexpr std::uint64_t kStepsPerDelivery = 100;
 
   // Finds the receivers of `message`. Calls visit(nullptr, clients) for the channel's subscribers,
   // and visit(pattern, clients) for each matching pattern. A client gets the message once per
   // visit. `visit` must not change subscriptions. Returns the work done, in pattern-matching steps.
   // Stops after `max_steps`; call again with the same `search` to resume.
   template <class Visit>
-  std::uint64_t match(const PublishedMessage& message, Search& search, std::uint64_t max_steps,
+  std::uint64_t match(const PublishedMessage& message, MatchCursor& search, std::uint64_t max_steps,
                       Visit visit) const {
     if (!search.next_pattern) {
       const auto found = names_of(message.kind()).find(message.channel);
@@ -163,7 +163,7 @@ class Subscriptions {
         visit(static_cast<const std::string*>(nullptr), found->second);
       }
     }
-    const Names& patterns = names_of(SubscriptionKind::kPattern);
+    const SubscribersByName& patterns = names_of(SubscriptionKind::kPattern);
     auto next = search.next_pattern ? patterns.lower_bound(*search.next_pattern) : patterns.begin();
     if (message.is_sharded) next = patterns.end();  // patterns match no shard channels
     std::uint64_t steps = 0;
@@ -177,12 +177,13 @@ class Subscriptions {
   // Calls `visit` for all subscribers of the message, with no limit on the work.
   template <class Visit>
   void match(const PublishedMessage& message, Visit visit) const {
-    Search search;
+    MatchCursor search;
     (void)match(message, search, GlobMatcher::kUnlimited, visit);
   }
 
   [[nodiscard]] bool empty() const {
-    return std::ranges::all_of(names_, [](const Names& names) { return names.empty(); });
+    return std::ranges::all_of(names_,
+                               [](const SubscribersByName& names) { return names.empty(); });
   }
   // Returns how many channels or patterns of this kind have subscribers.
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const { return names_of(kind).size(); }
@@ -206,7 +207,7 @@ class Subscriptions {
  private:
   // Maps each channel or pattern to its subscribers. A hash table is avoided, because clients could
   // choose names that collide.
-  using Names = std::map<std::string, ClientIds, std::less<>>;
+  using SubscribersByName = std::map<std::string, ClientIds, std::less<>>;
 
   // The estimated memory of one subscription, in addition to its name.
   static constexpr std::size_t kOverheadBytes = 200;
@@ -214,25 +215,25 @@ class Subscriptions {
   // Calls `visit` for the subscribers of one pattern if it matches the channel. Returns the work of
   // matching, copying and delivering the message, in pattern-matching steps.
   template <class Visit>
-  static std::uint64_t try_pattern(const PublishedMessage& message, const Names::value_type& entry,
-                                   Visit& visit) {
-    constexpr std::uint64_t kStepsToFind = 8;
+  static std::uint64_t try_pattern(const PublishedMessage& message,
+                                   const SubscribersByName::value_type& entry, Visit& visit) {
+    constexpr std::uint64_t kStepsPerPattern = 8;
     constexpr std::uint64_t kBytesPerStep = 8;
     const auto& [pattern, clients] = entry;
     GlobMatcher glob;
-    if (!glob.matches(pattern, message.channel)) return kStepsToFind + glob.steps();
+    if (!glob.matches(pattern, message.channel)) return kStepsPerPattern + glob.steps();
     visit(&pattern, clients);
     const std::uint64_t copied_bytes =
         pattern.size() + message.channel.size() + message.text.size();
-    return glob.steps() + copied_bytes / kBytesPerStep + clients.size() * kStepsToSend;
+    return glob.steps() + copied_bytes / kBytesPerStep + clients.size() * kStepsPerDelivery;
   }
-  [[nodiscard]] const Names& names_of(SubscriptionKind kind) const {
+  [[nodiscard]] const SubscribersByName& names_of(SubscriptionKind kind) const {
     return names_[static_cast<std::size_t>(kind)];
   }
   // Removes `client` from the subscribers of `name`. `name` may safely point into the map entry,
   // which is erased with its last subscriber.
-  void forget(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
-    Names& names = names_[static_cast<std::size_t>(kind)];
+  void remove_subscriber(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
+    SubscribersByName& names = names_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);
     ClientIds& clients = found->second;
     const auto place = std::ranges::find(clients, client);
@@ -241,7 +242,7 @@ class Subscriptions {
     if (clients.empty()) names.erase(found);
   }
 
-  std::array<Names, 3> names_;  // indexed by SubscriptionKind
+  std::array<SubscribersByName, 3> names_;  // indexed by SubscriptionKind
 };
 
 inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
@@ -251,7 +252,7 @@ inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 // one message for each name that is configured or that a client has asked for.
 //
 // Bounds: kMaxNames names of up to kMaxNameSizeBytes.
-class MasterChanges {
+class SwitchMasterAnnouncer {
  public:
   static constexpr std::size_t kMaxNames = 256;
   static constexpr std::size_t kMaxNameSizeBytes = 256;
@@ -268,7 +269,7 @@ class MasterChanges {
         name.starts_with("db") ? parse_number<std::uint32_t>(name.substr(2)) : std::nullopt;
     return routing.shard_of(database.value_or(0), 0);
   }
-  // Returns the node that was last passed to new_leader() for `shard`.
+  // Returns the node that was last passed to record_new_leader() for `shard`.
   [[nodiscard]] NodeId leader(GroupId shard) const { return leaders_[shard.value].id; }
 
   // The +switch-master messages for one change of leader, with plain ports and with TLS ports.
@@ -278,8 +279,8 @@ class MasterChanges {
   };
   // Records the new leader of `shard` and returns the +switch-master messages to publish. Returns
   // no messages if the shard had no known leader before.
-  [[nodiscard]] Texts new_leader(const RoutingTable& routing, GroupId shard,
-                                 const ClusterNode& node) {
+  [[nodiscard]] Texts record_new_leader(const RoutingTable& routing, GroupId shard,
+                                        const ClusterNode& node) {
     const ClusterNode before = std::exchange(leaders_[shard.value], node);
     Texts texts;
     if (before.id == NodeId{}) return texts;

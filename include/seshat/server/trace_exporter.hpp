@@ -38,9 +38,10 @@
 
 namespace seshat {
 
-// Encodes traces as an OTLP ExportTraceServiceRequest in JSON. `origin` makes the trace ids differ
+// Encodes traces as an OTLP ExportTraceServiceRequest in JSON. `trace_id_prefix` makes the trace ids differ
 // from those of other nodes, and of earlier runs of this node.
-[[nodiscard]] std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t origin);
+[[nodiscard]] std::string otlp_json(std::span<const RequestTrace> traces,
+                                    std::uint64_t trace_id_prefix);
 
 class TraceExporter {
  public:
@@ -57,17 +58,17 @@ class TraceExporter {
  private:
   static constexpr std::chrono::seconds kTimeout{2};
   // The interval between two requests to the collector, during which traces are batched.
-  static constexpr std::chrono::seconds kPause{1};
+  static constexpr std::chrono::seconds kExportInterval{1};
   static constexpr std::chrono::seconds kPauseAfterFailure{10};
 
   struct State {
     HostPort collector;
-    std::uint64_t origin = 0;
+    std::uint64_t trace_id_prefix = 0;
     Logger logger;
     std::mutex mutex;
-    std::condition_variable changed;
-    std::vector<RequestTrace> waiting;
-    std::uint64_t dropped = 0;
+    std::condition_variable state_changed;
+    std::vector<RequestTrace> queued_traces;
+    std::uint64_t dropped_traces = 0;
     bool is_idle = true;
     bool is_closing = false;
   };
@@ -105,12 +106,12 @@ inline std::size_t parent_of(const std::vector<TraceStep>& steps, std::size_t nu
 }
 
 inline void append_span(std::string& out, const RequestTrace& trace, std::size_t number,
-                        std::uint64_t origin) {
+                        std::uint64_t trace_id_prefix) {
   const TraceStep& step = trace.steps[number];
   const bool is_root = step.depth == 0;
   const std::uint64_t begin_us = trace.at_us + step.begin_us;
   if (!out.empty()) out += ',';
-  out += "{\"traceId\":\"" + hex_16(origin) + hex_16(trace.id) + "\",\"spanId\":\"" +
+  out += "{\"traceId\":\"" + hex_16(trace_id_prefix) + hex_16(trace.id) + "\",\"spanId\":\"" +
          span_id(number) + "\"";
   if (!is_root) out += ",\"parentSpanId\":\"" + span_id(parent_of(trace.steps, number)) + "\"";
   out += ",\"name\":";
@@ -134,11 +135,11 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
 
 }  // namespace trace_detail
 
-inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t origin) {
+inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t trace_id_prefix) {
   std::map<NodeId, std::string> spans;  // JSON spans by node; each node is one OTLP resource
   for (const RequestTrace& trace : traces) {
     for (std::size_t i = 0; i < trace.steps.size(); ++i) {
-      trace_detail::append_span(spans[trace.steps[i].node], trace, i, origin);
+      trace_detail::append_span(spans[trace.steps[i].node], trace, i, trace_id_prefix);
     }
   }
   std::string out = "{\"resourceSpans\":[";
@@ -158,7 +159,7 @@ inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t
 inline TraceExporter::TraceExporter(HostPort collector, const Logger& logger)
     : state_(std::make_shared<State>()) {
   state_->collector = std::move(collector);
-  state_->origin = system_random();
+  state_->trace_id_prefix = system_random();
   state_->logger = logger;
   // Detach the thread, so that the destructor does not wait for a slow DNS lookup.
   std::thread([state = state_] { run(*state); }).detach();
@@ -167,19 +168,19 @@ inline TraceExporter::TraceExporter(HostPort collector, const Logger& logger)
 inline TraceExporter::~TraceExporter() {
   std::unique_lock lock(state_->mutex);
   state_->is_closing = true;
-  state_->changed.notify_all();
-  state_->changed.wait_for(lock, kTimeout, [&] { return state_->is_idle; });
+  state_->state_changed.notify_all();
+  state_->state_changed.wait_for(lock, kTimeout, [&] { return state_->is_idle; });
 }
 
 inline void TraceExporter::add(RequestTrace trace) {
   const std::lock_guard lock(state_->mutex);
-  if (state_->waiting.size() >= kMaxQueuedTraces) {
-    ++state_->dropped;
+  if (state_->queued_traces.size() >= kMaxQueuedTraces) {
+    ++state_->dropped_traces;
     return;
   }
-  state_->waiting.push_back(std::move(trace));
+  state_->queued_traces.push_back(std::move(trace));
   state_->is_idle = false;
-  state_->changed.notify_all();
+  state_->state_changed.notify_all();
 }
 
 // Sends the queued traces in batches until the exporter closes. Runs on the exporter's thread.
@@ -187,23 +188,24 @@ inline void TraceExporter::run(State& state) {
   name_this_thread("seshat-traces");
   std::unique_lock lock(state.mutex);
   while (true) {
-    state.changed.wait(lock, [&] { return !state.waiting.empty() || state.is_closing; });
-    if (state.waiting.empty()) return;
-    const std::vector<RequestTrace> traces = std::exchange(state.waiting, {});
-    const std::uint64_t dropped = std::exchange(state.dropped, 0);
+    state.state_changed.wait(lock,
+                             [&] { return !state.queued_traces.empty() || state.is_closing; });
+    if (state.queued_traces.empty()) return;
+    const std::vector<RequestTrace> traces = std::exchange(state.queued_traces, {});
+    const std::uint64_t dropped_traces = std::exchange(state.dropped_traces, 0);
     lock.unlock();
-    const std::string problem = post(state.collector, otlp_json(traces, state.origin));
-    if (!problem.empty() || dropped != 0) {
+    const std::string problem = post(state.collector, otlp_json(traces, state.trace_id_prefix));
+    if (!problem.empty() || dropped_traces != 0) {
       state.logger.warn("traces were lost",
-                        {{"traces", dropped + (problem.empty() ? 0 : traces.size())},
+                        {{"traces", dropped_traces + (problem.empty() ? 0 : traces.size())},
                          {"collector", join_address(state.collector.host, state.collector.port)},
                          {"reason", problem.empty() ? "the collector is too slow" : problem}});
     }
     lock.lock();
-    state.is_idle = state.waiting.empty();
-    state.changed.notify_all();
-    state.changed.wait_for(lock, problem.empty() ? kPause : kPauseAfterFailure,
-                           [&] { return state.is_closing; });
+    state.is_idle = state.queued_traces.empty();
+    state.state_changed.notify_all();
+    state.state_changed.wait_for(lock, problem.empty() ? kExportInterval : kPauseAfterFailure,
+                                 [&] { return state.is_closing; });
   }
 }
 

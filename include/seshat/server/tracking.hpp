@@ -83,7 +83,7 @@ struct ClientTracking {
 // Keys to invalidate, each with the index of the log entry that changed it.
 struct StaleKeys {
   std::vector<std::pair<std::string_view, Index>> keys;
-  bool by_prefix = false;  // whether the keys matched a BCAST prefix instead of being read
+  bool is_prefix_match = false;  // whether the keys matched a BCAST prefix instead of being read
 };
 
 class TrackedKeys {
@@ -104,7 +104,7 @@ class TrackedKeys {
 
   // Whether a CLIENT TRACKING request is waiting for the store to report all key changes. The
   // request is retried in the next iteration of the event loop.
-  bool awaits_reports = false;
+  bool awaits_key_change_reports = false;
 
   // ---- Keys
   void remember(std::uint64_t client, std::string_view key);
@@ -115,9 +115,9 @@ class TrackedKeys {
   template <class Visit>
   void forget(const ChangedKeys& changed, Visit visit);
   void forget_all() {
-    all_changed_at_ = ++reports_;
+    all_keys_changed_at_ = ++change_clock_;
     keys_.clear();
-    size_bytes_ = item_count_ = 0;
+    size_bytes_ = key_client_pair_count_ = 0;
   }
   // Evicts tracked keys until the table fits its memory limit. Calls visit(StaleKeys, ClientIds)
   // for each evicted key.
@@ -126,66 +126,66 @@ class TrackedKeys {
 
   // ---- Scripts, whose keys are known only after they were read
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
-  [[nodiscard]] std::uint64_t reports() const { return reports_; }
+  [[nodiscard]] std::uint64_t reports() const { return change_clock_; }
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
   // `reports_before` is the value of reports() when the script was sent. A key that may have
-  // changed since then is added to `uncacheable` instead.
+  // changed since then is added to `uncacheable_keys` instead.
   void remember_script_reads(std::uint64_t client,
                              const std::optional<std::vector<std::string>>& keys,
                              std::uint64_t reports_before) {
     if (!keys) {
-      uncacheable.emplace_back(client, std::nullopt);
+      uncacheable_keys.emplace_back(client, std::nullopt);
       return;
     }
     for (const std::string& key : *keys) {
-      if (std::max(all_changed_at_, changed_at(key)) <= reports_before) {
+      if (std::max(all_keys_changed_at_, last_change_of(key)) <= reports_before) {
         remember(client, key);
       } else {
-        uncacheable.emplace_back(client, key);
+        uncacheable_keys.emplace_back(client, key);
       }
     }
   }
   // Keys that a client has read but must not cache, as pairs of client id and key (nullopt: all
   // keys). The client gets an invalidation directly after its reply.
-  std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable;
+  std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable_keys;
 
   // ---- NOLOOP
   // Records that `client` wrote the log entry at `index`.
   void note_write(GroupId group, Index index, std::uint64_t client) {
-    writers_[{group, index}] = client;
+    writer_by_log_entry_[{group, index}] = client;
   }
   [[nodiscard]] bool has_written(GroupId group, Index index, std::uint64_t client) const {
-    const auto writer = writers_.find({group, index});
-    return writer != writers_.end() && writer->second == client;
+    const auto writer = writer_by_log_entry_.find({group, index});
+    return writer != writer_by_log_entry_.end() && writer->second == client;
   }
   // Forgets which clients wrote which log entries. Call it after sending the entries'
   // invalidations.
-  void forget_writers() { writers_.clear(); }
+  void forget_writers() { writer_by_log_entry_.clear(); }
 
   // Counts for INFO: tracked keys, (key, client) pairs, and BCAST prefixes.
   [[nodiscard]] std::size_t key_count() const { return keys_.size(); }
-  [[nodiscard]] std::size_t item_count() const { return item_count_; }
+  [[nodiscard]] std::size_t item_count() const { return key_client_pair_count_; }
   [[nodiscard]] std::size_t prefix_count() const { return prefixes_.size(); }
 
  private:
   // Maps each key or prefix to the clients that track it. A hash table is avoided, because clients
   // could choose names that collide.
-  using Names = std::map<std::string, ClientIds, std::less<>>;
+  using ClientsByName = std::map<std::string, ClientIds, std::less<>>;
 
   static constexpr std::size_t kMaxBytes = 32 << 20;
   static constexpr std::size_t kOverheadBytes = 120;  // estimated memory overhead per key
 
   // Returns the logical time (see reports()) of the last change to any key in `key`'s hash bucket.
-  [[nodiscard]] std::uint64_t& changed_at(std::string_view key) {
-    constexpr std::size_t kHashes = 16'384;
-    changed_at_.resize(kHashes);
-    return changed_at_[fnv1a(key) % kHashes];
+  [[nodiscard]] std::uint64_t& last_change_of(std::string_view key) {
+    constexpr std::size_t kHashBuckets = 16'384;
+    last_change_by_key_hash_.resize(kHashBuckets);
+    return last_change_by_key_hash_[fnv1a(key) % kHashBuckets];
   }
   void add_prefix(std::uint64_t client, std::string_view prefix) {
     auto known = prefixes_.find(prefix);
     if (known == prefixes_.end()) {
       known = prefixes_.emplace(std::string(prefix), ClientIds{}).first;
-      ++prefix_sizes_[prefix.size()];
+      ++prefix_count_by_length_[prefix.size()];
     }
     known->second.push_back(client);
   }
@@ -194,27 +194,27 @@ class TrackedKeys {
     if (known == prefixes_.end()) return;
     std::erase(known->second, client);
     if (!known->second.empty()) return;
-    const auto size = prefix_sizes_.find(known->first.size());
-    if (--size->second == 0) prefix_sizes_.erase(size);
+    const auto size = prefix_count_by_length_.find(known->first.size());
+    if (--size->second == 0) prefix_count_by_length_.erase(size);
     prefixes_.erase(known);
   }
   template <class Visit>
-  Names::iterator forget_key(Names::iterator key, Index index, Visit& visit);
+  ClientsByName::iterator forget_key(ClientsByName::iterator key, Index index, Visit& visit);
   template <class Visit>
   void visit_prefixes(const ChangedKeys& changed, Visit& visit) const;
 
   const std::size_t max_bytes_;
   std::set<std::uint64_t> clients_;
-  Names keys_;  // for each tracked key, the sorted ids of its clients
+  ClientsByName keys_;  // for each tracked key, the sorted ids of its clients
   std::size_t size_bytes_ = 0;
-  std::size_t item_count_ = 0;
-  std::string next_to_drop_;  // the key at which make_room() continues
-  Names prefixes_;
-  std::map<std::size_t, std::size_t> prefix_sizes_;  // number of prefixes of each length
-  std::map<std::pair<GroupId, Index>, std::uint64_t> writers_;
-  std::uint64_t reports_ = 0;
-  std::uint64_t all_changed_at_ = 0;
-  std::vector<std::uint64_t> changed_at_;
+  std::size_t key_client_pair_count_ = 0;
+  std::string next_key_to_evict_;  // the key at which make_room() continues
+  ClientsByName prefixes_;
+  std::map<std::size_t, std::size_t> prefix_count_by_length_;  // number of prefixes of each length
+  std::map<std::pair<GroupId, Index>, std::uint64_t> writer_by_log_entry_;
+  std::uint64_t change_clock_ = 0;
+  std::uint64_t all_keys_changed_at_ = 0;
+  std::vector<std::uint64_t> last_change_by_key_hash_;
 };
 
 // How a client receives invalidations: as a RESP3 push, or as a RESP2 message on the channel
@@ -278,25 +278,25 @@ inline void TrackedKeys::remember(std::uint64_t client, std::string_view key) {
   if (place != clients.end() && *place == client) return;
   clients.insert(place, client);
   size_bytes_ += sizeof(client);
-  ++item_count_;
+  ++key_client_pair_count_;
 }
 
 // ---- Forgetting ---------------------------------------------------------------------------------
 
 template <class Visit>
-TrackedKeys::Names::iterator TrackedKeys::forget_key(Names::iterator key, Index index,
-                                                     Visit& visit) {
+TrackedKeys::ClientsByName::iterator TrackedKeys::forget_key(ClientsByName::iterator key,
+                                                             Index index, Visit& visit) {
   const StaleKeys stale{{{key->first, index}}};
   visit(stale, std::as_const(key->second));
   size_bytes_ -= key->first.size() + kOverheadBytes + key->second.size() * sizeof(std::uint64_t);
-  item_count_ -= key->second.size();
+  key_client_pair_count_ -= key->second.size();
   return keys_.erase(key);
 }
 
 template <class Visit>
 void TrackedKeys::forget(const ChangedKeys& changed, Visit visit) {
-  ++reports_;
-  for (const auto& [key, index] : changed.keys()) changed_at(key) = reports_;
+  ++change_clock_;
+  for (const auto& [key, index] : changed.keys()) last_change_of(key) = change_clock_;
   if (!keys_.empty()) {
     for (const auto& [key, index] : changed.keys()) {
       const auto known = keys_.find(key);
@@ -310,7 +310,7 @@ void TrackedKeys::forget(const ChangedKeys& changed, Visit visit) {
 // keys, or each key among the prefixes, whichever takes fewer lookups.
 template <class Visit>
 void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const {
-  if (prefixes_.size() <= changed.keys().size() * prefix_sizes_.size()) {
+  if (prefixes_.size() <= changed.keys().size() * prefix_count_by_length_.size()) {
     for (const auto& [prefix, clients] : prefixes_) {
       StaleKeys found{{}, true};
       auto key = changed.keys().lower_bound(prefix);
@@ -321,16 +321,16 @@ void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const
     }
     return;
   }
-  std::map<const Names::value_type*, StaleKeys> stale;
+  std::map<const ClientsByName::value_type*, StaleKeys> stale;
   for (const auto& [key, index] : changed.keys()) {
-    for (const auto& [size, count] : prefix_sizes_) {
+    for (const auto& [size, count] : prefix_count_by_length_) {
       if (size > key.size()) break;
       const auto found = prefixes_.find(std::string_view(key).substr(0, size));
       if (found != prefixes_.end()) stale[&*found].keys.emplace_back(key, index);
     }
   }
   for (auto& [prefix, keys] : stale) {
-    keys.by_prefix = true;
+    keys.is_prefix_match = true;
     visit(std::as_const(keys), prefix->second);
   }
 }
@@ -339,10 +339,10 @@ void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const
 template <class Visit>
 void TrackedKeys::make_room(Visit visit) {
   while (size_bytes_ > max_bytes_) {
-    auto next = keys_.lower_bound(next_to_drop_);
+    auto next = keys_.lower_bound(next_key_to_evict_);
     if (next == keys_.end()) next = keys_.begin();
     next = forget_key(next, {}, visit);
-    next_to_drop_ = next == keys_.end() ? std::string() : next->first;
+    next_key_to_evict_ = next == keys_.end() ? std::string() : next->first;
   }
 }
 
@@ -352,8 +352,8 @@ namespace tracking_detail {
 
 // Returns a prefix in `known` that overlaps `prefix` (one begins with the other), or null. The
 // prefixes in `known` do not overlap each other, except that the empty prefix overlaps all.
-inline const std::string* overlapping(std::string_view prefix,
-                                      const std::set<std::string, std::less<>>& known) {
+inline const std::string* find_overlapping_prefix(std::string_view prefix,
+                                                  const std::set<std::string, std::less<>>& known) {
   if (known.empty()) return nullptr;
   if (known.begin()->empty()) return &*known.begin();
   const auto next = known.lower_bound(prefix);
@@ -363,8 +363,8 @@ inline const std::string* overlapping(std::string_view prefix,
   return prefix.starts_with(before) ? &before : nullptr;
 }
 
-inline std::string overlap_text(std::string_view prefix, std::string_view kind,
-                                std::string_view other) {
+inline std::string overlap_error(std::string_view prefix, std::string_view kind,
+                                 std::string_view other) {
   return "ERR Prefix '" + std::string(prefix) + "' overlaps with " + std::string(kind) +
          " prefix '" + std::string(other) + "'. Prefixes for a single client must not overlap.";
 }
@@ -383,11 +383,11 @@ inline std::string add_prefixes(std::span<const std::string_view> prefixes,
   }
   std::set<std::string, std::less<>> added;
   for (const std::string_view prefix : prefixes) {
-    if (const std::string* other = tracking_detail::overlapping(prefix, known)) {
-      return tracking_detail::overlap_text(prefix, "an existing", *other);
+    if (const std::string* other = tracking_detail::find_overlapping_prefix(prefix, known)) {
+      return tracking_detail::overlap_error(prefix, "an existing", *other);
     }
-    if (const std::string* other = tracking_detail::overlapping(prefix, added)) {
-      return tracking_detail::overlap_text(*other, "another provided", prefix);
+    if (const std::string* other = tracking_detail::find_overlapping_prefix(prefix, added)) {
+      return tracking_detail::overlap_error(*other, "another provided", prefix);
     }
     added.emplace(prefix);
   }

@@ -61,7 +61,7 @@ class Users {
              (changed.is_full_list && !changed.users.contains(account.first));
     });
     for (auto& [name, user] : changed.users) {
-      if (user) set(accounts_, name, *std::move(user), commands);
+      if (user) set_account(accounts_, name, *std::move(user), commands);
     }
     ensure_default_user();
   }
@@ -69,7 +69,7 @@ class Users {
   void set_acl_file_users(const AclFileUsers& users, CommandTable commands) {
     std::erase_if(acl_file_accounts_,
                   [&](const auto& account) { return !users.contains(account.first); });
-    for (const auto& [name, user] : users) set(acl_file_accounts_, name, user, commands);
+    for (const auto& [name, user] : users) set_account(acl_file_accounts_, name, user, commands);
   }
 
   // Restricts access while a new node waits for the users of its cluster. Until end_waiting(),
@@ -80,18 +80,19 @@ class Users {
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
         "+info +lastsave +ping +readonly +readwrite +role +select +sentinel +seshat.members "
         "+seshat.status +time";
-    restricted_default_ =
+    restricted_default_account_ =
         Account{acl::default_user(),
                 std::make_shared<const Permissions>(*Permissions::from_text(kRules, commands))};
   }
-  void end_waiting() { restricted_default_.reset(); }
-  [[nodiscard]] bool is_waiting() const { return restricted_default_.has_value(); }
+  void end_waiting() { restricted_default_account_.reset(); }
+  [[nodiscard]] bool is_waiting() const { return restricted_default_account_.has_value(); }
 
   // Returns the account of a user, or null if there is none. The default user always exists.
   [[nodiscard]] const Account* find(std::string_view name) const {
     const auto own = acl_file_accounts_.find(name);
     if (own != acl_file_accounts_.end()) return &own->second;
-    if (restricted_default_) return name == acl::kDefaultUser ? &*restricted_default_ : nullptr;
+    if (restricted_default_account_)
+      return name == acl::kDefaultUser ? &*restricted_default_account_ : nullptr;
     const auto found = accounts_.find(name);
     return found == accounts_.end() ? nullptr : &found->second;
   }
@@ -117,18 +118,19 @@ class Users {
   [[nodiscard]] static Account account_of(acl::User user, CommandTable commands) {
     Account account;
     auto permissions = std::make_shared<const Permissions>(user.selectors, commands);
-    if (!permissions->allow_everything()) account.permissions = std::move(permissions);
+    if (!permissions->allows_everything()) account.permissions = std::move(permissions);
     account.user = std::move(user);
     return account;
   }
   // Adds a user to `accounts`, or changes it.
-  void set(Accounts& accounts, const std::string& name, acl::User user, CommandTable commands) {
+  void set_account(Accounts& accounts, const std::string& name, acl::User user,
+                   CommandTable commands) {
     Account account = account_of(std::move(user), commands);
     const auto known = accounts.find(name);
     if (known != accounts.end()) {
       account.id = known->second.id;
     } else if (name != acl::kDefaultUser) {
-      account.id = ++last_id_;
+      account.id = ++last_account_id_;
     }
     accounts.insert_or_assign(name, std::move(account));
   }
@@ -139,8 +141,8 @@ class Users {
 
   Accounts accounts_;           // users of the cluster
   Accounts acl_file_accounts_;  // users of client.acl_file
-  std::optional<Account> restricted_default_;
-  std::uint64_t last_id_ = 0;
+  std::optional<Account> restricted_default_account_;
+  std::uint64_t last_account_id_ = 0;
 };
 
 // ---- client.acl_file ----------------------------------------------------------------------------
@@ -148,8 +150,8 @@ class Users {
 namespace users_detail {
 
 // Parses one line of an ACL file into a name and a user.
-inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line,
-                                                           CommandTable commands) {
+inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view line,
+                                                                CommandTable commands) {
   const std::vector<std::string_view> words = split(line, " ");
   if (words.size() < 2 || words[0] != "user") {
     return Error{"it must begin with the word user and a name"};
@@ -181,7 +183,7 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
     text.remove_prefix(std::min(line.size() + 1, text.size()));
     if (line.ends_with('\r')) line.remove_suffix(1);
     if (split(line, " ").empty() || line.starts_with('#')) continue;
-    auto read = users_detail::read_line(line, commands);
+    auto read = users_detail::parse_acl_line(line, commands);
     const std::string place = "line " + std::to_string(number) + ": ";
     if (!read) return Error{place + read.error().text};
     if (!users.insert(*std::move(read)).second) return Error{place + "this user exists already"};

@@ -22,7 +22,7 @@ struct Copy {
   enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
 
   Kind kind = Kind::kNone;
-  Token database = 0;  // random id of the database
+  Token database = 0;            // random id of the database
   Token timeline = 0;            // id of the WAL timeline that a primary has begun or will begin
   std::uint64_t next_piece = 0;  // first WAL piece (chunk in the Raft log) not yet synced to pg_wal
   std::uint32_t version = kFormatVersion;

@@ -37,7 +37,8 @@ struct View {
   bool is_stopping = false;
   std::optional<NodeId> transfer_to;  // target of a requested leadership transfer; 0: any node
   WalLog log;
-  bool may_create = false;  // whether this node, as leader, may create the initial SQL database
+  bool may_create_database =
+      false;  // whether this node, as leader, may create the initial SQL database
   std::optional<std::uint64_t>
       history;  // 0, or a random id set by `seshat recover`; nullopt: not known yet
 
@@ -63,7 +64,7 @@ class Group {
     // Offers a message on a fast path that bypasses the event loop. The sender is not checked yet,
     // and the message may overtake earlier ones. Returns false if the message must also be passed
     // to received().
-    [[nodiscard]] virtual bool received_early(NodeId from, const EncodedMessage& message) = 0;
+    [[nodiscard]] virtual bool try_receive_early(NodeId from, const EncodedMessage& message) = 0;
     virtual void disconnected(NodeId node) = 0;
 
    protected:
@@ -99,7 +100,7 @@ class Group {
   virtual void request_transfer(std::optional<NodeId> to) = 0;
   // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its
   // target is among them.
-  virtual void set_candidates(std::vector<NodeId> candidates) = 0;
+  virtual void set_transfer_candidates(std::vector<NodeId> candidates) = 0;
   virtual void transfer_leadership(NodeId to) = 0;
 
   // Reports whether this node has a copy of the SQL database. A new node needs a copy to become a

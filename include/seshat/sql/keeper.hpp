@@ -66,7 +66,7 @@ class Keeper {
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool is_busy() const {
     return (activity_ != Activity::kStopped && activity_ != Activity::kReplica && !is_serving_) ||
-           (view_.leads && !is_serving_ && problem_.empty()) || is_writing_ || transfer_;
+           (view_.leads && !is_serving_ && problem_.empty()) || has_wal_to_write_ || transfer_;
   }
 
   // Returns the latest status reports of all nodes.
@@ -74,28 +74,28 @@ class Keeper {
   // Returns this node's status report, to be sent to the other nodes.
   [[nodiscard]] Report report() const;
   [[nodiscard]] const View& view() const { return view_; }
-  [[nodiscard]] std::uint64_t failures() const { return all_failures_; }
+  [[nodiscard]] std::uint64_t failures() const { return total_failures_; }
   // Requests that this node's PostgreSQL standby be cloned afresh as soon as a primary serves.
   void request_clone() { wants_clone_ = true; }
   // Sets the number of the first piece (WAL chunk) that this node has not archived yet.
-  void set_archives_from(std::uint64_t piece) { archives_from_ = piece; }
+  void set_first_unarchived_piece(std::uint64_t piece) { first_unarchived_piece_ = piece; }
   // Stops a PostgreSQL server that does not respond. A later step() starts it again.
   void restart(const Error& why) { fail(why); }
-  [[nodiscard]] bool commits_wait() const {
+  [[nodiscard]] bool are_commits_blocked() const {
     return is_serving_ && view_.log.is_established && !has_majority();
   }
 
  private:
   using Activity = Postgres::Activity;
-  using Method = Postgres::Method;
+  using CopyMethod = Postgres::CopyMethod;
 
   static constexpr std::uint64_t kSaveIntervalMs = 500;
   static constexpr std::uint64_t kTransferIntervalMs = 250;
   // How long this node declines to lead after a failure.
   static constexpr std::uint64_t kDeclineLeadershipMs = 5'000;
-  static constexpr std::uint64_t kStuckMs = 30'000;
+  static constexpr std::uint64_t kStallTimeoutMs = 30'000;
   static constexpr std::uint64_t kFailuresUntilClone = 5;
-  static constexpr std::uint64_t kRestartsInPlace = 3;
+  static constexpr std::uint64_t kFailuresUntilFailover = 3;
 
   // The state of a planned leadership transfer.
   struct Transfer {
@@ -103,7 +103,7 @@ class Keeper {
     NodeId to;
     Term term;
     Phase phase = Phase::kCheckpoint;
-    std::uint64_t until_ms = 0;  // deadline of the current phase
+    std::uint64_t deadline_ms = 0;  // deadline of the current phase
   };
 
   [[nodiscard]] bool has_copy() const {
@@ -113,35 +113,37 @@ class Keeper {
   [[nodiscard]] bool has_majority() const {
     return reports_.has_majority(view_, std::ranges::count(view_.voters, view_.self), now_ms_);
   }
-  [[nodiscard]] bool may_start() const {
+  [[nodiscard]] bool may_start_postgres() const {
     return activity_ == Activity::kStopped && now_ms_ >= retry_at_ms_;
   }
-  [[nodiscard]] bool may_create() const { return view_.may_create && !view_.log.is_established; }
-  [[nodiscard]] Token new_token() const { return options_.random() | 1; }
+  [[nodiscard]] bool may_create_database() const {
+    return view_.may_create_database && !view_.log.is_established;
+  }
+  [[nodiscard]] Token new_random_token() const { return options_.random() | 1; }
 
   void handle_status(const Postgres::Status& status);
-  void lead();
+  void step_as_leader();
   void await_replicas();
   void plan_transfer();
   [[nodiscard]] bool continue_transfer();
   [[nodiscard]] std::string problem() const;
-  void follow();
+  void step_as_follower();
   void run_replica();
   void promote();
   void run_primary();
-  void begin_feed();
+  void start_wal_feed();
   void maintain_log();
   void check_replay();
   void make_copy(const Postgres::CopyPlan& plan);
-  void adopt_copy(Lsn copied_to);
+  void install_database_copy(Lsn copied_to_lsn);
   [[nodiscard]] bool write_wal();
   [[nodiscard]] bool save(const Copy& copy);
   void save_progress();
 
   // Transfers leadership to `to`, at most once per kTransferIntervalMs. Returns false if `to` is 0.
   bool transfer_leadership(NodeId to) {
-    if (to != NodeId{} && now_ms_ >= transfer_at_ms_) {
-      transfer_at_ms_ = now_ms_ + kTransferIntervalMs;
+    if (to != NodeId{} && now_ms_ >= next_transfer_attempt_ms_) {
+      next_transfer_attempt_ms_ = now_ms_ + kTransferIntervalMs;
       group_.transfer_leadership(to);
     }
     return to != NodeId{};
@@ -151,8 +153,8 @@ class Keeper {
     return transfer_leadership(reports_.successor(view_, false, now_ms_));
   }
   void stop() {
-    if (feed_) feed_->break_off();
-    feed_.reset();
+    if (wal_feed_) wal_feed_->break_off();
+    wal_feed_.reset();
     is_serving_ = false;
     primary_term_ = {};
     if (activity_ == Activity::kStopped || activity_ == Activity::kStopping) return;
@@ -160,21 +162,23 @@ class Keeper {
     activity_ = Activity::kStopping;
   }
   void fail(const Error& error) {
-    const Postgres::Cause cause = postgres_.cause();
+    const Postgres::FailureCause cause = postgres_.cause();
     stop();
     problem_ = error.text;
-    ++all_failures_;
-    retry_at_ms_ = now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(failures_++, 7));
-    is_damaged_ =
-        is_damaged_ || (cause == Postgres::Cause::kData && failures_ >= kFailuresUntilClone);
-    if (cause == Postgres::Cause::kBackend && failures_ < kRestartsInPlace) return;
-    declines_until_ms_ = now_ms_ + kDeclineLeadershipMs;
+    ++total_failures_;
+    retry_at_ms_ =
+        now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(consecutive_failures_++, 7));
+    is_data_damaged_ = is_data_damaged_ || (cause == Postgres::FailureCause::kData &&
+                                            consecutive_failures_ >= kFailuresUntilClone);
+    if (cause == Postgres::FailureCause::kBackend && consecutive_failures_ < kFailuresUntilFailover)
+      return;
+    no_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
   }
   void clear_failures() {
     problem_.clear();
-    failures_ = 0;
-    is_damaged_ = false;
-    declines_until_ms_ = 0;
+    consecutive_failures_ = 0;
+    is_data_damaged_ = false;
+    no_leadership_until_ms_ = 0;
   }
 
   Group& group_;
@@ -185,50 +189,51 @@ class Keeper {
   // State that each step() refreshes.
   std::uint64_t now_ms_ = 0;
   View view_;
-  Result<Database> local_build_ = Database{};  // version and platform of the local PostgreSQL
+  Result<Database> postgres_build_ = Database{};  // version and platform of the local PostgreSQL
   Activity activity_ = Activity::kStopped;
   CopyRole role_ = CopyRole::kUnknown;
-  bool is_writing_ = false;
+  bool has_wal_to_write_ = false;
 
   Copy copy_;                 // metadata of the local database, as stored on disk
   std::uint64_t next_piece_;  // number of the next WAL chunk to write to pg_wal
-  std::uint64_t save_at_ms_ = 0;
-  std::uint64_t archives_from_ = Report::kNeedsNothing;
+  std::uint64_t next_progress_save_ms_ = 0;
+  std::uint64_t first_unarchived_piece_ = Report::kNeedsNothing;
 
   // State while the local database is being created, cloned or rewound.
-  Method method_ = Method::kClone;
+  CopyMethod copy_method_ = CopyMethod::kClone;
   Copy pending_copy_;
   Term creation_term_;
   bool wants_clone_ = false;
-  bool is_damaged_ = false;
+  bool is_data_damaged_ = false;
 
   // State while PostgreSQL runs as a standby.
-  Lsn replayed_ = 0;
+  Lsn replayed_lsn_ = 0;
   bool has_caught_up_ = false;
   Term clone_source_term_;
   std::uint64_t lag_bytes_ = 0;
-  std::uint64_t check_replay_at_ms_ = 0;
-  std::uint64_t progress_at_ms_ = 0;
+  std::uint64_t next_replay_check_ms_ = 0;
+  std::uint64_t last_replay_progress_ms_ = 0;
 
   // State while PostgreSQL runs as the primary.
   Term primary_term_;  // Raft term in which PostgreSQL became the primary; 0 if it is not
-  std::shared_ptr<WalFeed> feed_;
-  std::uint64_t feed_at_ms_ = 0;
-  Lsn serves_from_ = 0;
+  std::shared_ptr<WalFeed> wal_feed_;
+  std::uint64_t next_feed_attempt_ms_ = 0;
+  Lsn min_lsn_to_serve_ = 0;
   bool is_serving_ = false;
   bool is_read_only_ = false;
-  std::uint64_t maintain_at_ms_ = 0;
+  std::uint64_t next_log_maintenance_ms_ = 0;
   // This leader has proposed to delete the WAL pieces before this number from the Raft log.
   std::uint64_t proposed_trim_point_ = 0;
   std::optional<Transfer> transfer_;
-  std::uint64_t transfer_at_ms_ = 0;
-  std::uint64_t waits_since_ms_ = 0;  // when this leader began to wait for PostgreSQL to serve
+  std::uint64_t next_transfer_attempt_ms_ = 0;
+  std::uint64_t primary_wait_start_ms_ =
+      0;  // when this leader began to wait for PostgreSQL to serve
 
   std::string problem_;
-  std::uint64_t failures_ = 0;  // consecutive failures
-  std::uint64_t all_failures_ = 0;
+  std::uint64_t consecutive_failures_ = 0;  // consecutive failures
+  std::uint64_t total_failures_ = 0;
   std::uint64_t retry_at_ms_ = 0;
-  std::uint64_t declines_until_ms_ = 0;
+  std::uint64_t no_leadership_until_ms_ = 0;
 };
 
 // =================================================================================================
@@ -242,23 +247,24 @@ inline void Keeper::step(std::uint64_t now_ms) {
   const Postgres::Status status = postgres_.poll();
   view_ = group_.view();
   view_.disk_low = view_.disk_low || postgres_.is_disk_low();
-  is_writing_ = false;
-  local_build_ = postgres_.check(view_.log.database);
+  has_wal_to_write_ = false;
+  postgres_build_ = postgres_.check(view_.log.database);
   handle_status(status);
   if (!view_.leads) proposed_trim_point_ = 0;
   if (transfer_ && (!view_.leads || view_.term != transfer_->term)) transfer_.reset();
-  role_ = local_build_ ? role_of(copy_, view_.log) : CopyRole::kUnknown;
+  role_ = postgres_build_ ? role_of(copy_, view_.log) : CopyRole::kUnknown;
   if (primary_term_ != Term{} && (!view_.leads || view_.term != primary_term_)) stop();
-  if (!view_.leads || is_serving_ || transfer_ || waits_since_ms_ == 0) waits_since_ms_ = now_ms_;
-  if (!local_build_) {
+  if (!view_.leads || is_serving_ || transfer_ || primary_wait_start_ms_ == 0)
+    primary_wait_start_ms_ = now_ms_;
+  if (!postgres_build_) {
     stop();
     if (view_.leads) transfer_leadership();
   } else {
-    view_.leads ? lead() : follow();
+    view_.leads ? step_as_leader() : step_as_follower();
     role_ = role_of(copy_, view_.log);
   }
   has_caught_up_ = has_caught_up_ && activity_ == Activity::kReplica;
-  group_.set_has_copy(has_copy() && !is_damaged_);
+  group_.set_has_copy(has_copy() && !is_data_damaged_);
   reports_.record_report(view_.self, report(), now_ms_);
 }
 
@@ -270,7 +276,7 @@ inline void Keeper::handle_status(const Postgres::Status& status) {
   }
   if (status.failure) fail(*status.failure);
   if (status.failure && before == Activity::kCopying) wants_clone_ = false;
-  if (status.copied_to) adopt_copy(*status.copied_to);
+  if (status.copied_to_lsn) install_database_copy(*status.copied_to_lsn);
   if (activity_ == Activity::kStopped && copy_.kind == Copy::Kind::kPrimary &&
       postgres_.is_still_replica()) {
     (void)save({Copy::Kind::kReplica, copy_.database, 0, copy_.next_piece});
@@ -279,11 +285,11 @@ inline void Keeper::handle_status(const Postgres::Status& status) {
 
 inline Report Keeper::report() const {
   Report report;
-  if (!local_build_) {
+  if (!postgres_build_) {
     report.state = State::kUnusable;
   } else if (activity_ == Activity::kCopying) {
     constexpr std::array kStates = {State::kCreating, State::kCloning, State::kRewinding};
-    report.state = kStates.at(static_cast<std::size_t>(method_));
+    report.state = kStates.at(static_cast<std::size_t>(copy_method_));
   } else if (is_serving_) {
     report.state = State::kPrimary;
   } else if (activity_ == Activity::kReplica) {
@@ -292,21 +298,21 @@ inline Report Keeper::report() const {
     report.state = State::kStarting;
   }
   report.problem = problem();
-  const bool is_usable = has_copy() && !is_damaged_;
+  const bool is_usable = has_copy() && !is_data_damaged_;
   if (is_usable) report.database = copy_.database;
   if (is_usable && role_ == CopyRole::kReplica) report.replica_in = view_.term;
   if (view_.leads && activity_ == Activity::kReplica) report.source_in = clone_source_term_;
   report.can_resume = is_usable && role_ == CopyRole::kPrimary;
   report.is_current = is_serving_ || has_caught_up_;
-  report.archives_from = archives_from_;
+  report.archives_from = first_unarchived_piece_;
   report.needs_from = Report::kNeedsNothing;
   if (activity_ == Activity::kCopying) report.needs_from = pending_copy_.next_piece;
   const bool may_have_copy = role_ == CopyRole::kUnknown && copy_.kind != Copy::Kind::kNone;
   if (has_copy() || may_have_copy) report.needs_from = copy_.next_piece;
-  report.can_lead = local_build_ && (has_copy() || may_create()) && !view_.is_stopping &&
-                    now_ms_ >= declines_until_ms_;
+  report.can_lead = postgres_build_ && (has_copy() || may_create_database()) &&
+                    !view_.is_stopping && now_ms_ >= no_leadership_until_ms_;
   report.disk_low = view_.disk_low;
-  report.position = is_serving_ ? view_.log.end : replayed_;
+  report.position = is_serving_ ? view_.log.end : replayed_lsn_;
   report.lag_bytes = activity_ == Activity::kReplica ? lag_bytes_ : 0;
   report.timeline = view_.log.current().token;
   if (!is_serving_) return report;
@@ -316,12 +322,12 @@ inline Report Keeper::report() const {
 }
 
 inline std::string Keeper::problem() const {
-  if (!local_build_) return local_build_.error().text;
+  if (!postgres_build_) return postgres_build_.error().text;
   if (is_serving_ && is_read_only_) {
     return "transactions are read-only, because this node or a majority has less than "
            "limits.min_free_disk_mb of free disk space";
   }
-  if (commits_wait())
+  if (are_commits_blocked())
     return "commits wait until a majority of the nodes has a copy of the database";
   if (view_.leads && clone_source_term_ == view_.term && problem_.empty()) {
     return "its server becomes the primary when a majority of the nodes has a copy of the database";
@@ -331,17 +337,19 @@ inline std::string Keeper::problem() const {
 
 // ---- The leader ---------------------------------------------------------------------------------
 
-inline void Keeper::lead() {
-  if (activity_ == Activity::kCopying && method_ == Method::kCreate && creation_term_ == view_.term)
+inline void Keeper::step_as_leader() {
+  if (activity_ == Activity::kCopying && copy_method_ == CopyMethod::kCreate &&
+      creation_term_ == view_.term)
     return;
   if (!has_copy()) {
     stop();
-    if (!may_create()) {
+    if (!may_create_database()) {
       if (transfer_leadership()) return;
       problem_ =
           "this node leads, but has no current copy of the database: start a node that has one";
-    } else if (!(now_ms_ < declines_until_ms_ && transfer_leadership()) && may_start()) {
-      make_copy({Method::kCreate});
+    } else if (!(now_ms_ < no_leadership_until_ms_ && transfer_leadership()) &&
+               may_start_postgres()) {
+      make_copy({CopyMethod::kCreate});
     }
     return;
   }
@@ -349,12 +357,13 @@ inline void Keeper::lead() {
   if ((transfer_ && continue_transfer()) || view_.is_stopping) return;
   const bool others_can_serve =
       reports_.has_majority(view_, role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
-  if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_ && others_can_serve) {
+  if (now_ms_ - primary_wait_start_ms_ > kStallTimeoutMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
-    declines_until_ms_ = now_ms_ + kDeclineLeadershipMs;
+    no_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
     transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
-  } else if (now_ms_ < declines_until_ms_ && primary_term_ == Term{} &&
-             (others_can_serve || failures_ >= kRestartsInPlace) && transfer_leadership()) {
+  } else if (now_ms_ < no_leadership_until_ms_ && primary_term_ == Term{} &&
+             (others_can_serve || consecutive_failures_ >= kFailuresUntilFailover) &&
+             transfer_leadership()) {
     return;
   }
   if (role_ == CopyRole::kPrimary) return run_primary();
@@ -367,7 +376,8 @@ inline void Keeper::lead() {
 // leadership to the old primary, unless the transfer would abort a clone. Otherwise lets the other
 // nodes clone this node's standby.
 inline void Keeper::await_replicas() {
-  if (clone_source_term_ != view_.term && now_ms_ - waits_since_ms_ < 2 * Reports::kIntervalMs)
+  if (clone_source_term_ != view_.term &&
+      now_ms_ - primary_wait_start_ms_ < 2 * Reports::kIntervalMs)
     return;
   const auto is_cloning = [](const Report& other) { return other.state == State::kCloning; };
   const auto can_resume = [](const Report& other) { return other.can_resume && other.can_lead; };
@@ -375,29 +385,30 @@ inline void Keeper::await_replicas() {
       clone_source_term_ == view_.term && reports_.find(view_, now_ms_, is_cloning) != NodeId{};
   if (!is_needed && transfer_leadership(reports_.find(view_, now_ms_, can_resume))) return;
   clone_source_term_ = view_.term;
-  waits_since_ms_ = now_ms_;
+  primary_wait_start_ms_ = now_ms_;
 }
 
 // Starts a leadership transfer if one was requested or the disk is low, but only when the target
 // node could take over at once.
 inline void Keeper::plan_transfer() {
-  constexpr std::uint64_t kCheckpointMs = 12'000;
-  const bool needs_disk_space = view_.disk_low && reports_.majority_has_room(view_);
+  constexpr std::uint64_t kCheckpointTimeoutMs = 12'000;
+  const bool needs_disk_space = view_.disk_low && reports_.majority_has_disk_space(view_);
   if (transfer_ || (!view_.transfer_to && !needs_disk_space) || !has_majority()) return;
   NodeId to = view_.transfer_to.value_or(NodeId{});
   if (to == NodeId{}) to = reports_.successor(view_, !view_.transfer_to, now_ms_);
   const Report* next = reports_.of(to, now_ms_);
   if (next == nullptr || next->replica_in != view_.term || !next->can_lead || !next->is_current)
     return;
-  transfer_ = Transfer{to, view_.term, Transfer::Phase::kCheckpoint, now_ms_ + kCheckpointMs};
+  transfer_ =
+      Transfer{to, view_.term, Transfer::Phase::kCheckpoint, now_ms_ + kCheckpointTimeoutMs};
 }
 
 // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
 inline bool Keeper::continue_transfer() {
-  constexpr std::uint64_t kShutdownMs = 8'000;
-  constexpr std::uint64_t kElectionMs = 2'000;
-  auto& [to, term, phase, until_ms] = *transfer_;
-  const bool is_late = now_ms_ >= until_ms;
+  constexpr std::uint64_t kShutdownTimeoutMs = 8'000;
+  constexpr std::uint64_t kElectionWaitMs = 2'000;
+  auto& [to, term, phase, deadline_ms] = *transfer_;
+  const bool is_late = now_ms_ >= deadline_ms;
   group_.request_transfer(to);
   if (phase == Transfer::Phase::kCheckpoint && is_serving_) {
     if (!postgres_.checkpoint() && !is_late) return false;
@@ -405,16 +416,16 @@ inline bool Keeper::continue_transfer() {
     activity_ = Activity::kShuttingDown;
     is_serving_ = false;
     phase = Transfer::Phase::kShutdown;
-    until_ms = now_ms_ + kShutdownMs;
+    deadline_ms = now_ms_ + kShutdownTimeoutMs;
     return true;
   }
   if (phase == Transfer::Phase::kShutdown) {
     if (activity_ == Activity::kShuttingDown && !is_late) return true;
     stop();
     phase = Transfer::Phase::kElection;
-    until_ms = now_ms_ + kElectionMs;
+    deadline_ms = now_ms_ + kElectionWaitMs;
   }
-  if (phase == Transfer::Phase::kElection && now_ms_ < until_ms) return transfer_leadership(to);
+  if (phase == Transfer::Phase::kElection && now_ms_ < deadline_ms) return transfer_leadership(to);
   group_.request_transfer(std::nullopt);
   transfer_.reset();
   return false;
@@ -427,7 +438,7 @@ inline void Keeper::promote() {
   if (!replay) return fail(replay.error());
   if (!replay->is_complete) return postgres_.end_queries();
   if (view_.log.is_established && !has_majority()) return await_replicas();
-  if (!save({Copy::Kind::kPrimary, copy_.database, new_token(), next_piece_})) return;
+  if (!save({Copy::Kind::kPrimary, copy_.database, new_random_token(), next_piece_})) return;
   clone_source_term_ = {};
   postgres_.promote();
   activity_ = Activity::kStarting;
@@ -439,14 +450,15 @@ inline void Keeper::promote() {
 // reverted to an older state.
 inline void Keeper::run_primary() {
   const WalLog& log = view_.log;
-  if (may_start() && write_wal()) {
+  if (may_start_postgres() && write_wal()) {
     postgres_.start(Copy::Kind::kPrimary);
     activity_ = Activity::kStarting;
     primary_term_ = view_.term;
   }
   if (activity_ != Activity::kPrimary) return;
-  if ((!feed_ || feed_->is_broken()) && now_ms_ >= feed_at_ms_) begin_feed();
-  if (!feed_ || !log.has(copy_.timeline) || (!is_serving_ && log.end < serves_from_)) return;
+  if ((!wal_feed_ || wal_feed_->is_broken()) && now_ms_ >= next_feed_attempt_ms_) start_wal_feed();
+  if (!wal_feed_ || !log.has(copy_.timeline) || (!is_serving_ && log.end < min_lsn_to_serve_))
+    return;
   if (!std::exchange(is_serving_, true)) clear_failures();
   next_piece_ = log.next;
   save_progress();
@@ -455,10 +467,10 @@ inline void Keeper::run_primary() {
   plan_transfer();
 }
 
-inline void Keeper::begin_feed() {
+inline void Keeper::start_wal_feed() {
   constexpr std::uint64_t kRetryMs = 100;
   const WalLog& log = view_.log;
-  const Result<Postgres::Origin> origin = postgres_.origin();
+  const Result<Postgres::PrimaryWalState> origin = postgres_.origin();
   if (!origin) return fail(origin.error());
   Piece first{log.next, copy_.timeline, origin->timeline, log.end};
   if (!log.has(copy_.timeline) && copy_.database == log.database.token) {
@@ -467,19 +479,19 @@ inline void Keeper::begin_feed() {
   } else if (!log.has(copy_.timeline)) {
     first.offset = origin->checkpoint;
     first.beginning =
-        TimelineStart{Database{copy_.database, local_build_->major, local_build_->platform}};
+        TimelineStart{Database{copy_.database, postgres_build_->major, postgres_build_->platform}};
   }
   const bool is_new_database = copy_.database != log.database.token;
   const bool continues = first.beginning ? is_new_database || origin->parent != 0
                                          : origin->timeline == log.current().number;
   if (!continues || !log.accepts(first) || origin->flushed < first.offset) {
-    is_damaged_ = true;
+    is_data_damaged_ = true;
     return fail({"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
-  feed_ = std::make_shared<WalFeed>(group_, primary_term_, std::move(first));
-  feed_at_ms_ = now_ms_ + kRetryMs;
-  serves_from_ = origin->flushed;
-  postgres_.stream(feed_);
+  wal_feed_ = std::make_shared<WalFeed>(group_, primary_term_, std::move(first));
+  next_feed_attempt_ms_ = now_ms_ + kRetryMs;
+  min_lsn_to_serve_ = origin->flushed;
+  postgres_.stream(wal_feed_);
 }
 
 inline void Keeper::maintain_log() {
@@ -488,7 +500,7 @@ inline void Keeper::maintain_log() {
   raft::require(copy_.kind == Copy::Kind::kPrimary,
                 "a primary serves without its record (guarantee 3)");
   const WalLog& log = view_.log;
-  is_read_only_ = view_.disk_low || !reports_.majority_has_room(view_);
+  is_read_only_ = view_.disk_low || !reports_.majority_has_disk_space(view_);
   postgres_.set_read_only(is_read_only_);
   const auto count_replicas = [&] {
     group_.set_replicas(
@@ -496,18 +508,18 @@ inline void Keeper::maintain_log() {
         reports_.replicas(view_, std::max(log.first, proposed_trim_point_), now_ms_));
   };
   count_replicas();
-  if (now_ms_ < maintain_at_ms_) return;
+  if (now_ms_ < next_log_maintenance_ms_) return;
   Entry entry;
   if (log.is_established) {
     // Limit the WAL pieces that one log entry deletes, so that the entry is applied quickly.
-    constexpr std::uint64_t kMostPieces = 20'000;
+    constexpr std::uint64_t kMaxPiecesPerTrim = 20'000;
     entry.trim_before = std::min({reports_.trim_point(view_, options_.max_kept_bytes, now_ms_),
-                                  log.first + kMostPieces, copy_.next_piece});
+                                  log.first + kMaxPiecesPerTrim, copy_.next_piece});
   } else if (reports_.synced_by_majority(view_, now_ms_)) {
     entry.establishes = log.database.token;
   }
   if (entry.trim_before <= log.first && entry.establishes == 0) return;
-  maintain_at_ms_ = now_ms_ + kSaveIntervalMs;
+  next_log_maintenance_ms_ = now_ms_ + kSaveIntervalMs;
   proposed_trim_point_ = std::max(proposed_trim_point_, entry.trim_before);
   count_replicas();
   group_.propose(primary_term_, encode(entry), [](bool) {});
@@ -515,9 +527,9 @@ inline void Keeper::maintain_log() {
 
 // ---- The other nodes ----------------------------------------------------------------------------
 
-inline void Keeper::follow() {
+inline void Keeper::step_as_follower() {
   if (activity_ == Activity::kCopying) {
-    if (method_ == Method::kCreate) stop();
+    if (copy_method_ == CopyMethod::kCreate) stop();
     return;
   }
   const Report* leader = view_.leader == view_.self ? nullptr : reports_.of(view_.leader, now_ms_);
@@ -525,13 +537,14 @@ inline void Keeper::follow() {
   const bool can_copy = leader != nullptr && (from_replica || leader->primary_in == view_.term) &&
                         leader->timeline == view_.log.current().token;
   const bool is_useless =
-      role_ == CopyRole::kNone || role_ == CopyRole::kDeposed || (has_copy() && is_damaged_);
+      role_ == CopyRole::kNone || role_ == CopyRole::kDeposed || (has_copy() && is_data_damaged_);
   if (can_copy && (is_useless || (role_ == CopyRole::kReplica && wants_clone_))) {
     stop();
-    if (!may_start()) return;
+    if (!may_start_postgres()) return;
     const bool rewinds =
-        role_ == CopyRole::kDeposed && !wants_clone_ && !is_damaged_ && !from_replica;
-    return make_copy({rewinds ? Method::kRewind : Method::kClone, view_.log.current(), from_replica,
+        role_ == CopyRole::kDeposed && !wants_clone_ && !is_data_damaged_ && !from_replica;
+    return make_copy({rewinds ? CopyMethod::kRewind : CopyMethod::kClone, view_.log.current(),
+                      from_replica,
                       is_useless && !from_replica && reports_.has_majority(view_, 1, now_ms_)});
   }
   role_ == CopyRole::kReplica ? run_replica() : stop();
@@ -541,52 +554,52 @@ inline void Keeper::follow() {
 // missing WAL is written, because after a crash the tables may be ahead of the WAL files.
 inline void Keeper::run_replica() {
   if (now_ms_ < retry_at_ms_) return;
-  if (write_wal() && may_start()) {
+  if (write_wal() && may_start_postgres()) {
     postgres_.start(Copy::Kind::kReplica);
     activity_ = Activity::kStarting;
   }
   save_progress();
-  if (activity_ != Activity::kReplica) progress_at_ms_ = now_ms_;
-  if (activity_ == Activity::kReplica && now_ms_ >= check_replay_at_ms_) check_replay();
+  if (activity_ != Activity::kReplica) last_replay_progress_ms_ = now_ms_;
+  if (activity_ == Activity::kReplica && now_ms_ >= next_replay_check_ms_) check_replay();
 }
 
 inline void Keeper::check_replay() {
-  check_replay_at_ms_ = now_ms_ + (has_caught_up_ ? kSaveIntervalMs : kSaveIntervalMs / 10);
+  next_replay_check_ms_ = now_ms_ + (has_caught_up_ ? kSaveIntervalMs : kSaveIntervalMs / 10);
   const Result<Postgres::Replay> replay = postgres_.replay(view_.log);
   if (!replay) return fail(replay.error());
-  const bool has_moved = std::exchange(replayed_, replay->position) != replay->position;
-  lag_bytes_ = replay->is_complete ? 0 : view_.log.end - replayed_;
-  const Report* primary = reports_.of_primary(view_, now_ms_);
+  const bool has_moved = std::exchange(replayed_lsn_, replay->position) != replay->position;
+  lag_bytes_ = replay->is_complete ? 0 : view_.log.end - replayed_lsn_;
+  const Report* primary = reports_.primary_report(view_, now_ms_);
   has_caught_up_ =
-      has_caught_up_ || (primary != nullptr && replayed_ + kSegmentBytes >= primary->position);
+      has_caught_up_ || (primary != nullptr && replayed_lsn_ + kSegmentBytes >= primary->position);
   if (has_moved || replay->is_complete) clear_failures();
-  if (has_moved || replay->is_complete || !replay->is_waiting || is_writing_)
-    progress_at_ms_ = now_ms_;
-  if (now_ms_ - progress_at_ms_ < kStuckMs) return;
-  is_damaged_ = true;
+  if (has_moved || replay->is_complete || !replay->is_waiting || has_wal_to_write_)
+    last_replay_progress_ms_ = now_ms_;
+  if (now_ms_ - last_replay_progress_ms_ < kStallTimeoutMs) return;
+  is_data_damaged_ = true;
   fail({"this node's server does not replay its WAL files, so it needs a clone"});
 }
 
 // ---- Files --------------------------------------------------------------------------------------
 
 inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
-  method_ = plan.method;
+  copy_method_ = plan.method;
   pending_copy_ = {Copy::Kind::kReplica, view_.log.database.token, 0, view_.log.next};
-  if (method_ == Method::kCreate) {
-    pending_copy_ = {Copy::Kind::kPrimary, new_token(), new_token(), view_.log.next};
+  if (copy_method_ == CopyMethod::kCreate) {
+    pending_copy_ = {Copy::Kind::kPrimary, new_random_token(), new_random_token(), view_.log.next};
     creation_term_ = view_.term;
   }
   postgres_.make_copy(plan);
   activity_ = Activity::kCopying;
-  replayed_ = 0;
+  replayed_lsn_ = 0;
 }
 
-// Installs a newly made copy of the database, which contains the WAL up to `copied_to`. Fails if
+// Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails if
 // the Raft log has meanwhile dropped WAL that the copy lacks.
-inline void Keeper::adopt_copy(Lsn copied_to) {
+inline void Keeper::install_database_copy(Lsn copied_to_lsn) {
   const WalLog& log = view_.log;
-  if (method_ != Method::kCreate && pending_copy_.next_piece < log.first) {
-    const bool is_covered = log.start <= copied_to && log.current().begins_at < log.start;
+  if (copy_method_ != CopyMethod::kCreate && pending_copy_.next_piece < log.first) {
+    const bool is_covered = log.start <= copied_to_lsn && log.current().begins_at < log.start;
     if (!is_covered) return fail({"the primary has written WAL faster than this node could copy"});
     pending_copy_.next_piece = log.first;
   }
@@ -608,7 +621,7 @@ inline bool Keeper::write_wal() {
     if (written) ++next_piece_;
   }
   if (!written) fail(written.error());
-  is_writing_ = written && next_piece_ < view_.log.next;
+  has_wal_to_write_ = written && next_piece_ < view_.log.next;
   return next_piece_ == view_.log.next;
 }
 
@@ -624,8 +637,8 @@ inline bool Keeper::save(const Copy& copy) {
 }
 
 inline void Keeper::save_progress() {
-  if (next_piece_ == copy_.next_piece || now_ms_ < save_at_ms_) return;
-  save_at_ms_ = now_ms_ + kSaveIntervalMs;
+  if (next_piece_ == copy_.next_piece || now_ms_ < next_progress_save_ms_) return;
+  next_progress_save_ms_ = now_ms_ + kSaveIntervalMs;
   (void)save({copy_.kind, copy_.database, copy_.timeline, next_piece_});
 }
 

@@ -34,7 +34,7 @@ class Keys {
   // A batch of outbox rows (queued Redis commands) for one shard, sorted by id. See kv/outbox.hpp.
   struct Batch {
     raft::GroupId shard;
-    std::string source;  // identifies the outbox table that holds the rows
+    std::string source;        // identifies the outbox table that holds the rows
     std::uint64_t number = 0;  // sequence number of the batch
     std::vector<Row> rows;
   };

@@ -13,14 +13,13 @@ namespace seshat::sql {
 struct Metrics {
   std::string not_serving;  // why SQL clients can't reach a primary; empty if they can
   bool is_primary = false;
-  std::uint64_t primary = 0;  // node id of the primary; 0: there is none
-  std::string
-      not_current_reason;     // why a rolling restart must wait for this node, or empty
-  bool commits_wait = false;  // true while no majority has a copy of the SQL database
-  bool archive_fails = false;
+  std::uint64_t primary = 0;         // node id of the primary; 0: there is none
+  std::string not_current_reason;    // why a rolling restart must wait for this node, or empty
+  bool are_commits_blocked = false;  // true while no majority has a copy of the SQL database
+  bool is_archiving_failing = false;
   std::uint64_t archive_lag_secs = 0;
   std::uint64_t archive_gaps = 0;
-  bool has_copy = false;  // whether this node has a copy of the SQL database
+  bool has_copy = false;     // whether this node has a copy of the SQL database
   std::uint64_t copies = 0;  // nodes known to have a copy of the database
   std::uint64_t wal_end_bytes = 0;
   std::uint64_t kept_wal_bytes = 0;

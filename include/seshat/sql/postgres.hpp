@@ -31,15 +31,15 @@ class Postgres {
     kShuttingDown,  // shut_down() is in progress
     kStopping,
   };
-  enum class Method : std::uint8_t { kCreate, kClone, kRewind };
+  enum class CopyMethod : std::uint8_t { kCreate, kClone, kRewind };
   // How make_copy() obtains a new PostgreSQL data directory.
   struct CopyPlan {
-    Method method = Method::kCreate;
+    CopyMethod method = CopyMethod::kCreate;
     Timeline timeline = {};       // the WAL timeline that the source server must be on
     bool from_replica = false;    // whether the source server is still a standby
     bool may_delete_old = false;  // whether the old data directory may be deleted to make room
   };
-  enum class Cause : std::uint8_t {
+  enum class FailureCause : std::uint8_t {
     kOther,
     kBackend,  // one process has crashed, and the server can recover
     kData,     // the server's files are damaged
@@ -51,7 +51,7 @@ class Postgres {
     // Set once, with Activity::kStopped, when make_copy() has finished and synced the new data
     // directory. The directory has the WAL at least up to this position. Every change in a cloned
     // or rewound directory is also in the Raft log.
-    std::optional<Lsn> copied_to = {};
+    std::optional<Lsn> copied_to_lsn = {};
   };
   // The progress of a standby's WAL replay.
   struct Replay {
@@ -60,13 +60,13 @@ class Postgres {
     bool is_complete = false;  // every complete WAL record in the log has been replayed
   };
   // The timeline and the WAL positions of a primary.
-  struct Origin {
+  struct PrimaryWalState {
     std::uint32_t timeline = 0;
     std::uint32_t parent = 0;  // the timeline from which `timeline` has branched
-    Lsn fork = 0;  // WAL position of the branch
+    Lsn fork = 0;              // WAL position of the branch
     std::string history = {};  // contents of the timeline history file
-    Lsn checkpoint = 0;  // WAL position at which crash recovery would begin
-    Lsn flushed = 0;  // end of the WAL on disk
+    Lsn checkpoint = 0;        // WAL position at which crash recovery would begin
+    Lsn flushed = 0;           // end of the WAL on disk
   };
 
   virtual ~Postgres() = default;
@@ -76,7 +76,7 @@ class Postgres {
   [[nodiscard]] virtual Result<Database> check(const Database& database) = 0;
   [[nodiscard]] virtual Status poll() = 0;
   // Returns why the server has failed since its last start.
-  [[nodiscard]] virtual Cause cause() = 0;
+  [[nodiscard]] virtual FailureCause cause() = 0;
   // Returns whether free disk space is low for the system user that runs PostgreSQL.
   [[nodiscard]] virtual bool is_disk_low() = 0;
 
@@ -107,7 +107,7 @@ class Postgres {
   virtual void promote() = 0;
 
   // ---- while the server is the primary
-  [[nodiscard]] virtual Result<Origin> origin() = 0;
+  [[nodiscard]] virtual Result<PrimaryWalState> origin() = 0;
   // Streams the primary's WAL to `feed` until the feed breaks.
   virtual void stream(std::shared_ptr<WalFeed> feed) = 0;
   virtual void set_read_only(bool is_read_only) = 0;

@@ -25,7 +25,7 @@ namespace seshat::sql {
 
 // The state of a node's PostgreSQL server. Nodes send each other these numbers: never change them.
 enum class State : std::uint8_t {
-  kWaiting = 0,  // waiting for a Raft leader, or for a primary to clone the database from
+  kWaiting = 0,   // waiting for a Raft leader, or for a primary to clone the database from
   kUnusable = 1,  // this node has no PostgreSQL that can run the database
   kCreating = 2,
   kCloning = 3,
@@ -85,23 +85,23 @@ struct Report {
 class Reports {
  public:
   static constexpr std::uint64_t kIntervalMs = 500;
-  static constexpr std::uint64_t kFreshMs = 4 * kIntervalMs;
+  static constexpr std::uint64_t kReportLifetimeMs = 4 * kIntervalMs;
 
   void record_report(NodeId from, Report report, std::uint64_t now_ms) {
-    latest_[from] = {std::move(report), now_ms + kFreshMs};
+    latest_reports_[from] = {std::move(report), now_ms + kReportLifetimeMs};
   }
   void disconnected(NodeId node) {
-    if (const auto found = latest_.find(node); found != latest_.end())
+    if (const auto found = latest_reports_.find(node); found != latest_reports_.end())
       found->second.fresh_until_ms = 0;
   }
   // Returns the latest report of `node`, or null if there is no recent one.
   [[nodiscard]] const Report* of(NodeId node, std::uint64_t now_ms) const {
-    const auto found = latest_.find(node);
-    const bool is_fresh = found != latest_.end() && now_ms < found->second.fresh_until_ms;
+    const auto found = latest_reports_.find(node);
+    const bool is_fresh = found != latest_reports_.end() && now_ms < found->second.fresh_until_ms;
     return is_fresh ? &found->second.report : nullptr;
   }
   // Returns the leader's report, or null if the leader's server is not the primary yet.
-  [[nodiscard]] const Report* of_primary(const View& view, std::uint64_t now_ms) const {
+  [[nodiscard]] const Report* primary_report(const View& view, std::uint64_t now_ms) const {
     const Report* leader = of(view.leader, now_ms);
     return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
   }
@@ -119,9 +119,10 @@ class Reports {
     return found;
   }
   // Returns whether a majority of the voters has a usable copy of the SQL database. It counts the
-  // PostgreSQL replicas of the other voters, and adds `more`.
-  [[nodiscard]] bool has_majority(const View& view, std::size_t more, std::uint64_t now_ms) const {
-    return replicas(view, view.log.first, now_ms).size() + more >=
+  // PostgreSQL replicas of the other voters, and adds `extra_copies`.
+  [[nodiscard]] bool has_majority(const View& view, std::size_t extra_copies,
+                                  std::uint64_t now_ms) const {
+    return replicas(view, view.log.first, now_ms).size() + extra_copies >=
            raft::majority_of(view.voters.size());
   }
   // Returns another voter whose report passes `test`, or 0 if there is none.
@@ -159,8 +160,8 @@ class Reports {
     const WalLog& log = view.log;
     std::uint64_t needed = log.next;
     for (const NodeId member : view.members) {
-      const auto found = latest_.find(member);
-      const Report* report = found == latest_.end() ? nullptr : &found->second.report;
+      const auto found = latest_reports_.find(member);
+      const Report* report = found == latest_reports_.end() ? nullptr : &found->second.report;
       needed =
           report == nullptr ? 0 : std::min({needed, report->needs_from, report->archives_from});
     }
@@ -173,15 +174,17 @@ class Reports {
   }
 
   // Returns the best other voter to take over leadership, or 0 if none can. Voters with a low
-  // disk come last, and are excluded if `needs_room` is true.
-  [[nodiscard]] NodeId successor(const View& view, bool needs_room, std::uint64_t now_ms) const {
+  // disk come last, and are excluded if `needs_disk_space` is true.
+  [[nodiscard]] NodeId successor(const View& view, bool needs_disk_space,
+                                 std::uint64_t now_ms) const {
     NodeId best;
     std::tuple<bool, bool, Lsn> best_rank;
     for (const NodeId voter : view.voters) {
       const Report* report = of(voter, now_ms);
       if (voter == view.self || report == nullptr || !report->can_lead) continue;
       const std::tuple rank(!report->disk_low, report->is_current, report->position);
-      if ((needs_room && report->disk_low) || (best != NodeId{} && rank <= best_rank)) continue;
+      if ((needs_disk_space && report->disk_low) || (best != NodeId{} && rank <= best_rank))
+        continue;
       best = voter;
       best_rank = rank;
     }
@@ -190,10 +193,10 @@ class Reports {
 
   // Returns whether a majority of the voters has enough free disk space. A node counts as having
   // enough until it reports otherwise.
-  [[nodiscard]] bool majority_has_room(const View& view) const {
+  [[nodiscard]] bool majority_has_disk_space(const View& view) const {
     const auto with_room = std::ranges::count_if(view.voters, [this](NodeId voter) {
-      const auto found = latest_.find(voter);
-      return found == latest_.end() || !found->second.report.disk_low;
+      const auto found = latest_reports_.find(voter);
+      return found == latest_reports_.end() || !found->second.report.disk_low;
     });
     return static_cast<std::size_t>(with_room) >= raft::majority_of(view.voters.size());
   }
@@ -204,7 +207,7 @@ class Reports {
     std::uint64_t fresh_until_ms = 0;
   };
 
-  std::map<NodeId, ReceivedReport> latest_;
+  std::map<NodeId, ReceivedReport> latest_reports_;
 };
 
 }  // namespace seshat::sql

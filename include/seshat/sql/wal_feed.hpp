@@ -27,19 +27,22 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
  public:
   // The limit on WAL bytes that are proposed but not yet committed. With a higher limit, an SQL
   // bulk load would delay Raft heartbeats and Redis writes.
-  static constexpr std::size_t kMaxWaitingBytes = 1 << 20;
+  static constexpr std::size_t kMaxUncommittedBytes = 1 << 20;
 
   // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
   // WAL position of the first chunk to propose; it has no bytes.
   WalFeed(Group& group, Term term, Piece first)
-      : group_(group), term_(term), next_(std::move(first)), logged_(next_.offset) {}
+      : group_(group),
+        term_(term),
+        next_piece_(std::move(first)),
+        logged_wal_end_(next_piece_.offset) {}
 
   // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
   // first add().
-  [[nodiscard]] const Piece& first() const { return next_; }
+  [[nodiscard]] const Piece& first() const { return next_piece_; }
   // Sets the callback that receives the position up to which the WAL is safely replicated. Call
   // it before add(). `acknowledge` must not block.
-  void on_safe(std::function<void(Lsn)> acknowledge) {
+  void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_ = std::move(acknowledge);
     await_copies();  // commits may be waiting for WAL that is already in the Raft log
@@ -48,10 +51,11 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // Proposes the next `bytes` of the WAL to Raft, as one log entry.
   void add(std::string_view bytes) {
     std::unique_lock lock(mutex_);
-    Entry entry{next_};
+    Entry entry{next_piece_};
     entry.piece->bytes = bytes;
-    next_ = {next_.number + 1, next_.token, next_.timeline, entry.piece->end()};
-    const Lsn end = next_.offset;
+    next_piece_ = {next_piece_.number + 1, next_piece_.token, next_piece_.timeline,
+                   entry.piece->end()};
+    const Lsn end = next_piece_.offset;
     lock.unlock();
     group_.propose(term_, encode(entry), [self = shared_from_this(), end](bool counts) {
       self->on_proposal_done(counts, end);
@@ -62,14 +66,14 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   [[nodiscard]] bool await_room(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     const auto may_continue = [this] {
-      return is_broken_ || next_.offset - logged_ < kMaxWaitingBytes;
+      return is_broken_ || next_piece_.offset - logged_wal_end_ < kMaxUncommittedBytes;
     };
-    return (may_continue() || changed_.wait_for(lock, time, may_continue)) && !is_broken_;
+    return (may_continue() || proposal_done_.wait_for(lock, time, may_continue)) && !is_broken_;
   }
   // Repeats the last acknowledgement to PostgreSQL.
-  void repeat() {
+  void repeat_acknowledgement() {
     const std::lock_guard lock(mutex_);
-    if (!is_broken_) acknowledge_(safe_);
+    if (!is_broken_) acknowledge_(acknowledged_wal_end_);
   }
 
   // Marks the feed as broken. When this returns, the `acknowledge` callback is no longer called.
@@ -83,28 +87,28 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   void on_proposal_done(bool counts, Lsn end) {
     const std::lock_guard lock(mutex_);
     is_broken_ = is_broken_ || !counts;
-    changed_.notify_all();
+    proposal_done_.notify_all();
     if (is_broken_) return;
-    logged_ = end;
+    logged_wal_end_ = end;
     await_copies();
   }
   // Acknowledges the WAL in the Raft log to PostgreSQL, as soon as a majority of the nodes has a
   // copy of the database. Until then the feed keeps proposing WAL, which nodes need to finish
   // cloning the database. Requires that `mutex_` is held.
   void await_copies() {
-    group_.await_copies(term_, [self = shared_from_this(), end = logged_] {
+    group_.await_copies(term_, [self = shared_from_this(), end = logged_wal_end_] {
       const std::lock_guard lock(self->mutex_);
-      if (!self->is_broken_) self->acknowledge_(self->safe_ = end);
+      if (!self->is_broken_) self->acknowledge_(self->acknowledged_wal_end_ = end);
     });
   }
 
   Group& group_;
   const Term term_;
   mutable std::mutex mutex_;
-  std::condition_variable changed_;
-  Piece next_;
-  Lsn logged_;
-  Lsn safe_ = 0;
+  std::condition_variable proposal_done_;
+  Piece next_piece_;
+  Lsn logged_wal_end_;
+  Lsn acknowledged_wal_end_ = 0;
   bool is_broken_ = false;
   std::function<void(Lsn)> acknowledge_;
 };

@@ -68,7 +68,7 @@ struct TimelineStart {
 // A chunk of PostgreSQL's WAL, which one Raft log entry carries.
 struct Piece {
   std::uint64_t number = 0;  // sequence number of the piece
-  Token token = 0;  // random id of the piece's timeline
+  Token token = 0;           // random id of the piece's timeline
   std::uint32_t timeline = 0;
   Lsn offset = 0;
   std::string bytes = {};
@@ -100,7 +100,7 @@ struct WalLog {
   std::uint64_t first = 0;          // sequence number of the oldest WAL piece that is kept
   std::uint64_t next = 0;           // sequence number that the next WAL piece must have
   Lsn start = 0;                    // WAL position of the oldest kept piece
-  Lsn end = 0;  // the WAL position just after the newest piece
+  Lsn end = 0;                      // the WAL position just after the newest piece
   std::uint32_t version = kFormatVersion;
 
   [[nodiscard]] Timeline current() const {

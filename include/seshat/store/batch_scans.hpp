@@ -34,14 +34,15 @@ class BatchScans final : private OrderedMap {
 
   // Adds `row` to the sorted index of written rows. Call it when a row of `changes` gets a value.
   void note_put(const RowTable::Row& row) {
-    written_.insert(static_cast<std::size_t>(&row - changes_.begin()));
+    written_row_indexes_.insert(static_cast<std::size_t>(&row - changes_.begin()));
   }
 
   // Visits the rows in a key range, including the batch's changes. See
   // OrderedMap::scan_with_skips().
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
     const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
-      for (auto at = written_.lower_bound(key); at != written_.end(); at = written_.erase(at)) {
+      for (auto at = written_row_indexes_.lower_bound(key); at != written_row_indexes_.end();
+           at = written_row_indexes_.erase(at)) {
         const RowTable::Row& row = changes_.begin()[*at];
         if (!row.erased()) return ChangedRow{row.key(), row.value()};
       }
@@ -53,7 +54,7 @@ class BatchScans final : private OrderedMap {
  private:
   using Clock = std::chrono::steady_clock;
   static constexpr std::chrono::microseconds kSlowSearchTime{20};
-  static constexpr std::size_t kMaxGapsBytes = 16 << 20;
+  static constexpr std::size_t kMaxEmptyRangesBytes = 16 << 20;
 
   // Compares indexes into `rows` by the keys of the rows at those indexes.
   struct ByKey {
@@ -73,58 +74,60 @@ class BatchScans final : private OrderedMap {
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
     std::string begin(from);  // key at which the search for the next row began
-    Clock::time_point began = Clock::now();
+    Clock::time_point search_start_time = Clock::now();
     bool continues = true;
     const auto visit_unchanged = [&](std::string_view key, std::string_view value,
                                      std::string& skip_to) {
       if (changes_.find(key) != nullptr) {
-        skip_gap(key, skip_to);
+        skip_empty_range(key, skip_to);
         return true;
       }
-      note_gap(begin, key, began);
+      note_empty_range(begin, key, search_start_time);
       continues = visit(key, value, skip_to);
       begin = skip_to;
       if (begin.empty()) begin.assign(key) += '\0';
-      skip_gap(begin, skip_to);
-      began = Clock::now();
+      skip_empty_range(begin, skip_to);
+      search_start_time = Clock::now();
       return continues;
     };
     std::string first(from);
-    skip_gap(from, first);
+    skip_empty_range(from, first);
     const Lookup lookup = disk_.scan_with_skips(first, to, visit_unchanged);
-    if (lookup == Lookup::kFound && continues) note_gap(begin, to, began);
+    if (lookup == Lookup::kFound && continues) note_empty_range(begin, to, search_start_time);
     return lookup;
   }
 
   // Sets `skip_to` to the end of the known empty range that contains `key`, if there is one.
-  void skip_gap(std::string_view key, std::string& skip_to) const {
-    const auto gap = gaps_.upper_bound(key);
-    if (gap != gaps_.end() && gap->second <= key) skip_to = gap->first;
+  void skip_empty_range(std::string_view key, std::string& skip_to) const {
+    const auto gap = empty_ranges_.upper_bound(key);
+    if (gap != empty_ranges_.end() && gap->second <= key) skip_to = gap->first;
   }
-  // Remembers that the key range [begin, end) is empty, if searching it since `began` was slow.
-  void note_gap(std::string_view begin, std::string_view end, Clock::time_point began) const {
-    if (Clock::now() - began < kSlowSearchTime || begin >= end) return;
-    gaps_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
-    if (gaps_bytes_ > kMaxGapsBytes) {
-      gaps_.clear();
-      gaps_bytes_ = 0;
+  // Remembers that the key range [begin, end) is empty, if searching it since `search_start_time` was slow.
+  void note_empty_range(std::string_view begin, std::string_view end,
+                        Clock::time_point search_start_time) const {
+    if (Clock::now() - search_start_time < kSlowSearchTime || begin >= end) return;
+    empty_ranges_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
+    if (empty_ranges_bytes_ > kMaxEmptyRangesBytes) {
+      empty_ranges_.clear();
+      empty_ranges_bytes_ = 0;
     }
     std::string first(begin);
-    for (auto gap = gaps_.upper_bound(begin); gap != gaps_.end() && gap->first <= end;
-         gap = gaps_.erase(gap))
+    for (auto gap = empty_ranges_.upper_bound(begin);
+         gap != empty_ranges_.end() && gap->first <= end; gap = empty_ranges_.erase(gap))
       first = std::min(first, gap->second);
-    gaps_.emplace(end, std::move(first));
+    empty_ranges_.emplace(end, std::move(first));
   }
 
   const OrderedMap& disk_;
   const RowTable& changes_;
   // Indexes into `changes_` of the rows that the batch has written, in key order. The batch may
   // have erased some of these rows since.
-  std::set<std::size_t, ByKey> written_{ByKey{&changes_}};
+  std::set<std::size_t, ByKey> written_row_indexes_{ByKey{&changes_}};
   // Key ranges that scans of `disk_` can skip, because they have no rows, or only rows that the
   // batch has changed. Maps the exclusive end of each range to its first key.
-  mutable std::map<std::string, std::string, std::less<>> gaps_;
-  mutable std::size_t gaps_bytes_ = 0;  // size of all ranges added since `gaps_` was last cleared
+  mutable std::map<std::string, std::string, std::less<>> empty_ranges_;
+  mutable std::size_t empty_ranges_bytes_ =
+      0;  // size of all ranges added since `empty_ranges_` was last cleared
 };
 
 }  // namespace seshat

@@ -27,35 +27,36 @@ class CacheLimits {
   // Shrinks the caches to make room for a client write of `write_bytes` that will be copied in
   // memory `copies` more times. Does nothing for a small write, which fits the normal budgets.
   void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copies) {
-    if (options_.memory_size_bytes == 0 || write_bytes < step_bytes_) return;
+    if (options_.memory_size_bytes == 0 || write_bytes < resize_step_bytes_) return;
     const std::lock_guard lock(mutex_);
-    expected_bytes_ =
-        std::min<std::uint64_t>(expected_bytes_ + copies * write_bytes, options_.memory_size_bytes);
-    const std::uint64_t excess_bytes = bytes_to_free(process_memory().used_bytes + expected_bytes_);
+    expected_allocation_bytes_ = std::min<std::uint64_t>(
+        expected_allocation_bytes_ + copies * write_bytes, options_.memory_size_bytes);
+    const std::uint64_t excess_bytes =
+        bytes_to_free(process_memory().used_bytes + expected_allocation_bytes_);
     std::uint64_t freed_bytes = shrink_row_caches(excess_bytes);
     freed_bytes += shrink_block_cache(excess_bytes - freed_bytes);
-    if (freed_bytes >= step_bytes_) give_back_free_memory();
+    if (freed_bytes >= resize_step_bytes_) release_free_memory();
   }
   // Shrinks or grows the caches according to the process's memory use. Call it once a second.
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
     // Assume that large writes have by now allocated half of the memory that they announced.
-    expected_bytes_ /= 2;
+    expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory().used_bytes;
-    shrink_row_caches(bytes_to_free(used_bytes + expected_bytes_));
-    if (used_bytes > options_.memory_size_bytes) give_back_free_memory();
-    const bool has_room =
-        used_bytes + expected_bytes_ + 2 * step_bytes_ < options_.memory_size_bytes;
-    if (has_room && rows_limit_bytes_ < options_.row_cache_size_bytes) {
-      set_row_cache_limit(
-          std::min<std::uint64_t>(rows_limit_bytes_ + step_bytes_, options_.row_cache_size_bytes));
+    shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));
+    if (used_bytes > options_.memory_size_bytes) release_free_memory();
+    const bool has_room = used_bytes + expected_allocation_bytes_ + 2 * resize_step_bytes_ <
+                          options_.memory_size_bytes;
+    if (has_room && row_cache_limit_bytes_ < options_.row_cache_size_bytes) {
+      set_row_cache_limit(std::min<std::uint64_t>(row_cache_limit_bytes_ + resize_step_bytes_,
+                                                  options_.row_cache_size_bytes));
     }
     // Grow the block cache back as soon as no large write is expected: reads are slow without
     // cached indexes and filters.
-    if (expected_bytes_ < step_bytes_) {
-      block_cache_.SetCapacity(std::min<std::uint64_t>(block_cache_.GetCapacity() + step_bytes_,
-                                                       options_.block_cache_size_bytes));
+    if (expected_allocation_bytes_ < resize_step_bytes_) {
+      block_cache_.SetCapacity(std::min<std::uint64_t>(
+          block_cache_.GetCapacity() + resize_step_bytes_, options_.block_cache_size_bytes));
     }
   }
 
@@ -64,7 +65,7 @@ class CacheLimits {
   // over the memory limit, plus a margin. Returns 0 if there is no excess.
   [[nodiscard]] std::uint64_t bytes_to_free(std::uint64_t needed_bytes) const {
     if (needed_bytes <= options_.memory_size_bytes) return 0;
-    return needed_bytes - options_.memory_size_bytes + step_bytes_;
+    return needed_bytes - options_.memory_size_bytes + resize_step_bytes_;
   }
   // Frees up to `wanted_bytes` from the row caches. Returns the number of bytes freed.
   std::uint64_t shrink_row_caches(std::uint64_t wanted_bytes) {
@@ -72,7 +73,7 @@ class CacheLimits {
     std::uint64_t used_bytes = 0;
     for (const StoreGroup& group : groups_) used_bytes += group.data.now()->cache().size_bytes();
     const std::uint64_t freed_bytes = std::min(used_bytes, wanted_bytes);
-    set_row_cache_limit(std::min(rows_limit_bytes_, used_bytes - freed_bytes));
+    set_row_cache_limit(std::min(row_cache_limit_bytes_, used_bytes - freed_bytes));
     return freed_bytes;
   }
   std::uint64_t shrink_block_cache(std::uint64_t wanted_bytes) {
@@ -85,7 +86,7 @@ class CacheLimits {
     return freed_bytes;
   }
   void set_row_cache_limit(std::uint64_t limit_bytes) {
-    rows_limit_bytes_ = limit_bytes;
+    row_cache_limit_bytes_ = limit_bytes;
     for (const StoreGroup& group : groups_) {
       if (group.kind != GroupKind::kData) continue;
       group.data.now()->cache().set_limit_bytes(limit_bytes / database_.shard_count());
@@ -96,12 +97,12 @@ class CacheLimits {
   const StoreGroups& groups_;
   const StoreOptions& options_ = database_.options();
   rocksdb::Cache& block_cache_ = database_.block_cache();
-  const std::uint64_t step_bytes_ = options_.memory_size_bytes / 32;
-  std::mutex mutex_;                                                // guards the members below
+  const std::uint64_t resize_step_bytes_ = options_.memory_size_bytes / 32;
+  std::mutex mutex_;  // guards the members below
   // The current size limit of the row caches of all shards together.
-  std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;
+  std::uint64_t row_cache_limit_bytes_ = options_.row_cache_size_bytes;
   // The memory that large writes are about to allocate; see make_room_for_write().
-  std::uint64_t expected_bytes_ = 0;
+  std::uint64_t expected_allocation_bytes_ = 0;
 };
 
 }  // namespace seshat

@@ -114,7 +114,7 @@ class BelowFloorFilter final : public rocksdb::CompactionFilter {
   std::string floor_;
 };
 
-[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> below_floor_factory(
+[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> below_floor_filter_factory(
     std::shared_ptr<const LogFloor> floor) {
   return std::make_shared<FilterFactory>(
       "seshat.BelowFloorFactory", true,
@@ -176,7 +176,7 @@ class DeadDatabases {
   // FLUSHDB gives a database a new number; its old number is then dead.
   struct Numbers {
     std::uint32_t next = 0;  // the number that the next emptied database will get
-    std::vector<std::uint32_t> alive = {};
+    std::vector<std::uint32_t> live_numbers = {};
     // The initial numbers of those Redis databases 16 and up that were emptied. They need their own
     // list because, unlike other dead numbers, they exceed `next`.
     std::vector<std::uint32_t> dead_initial_numbers = {};
@@ -184,12 +184,12 @@ class DeadDatabases {
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
       if (number >= next)
         return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
-      return std::ranges::find(alive, number) == alive.end();
+      return std::ranges::find(live_numbers, number) == live_numbers.end();
     }
     // Returns whether any database number is dead, that is, abandoned by FLUSHDB or FLUSHALL.
     [[nodiscard]] bool has_dead_numbers() const {
       const auto below = [&](std::uint32_t number) { return number < next; };
-      return std::ranges::count_if(alive, below) != next || !dead_initial_numbers.empty();
+      return std::ranges::count_if(live_numbers, below) != next || !dead_initial_numbers.empty();
     }
   };
 
@@ -199,10 +199,10 @@ class DeadDatabases {
     const std::lock_guard lock(mutex_);
     if (is_held()) return;  // a later note_durable() records the numbers
     numbers_.next = state.next_database_number;
-    numbers_.alive.clear();
+    numbers_.live_numbers.clear();
     numbers_.dead_initial_numbers.clear();
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      numbers_.alive.push_back(database.number);
+      numbers_.live_numbers.push_back(database.number);
       const std::uint32_t first = DatabaseStates::initial_number(i);
       if (i >= kDatabases && database.number != first)
         numbers_.dead_initial_numbers.push_back(first);
@@ -211,18 +211,18 @@ class DeadDatabases {
   // Returns a token. While it exists, compactions keep the rows of databases emptied from now on.
   [[nodiscard]] std::shared_ptr<const void> hold() const {
     const std::lock_guard lock(mutex_);
-    return hold_;
+    return hold_token_;
   }
   [[nodiscard]] Numbers numbers() const {
     const std::lock_guard lock(mutex_);
     return numbers_;
   }
   // Returns whether a token from hold() exists.
-  [[nodiscard]] bool is_held() const { return hold_.use_count() > 1; }
+  [[nodiscard]] bool is_held() const { return hold_token_.use_count() > 1; }
 
  private:
   mutable std::mutex mutex_;
-  std::shared_ptr<const int> hold_ = std::make_shared<const int>(0);
+  std::shared_ptr<const int> hold_token_ = std::make_shared<const int>(0);
   Numbers numbers_;
 };
 
@@ -269,7 +269,7 @@ class DeadRowsFilter final : public rocksdb::CompactionFilter {
 
 // Returns a factory of compaction filters that drop the rows of emptied databases. The factory
 // creates no filter if no database was emptied.
-[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> dead_rows_factory(
+[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> dead_rows_filter_factory(
     std::shared_ptr<const DeadDatabases> databases) {
   return std::make_shared<FilterFactory>(
       "seshat.DeadRowsFactory", false, [databases = std::move(databases)] {

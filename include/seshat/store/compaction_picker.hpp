@@ -56,8 +56,8 @@ class CompactionPicker {
  public:
   // Level 0 is merged into a lower level when it has this many tables. The value is four times
   // RocksDB's default, which favors writes over reads.
-  static constexpr std::size_t kLevel0Tables = 16;
-  static constexpr std::uint64_t kLevelRatio = 8;
+  static constexpr std::size_t kLevel0CompactionTrigger = 16;
+  static constexpr std::uint64_t kLevelSizeRatio = 8;
 
   // Creates a picker for the tables of `family`. A compaction that it picks reads at most
   // `max_step_bytes`, unless that compaction is already minimal (one table from each level).
@@ -72,11 +72,12 @@ class CompactionPicker {
   // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized.
   // Level 0 is checked last, so its size shows whether compactions keep up with writes.
   [[nodiscard]] std::optional<CompactionStep> next_step() const {
-    for (int level = level_below(0); level < bottom(); level = level_below(level)) {
-      const int next = level_below(level);
-      if (size_of(level) * kLevelRatio > size_of(next)) return merge_down(level, next);
+    for (int level = next_nonempty_level(0); level < bottom_level();
+         level = next_nonempty_level(level)) {
+      const int next = next_nonempty_level(level);
+      if (size_of(level) * kLevelSizeRatio > size_of(next)) return merge_down(level, next);
     }
-    if (level_0_tables() >= kLevel0Tables || size_of(0) > max_level_0_step_bytes_ / 2)
+    if (level_0_tables() >= kLevel0CompactionTrigger || size_of(0) > max_level_0_step_bytes_ / 2)
       return merge_level_0();
     return std::nullopt;
   }
@@ -91,11 +92,12 @@ class CompactionPicker {
         break;
       step.add(left.last(1));
     }
-    const int top = level_below(0);
+    const int top = next_nonempty_level(0);
     const bool fits =
         size_of(top) == 0 || step.size_bytes + size_of(top) <= max_level_0_step_bytes_;
     if (!fits && top == 1) return merge_down(1, 2);
-    const bool is_cheap = size_of(top) <= std::max(kLevelRatio * step.size_bytes, kSmallLevelBytes);
+    const bool is_cheap =
+        size_of(top) <= std::max(kLevelSizeRatio * step.size_bytes, kSmallLevelBytes);
     step.output_level = fits && (is_cheap || top == 1) ? top : top - 1;
     step.add(tables(step.output_level));
     return step;
@@ -103,7 +105,7 @@ class CompactionPicker {
 
   [[nodiscard]] FullCompaction begin_full_compaction() const {
     FullCompaction full;
-    for (int level = 0; level <= bottom(); ++level) {
+    for (int level = 0; level <= bottom_level(); ++level) {
       for (const Table& table : tables(level)) {
         full.last_sequence = std::max(full.last_sequence, table.largest_seqno);
         full.last_file_number = std::max(full.last_file_number, table.file_number);
@@ -116,14 +118,14 @@ class CompactionPicker {
   // steps first move all old rows to the bottom level, then rewrite that level's remaining old
   // tables.
   [[nodiscard]] std::optional<CompactionStep> next_step(const FullCompaction& full) const {
-    for (int level = 0; level < bottom(); ++level) {
+    for (int level = 0; level < bottom_level(); ++level) {
       for (const Table& table : tables(level)) {
         if (table.smallest_seqno > full.last_sequence) continue;
-        return level == 0 ? merge_level_0() : merge_down(table, level, level_below(level));
+        return level == 0 ? merge_level_0() : merge_down(table, level, next_nonempty_level(level));
       }
     }
-    CompactionStep step{.output_level = bottom()};
-    for (const Table& table : tables(bottom())) {
+    CompactionStep step{.output_level = bottom_level()};
+    for (const Table& table : tables(bottom_level())) {
       const bool is_old = table.file_number <= full.last_file_number;
       if (!step.tables.empty() && (!is_old || step.size_bytes + table.size > max_step_bytes_))
         break;
@@ -138,7 +140,7 @@ class CompactionPicker {
 
   static constexpr std::uint64_t kSmallLevelBytes = 8 << 20;
 
-  [[nodiscard]] int bottom() const { return static_cast<int>(family_.levels.size()) - 1; }
+  [[nodiscard]] int bottom_level() const { return static_cast<int>(family_.levels.size()) - 1; }
   // Returns the tables of `level`: newest first for level 0, sorted by key for the other levels.
   [[nodiscard]] Tables tables(int level) const {
     return family_.levels[static_cast<std::size_t>(level)].files;
@@ -150,12 +152,12 @@ class CompactionPicker {
     return size_bytes;
   }
   // Returns the first level below `level` that has tables, or else the bottom level.
-  [[nodiscard]] int level_below(int level) const {
+  [[nodiscard]] int next_nonempty_level(int level) const {
     do ++level;
-    while (level < bottom() && tables(level).empty());
+    while (level < bottom_level() && tables(level).empty());
     return level;
   }
-  [[nodiscard]] Tables overlap(const Table& table, int level) const {
+  [[nodiscard]] Tables overlapping_tables(const Table& table, int level) const {
     return {std::ranges::lower_bound(tables(level), table.smallestkey, {}, &Table::largestkey),
             std::ranges::upper_bound(tables(level), table.largestkey, {}, &Table::smallestkey)};
   }
@@ -164,12 +166,13 @@ class CompactionPicker {
   // with the lowest write amplification.
   [[nodiscard]] CompactionStep merge_down(int level, int next) const {
     const auto cost = [&](const Table& table) {
-      return static_cast<double>(size_of(overlap(table, next))) / static_cast<double>(table.size);
+      return static_cast<double>(size_of(overlapping_tables(table, next))) /
+             static_cast<double>(table.size);
     };
     return merge_down(*std::ranges::min_element(tables(level), {}, cost), level, next);
   }
   [[nodiscard]] CompactionStep merge_down(const Table& table, int level, int next) const {
-    const Tables below = overlap(table, next);
+    const Tables below = overlapping_tables(table, next);
     CompactionStep step{.output_level = next};
     step.add({&table, 1});
     if (below.size() <= 1 || table.size + size_of(below) <= max_step_bytes_) {

@@ -10,7 +10,7 @@
 // Groups take turns. RocksDB itself compacts only the logs and the system group.
 //
 // Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If compactions
-//             fall behind, entries are applied more slowly (delay_for), but logs are written as before.
+//             fall behind, entries are applied more slowly (apply_delay_for), but logs are written as before.
 // Limits:     A backup or a snapshot keeps the rows that it contains, so their space returns later.
 // Threads:    It has one, with low priority. The owner calls start(), stop() and join(). A test may call
 //             run_once() instead. Any thread may call the other functions.
@@ -69,7 +69,7 @@ class StoreCompactor {
     is_stopping_ = true;
     wakeup_.wake();
     const std::lock_guard lock(mutex_);
-    complete_requests(requests_.size(), Error{kStopping});
+    complete_requests(requests_.size(), Error{kStoppingMessage});
   }
   // Cancels the running compaction and joins the thread. Call stop() first. RocksDB can't flush
   // afterwards.
@@ -82,57 +82,61 @@ class StoreCompactor {
   // Compacts all rows that RocksDB has now, and then calls `done`, which must not call this object.
   void compact_all(Done done) {
     const std::lock_guard lock(mutex_);
-    if (is_stopping_) return done(Error{kStopping});
+    if (is_stopping_) return done(Error{kStoppingMessage});
     requests_.push_back(std::move(done));
     wakeup_.wake();
   }
 
   // Returns how long `group` must pause after applying `size_bytes` of changes, so that compactions
-  // can catch up. Throttling starts at 64 MB/s with kTooManyTables tables in level 0, and the pause
+  // can catch up. Throttling starts at 64 MB/s with kLevel0SlowdownTrigger tables in level 0, and the pause
   // doubles with every four further tables.
-  [[nodiscard]] static std::chrono::microseconds delay_for(const StoreGroup& group,
-                                                           std::uint64_t size_bytes) {
-    if (!is_behind(group)) return {};
-    const std::uint64_t tables = std::max<std::uint64_t>(group.level_0_tables, kTooManyTables);
-    const std::uint64_t doublings = std::min<std::uint64_t>((tables - kTooManyTables) / 4, 6);
+  [[nodiscard]] static std::chrono::microseconds apply_delay_for(const StoreGroup& group,
+                                                                 std::uint64_t size_bytes) {
+    if (!has_compaction_backlog(group)) return {};
+    const std::uint64_t tables =
+        std::max<std::uint64_t>(group.level_0_tables, kLevel0SlowdownTrigger);
+    const std::uint64_t doublings =
+        std::min<std::uint64_t>((tables - kLevel0SlowdownTrigger) / 4, 6);
     return std::chrono::microseconds(
         std::min<std::uint64_t>((size_bytes << doublings) / 64, 1'000'000));
   }
-  [[nodiscard]] static bool is_behind(const StoreGroup& group) {
-    return group.level_0_tables >= kTooManyTables;
+  [[nodiscard]] static bool has_compaction_backlog(const StoreGroup& group) {
+    return group.level_0_tables >= kLevel0SlowdownTrigger;
   }
 
   // Runs the next compaction steps of each group. Returns false if no step was run.
   bool run_once() {
     database_.space().measure();
-    begin_requests();
-    if (Clock::now() >= next_estimate_) estimate_all();
+    begin_requested_compactions();
+    if (Clock::now() >= next_estimate_at_) estimate_all_groups();
     bool has_run_step = false;
     bool is_complete = true;
     for (StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       has_run_step = compact_levels(group) || has_run_step;
       has_run_step = continue_full_compaction(group) || has_run_step;
-      is_complete = is_complete && !progress_of(group).full;
+      is_complete = is_complete && !progress_of(group).full_compaction;
     }
-    if (running_requests_ != 0 && (is_complete || !has_run_step)) end_requests(is_complete);
+    if (running_request_count_ != 0 && (is_complete || !has_run_step))
+      end_requested_compactions(is_complete);
     return has_run_step;
   }
 
  private:
   using Clock = std::chrono::steady_clock;
 
-  static constexpr const char* kStopping = "the node is stopping";
+  static constexpr const char* kStoppingMessage = "the node is stopping";
   static constexpr std::chrono::seconds kPollInterval{1};
-  static constexpr std::uint64_t kTooManyTables = 2 * CompactionPicker::kLevel0Tables;
+  static constexpr std::uint64_t kLevel0SlowdownTrigger =
+      2 * CompactionPicker::kLevel0CompactionTrigger;
   // The estimated cost of one Bloom filter miss, and of skipping one tombstone. The unit is the
   // number of bytes that could be compacted in the same time.
   static constexpr std::uint64_t kBytesPerFilterMiss = 128;
   static constexpr std::uint64_t kBytesPerSkippedRow = 20;
 
-  struct Progress {
-    std::optional<FullCompaction> full;
-    Clock::time_point full_started_at;
+  struct GroupProgress {
+    std::optional<FullCompaction> full_compaction;
+    Clock::time_point full_compaction_started_at;
     // End of the cooldown after a full compaction. The cooldown is four times as long as that
     // compaction took.
     Clock::time_point cooldown_ends_at;
@@ -141,12 +145,14 @@ class StoreCompactor {
     // may have freed nothing.
     bool was_flushed = true;
     // Earlier values of RocksDB's counters. Only growth since then can trigger a compaction.
-    std::uint64_t filter_misses = 0;
-    std::uint64_t skipped_rows = 0;
+    std::uint64_t baseline_filter_misses = 0;
+    std::uint64_t baseline_skipped_rows = 0;
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
-  [[nodiscard]] Progress& progress_of(const StoreGroup& group) { return progress_[group.id.value]; }
+  [[nodiscard]] GroupProgress& progress_of(const StoreGroup& group) {
+    return progress_[group.id.value];
+  }
   // Returns a RocksDB counter divided by the number of shards. This estimates one shard's share,
   // because RocksDB has one counter for all column families.
   [[nodiscard]] std::uint64_t counter_per_shard(rocksdb::Tickers counter) const {
@@ -167,9 +173,9 @@ class StoreCompactor {
     constexpr std::size_t kMinTablesToMerge = 4;
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     const CompactionPicker picker = picker_for(*generation);
-    if (const auto step = picker.next_step()) return run(*generation, *step);
+    if (const auto step = picker.next_step()) return run_step(*generation, *step);
     const std::uint64_t misses = counter_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
-    std::uint64_t& baseline_misses = progress_of(group).filter_misses;
+    std::uint64_t& baseline_misses = progress_of(group).baseline_filter_misses;
     if (picker.level_0_tables() < kMinTablesToMerge) {
       baseline_misses = misses;
       return false;
@@ -180,34 +186,35 @@ class StoreCompactor {
     if (!is_small && misses <= baseline_misses + step.size_bytes / kBytesPerFilterMiss)
       return false;
     baseline_misses = misses;
-    return run(*generation, step);
+    return run_step(*generation, step);
   }
 
   void begin_full_compaction(StoreGroup& group) {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     progress_of(group).was_flushed = database_.flush_if_room({&generation->family()});
-    progress_of(group).full = picker_for(*generation).begin_full_compaction();
-    progress_of(group).full_started_at = Clock::now();
+    progress_of(group).full_compaction = picker_for(*generation).begin_full_compaction();
+    progress_of(group).full_compaction_started_at = Clock::now();
   }
   bool continue_full_compaction(StoreGroup& group) {
-    Progress& progress = progress_of(group);
-    if (!progress.full) return false;
+    GroupProgress& progress = progress_of(group);
+    if (!progress.full_compaction) return false;
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    if (const auto step = picker_for(*generation).next_step(*progress.full))
-      return run(*generation, *step);
-    progress.full.reset();
-    progress.cooldown_ends_at = Clock::now() + 4 * (Clock::now() - progress.full_started_at);
-    progress.skipped_rows = counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
+    if (const auto step = picker_for(*generation).next_step(*progress.full_compaction))
+      return run_step(*generation, *step);
+    progress.full_compaction.reset();
+    progress.cooldown_ends_at =
+        Clock::now() + 4 * (Clock::now() - progress.full_compaction_started_at);
+    progress.baseline_skipped_rows = counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     estimate(group);
     return false;
   }
 
   // Runs one compaction step. Returns false and sets last_error_ if the step can't start or fails.
   // Disk errors are also reported by the database's listener.
-  bool run(const StoreGeneration& generation, const CompactionStep& step) {
+  bool run_step(const StoreGeneration& generation, const CompactionStep& step) {
     const DiskSpace& space = database_.space();
     if (is_stopping_) {
-      last_error_ = kStopping;
+      last_error_ = kStoppingMessage;
     } else if (step.size_bytes > space.free_bytes() / 4 * 3) {
       last_error_ = "its next step needs " + std::to_string((step.size_bytes / 3 * 4 >> 20) + 1) +
                     " MB of free disk space; free some space, or enlarge the disk";
@@ -241,27 +248,27 @@ class StoreCompactor {
   // where needed. It schedules its next run so that estimating takes about 1 % of the time, or 10 %
   // while disk space is low. Estimating continues for a while after the last write, because
   // memtable flushes and FLUSHDB take effect with a delay.
-  void estimate_all() {
+  void estimate_all_groups() {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
     constexpr std::chrono::seconds kIdleDelay{5};
     const Clock::time_point began = Clock::now();
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
-    if (std::exchange(sequence_, sequence) != sequence) changed_at_ = began;
+    if (std::exchange(last_seen_sequence_, sequence) != sequence) last_data_change_at_ = began;
     for (StoreGroup& group : groups_) {
-      if (database_.families_of(group.id).dead_databases->is_held()) changed_at_ = began;
+      if (database_.families_of(group.id).dead_databases->is_held()) last_data_change_at_ = began;
     }
-    if (estimated_at_ < changed_at_ + 2 * kIdleDelay) {
-      estimated_at_ = began;
+    if (last_estimate_at_ < last_data_change_at_ + 2 * kIdleDelay) {
+      last_estimate_at_ = began;
       for (StoreGroup& group : groups_) {
         if (group.id != kSystemGroup && !is_stopping_) estimate(group);
       }
     }
     const int factor = database_.space().is_low() ? 10 : 100;
-    next_estimate_ = Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began),
-                                                              kMaxEstimateInterval);
+    next_estimate_at_ = Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began),
+                                                                 kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup &&
-          needs_full_compaction(group, began >= changed_at_ + kIdleDelay))
+          needs_full_compaction(group, began >= last_data_change_at_ + kIdleDelay))
         begin_full_compaction(group);
     }
   }
@@ -272,8 +279,9 @@ class StoreCompactor {
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.
     constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
     constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
-    const Progress& progress = progress_of(group);
-    if (progress.full || database_.families_of(group.id).dead_databases->is_held()) return false;
+    const GroupProgress& progress = progress_of(group);
+    if (progress.full_compaction || database_.families_of(group.id).dead_databases->is_held())
+      return false;
     const DeadBytes& found = progress.estimate;
     const DiskSpace& space = database_.space();
     const std::uint64_t free_bytes = space.free_bytes() / database_.shard_count();
@@ -289,24 +297,25 @@ class StoreCompactor {
     if (space.is_low()) return found.tombstones != 0 || found.dead_bytes != 0;
     const std::uint64_t cost_rows = 4 * found.tombstones + found.table_bytes / kBytesPerSkippedRow;
     return found.tombstones >= kMinTombstonesToRemove &&
-           counter_per_shard(rocksdb::NUMBER_ITER_SKIP) > progress.skipped_rows + cost_rows;
+           counter_per_shard(rocksdb::NUMBER_ITER_SKIP) >
+               progress.baseline_skipped_rows + cost_rows;
   }
 
   // ---- Requests
 
-  void begin_requests() {
+  void begin_requested_compactions() {
     {
       const std::lock_guard lock(mutex_);
-      if (running_requests_ != 0 || requests_.empty()) return;
-      running_requests_ = requests_.size();
+      if (running_request_count_ != 0 || requests_.empty()) return;
+      running_request_count_ = requests_.size();
     }
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup) begin_full_compaction(group);
     }
   }
-  void end_requests(bool is_complete) {
+  void end_requested_compactions(bool is_complete) {
     const std::lock_guard lock(mutex_);
-    complete_requests(std::exchange(running_requests_, 0),
+    complete_requests(std::exchange(running_request_count_, 0),
                       is_complete ? Result<void>{} : Error{last_error_});
   }
   // Completes the `count` oldest compact_all() requests with `result`. The caller holds mutex_.
@@ -322,13 +331,14 @@ class StoreCompactor {
   const std::function<bool()> has_checkpoint_;
 
   // Only the compaction thread uses these members.
-  std::array<Progress, kMaxGroups> progress_;
+  std::array<GroupProgress, kMaxGroups> progress_;
   std::string last_error_;
-  std::size_t running_requests_ = 0;
-  std::uint64_t sequence_ = 0;  // latest RocksDB sequence number that estimate_all() has seen
-  Clock::time_point changed_at_;
-  Clock::time_point estimated_at_;
-  Clock::time_point next_estimate_;
+  std::size_t running_request_count_ = 0;
+  std::uint64_t last_seen_sequence_ =
+      0;  // latest RocksDB sequence number that estimate_all_groups() has seen
+  Clock::time_point last_data_change_at_;
+  Clock::time_point last_estimate_at_;
+  Clock::time_point next_estimate_at_;
 
   std::mutex mutex_;  // guards requests_
   // Callbacks of pending compact_all() calls; bounded by the number of client requests.

@@ -59,7 +59,7 @@ class DataDir {
   [[nodiscard]] static Result<DataDir> open(rocksdb::Env& env, const std::string& path) {
     Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
-    for (const auto step : {&DataDir::create_directories, &DataDir::check, &DataDir::lock,
+    for (const auto step : {&DataDir::create_directories, &DataDir::check_contents, &DataDir::lock,
                             &DataDir::create_database_directory}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
@@ -77,7 +77,7 @@ class DataDir {
     Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
     if (env.FileExists(dir->path_).IsNotFound()) return Error{dir->path_ + " does not exist"};
-    if (Result<void> checked = dir->check(); !checked) return checked.error();
+    if (Result<void> checked = dir->check_contents(); !checked) return checked.error();
     if (!dir->has_database()) return Error{dir->path_ + " contains no data of a node"};
     if (env.FileExists(dir->path_ + "/LOCK").ok()) {
       if (Result<void> locked = dir->lock(); !locked) return locked.error();
@@ -151,7 +151,7 @@ class DataDir {
     if (status.ok()) return {};
     return Error{"the data directory " + path_ + " can't be created: " + status.ToString()};
   }
-  [[nodiscard]] Result<void> check() {
+  [[nodiscard]] Result<void> check_contents() {
     bool is_directory = false;
     if (env_->IsDirectory(path_, &is_directory).ok() && !is_directory) {
       return Error{"the data directory " + path_ + " is not a directory"};

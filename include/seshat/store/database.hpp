@@ -103,8 +103,8 @@ class StoreDatabase {
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
   // Returns the durable mark, a file that records how much of RocksDB's WAL was synced.
-  [[nodiscard]] DurableMark& mark() { return *mark_; }
-  [[nodiscard]] DiskSpace& space() const { return *space_; }
+  [[nodiscard]] DurableMark& mark() { return *durable_mark_; }
+  [[nodiscard]] DiskSpace& space() const { return *disk_space_; }
   // Returns one of RocksDB's counters.
   [[nodiscard]] std::uint64_t ticker(rocksdb::Tickers counter) const {
     return db_options_.statistics->getTickerCount(counter);
@@ -160,13 +160,13 @@ class StoreDatabase {
   // dropped, because with unordered_write RocksDB looks up a batch's families without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
-    space_->note_written(batch.GetDataSize());
+    disk_space_->note_written(batch.GetDataSize());
     const std::shared_lock lock(families_mutex_);
     return db_->Write(options, &batch);
   }
   // Returns whether a batch of `batch_bytes` would push the memtables far beyond their budget.
   // RocksDB limits only the number of memtables, and a memtable accepts a batch of any size.
-  [[nodiscard]] bool would_overfill_buffers(std::size_t batch_bytes) const {
+  [[nodiscard]] bool would_overfill_memtables(std::size_t batch_bytes) const {
     const rocksdb::WriteBufferManager& buffers = *db_options_.write_buffer_manager;
     const bool is_large = batch_bytes > buffers.buffer_size() / 2;
     return is_large && buffers.memory_usage() + batch_bytes > 2 * buffers.buffer_size();
@@ -178,17 +178,18 @@ class StoreDatabase {
     options.compression = store_detail::compression();
     options.output_file_size_limit = table_bytes;
     split_keys_->set(step.split_keys);
-    space_->set_compaction(step.size_bytes);
-    store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *space_);
+    disk_space_->set_compaction_input(step.size_bytes);
+    store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
     rocksdb::Status status = db_->CompactFiles(options, &family, step.tables, step.output_level);
-    space_->set_compaction(0);
+    disk_space_->set_compaction_input(0);
     ++compaction_steps_;
     return status;
   }
   // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
   // if the flush could fill the disk. Errors go to the OnFailure callback. Any thread may call it.
   bool flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
-    if (space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage()) return false;
+    if (disk_space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage())
+      return false;
     db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
     return true;
   }
@@ -221,7 +222,7 @@ class StoreDatabase {
   class Listener final : public rocksdb::EventListener {
    public:
     Listener(OnFailure on_failure, DiskSpace& space)
-        : on_failure_(std::move(on_failure)), space_(space) {}
+        : on_failure_(std::move(on_failure)), disk_space_(space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
       // Ignore follow-up errors: the thread that hit the original error reports it.
       if (error->ToString().find("previous error") != std::string::npos) return;
@@ -241,13 +242,13 @@ class StoreDatabase {
     }
     void OnTableFileCreated(const rocksdb::TableFileCreationInfo& table) override {
       if (table.reason == rocksdb::TableFileCreationReason::kCompaction)
-        space_.add_compaction_output(table.file_size);
+        disk_space_.add_compaction_output(table.file_size);
     }
     [[nodiscard]] std::uint64_t compactions() const { return compactions_; }
 
    private:
     OnFailure on_failure_;
-    DiskSpace& space_;
+    DiskSpace& disk_space_;
     std::atomic<std::uint64_t> compactions_{0};
   };
 
@@ -263,16 +264,16 @@ class StoreDatabase {
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> find_families();
   // Checks that no synced data is missing, without changing anything.
   [[nodiscard]] Result<void> check_synced_data() {
-    if (mark_->sequence() == 0)
+    if (durable_mark_->sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
     if (!dir_->has_database()) return missing_data_error(0, dir_->database() + "/CURRENT");
     const auto families = find_families();
     if (!families) return families.error();
-    const Result<WalCheckResult> finding = examine_wal(db_options_, dir_->database(), *families);
-    if (!finding) return unusable_error(finding.error().text);
-    if (finding->sequence < mark_->sequence())
-      return missing_data_error(finding->sequence, finding->file);
-    continuity_.expect_start_after(finding->flushed_sequence);
+    const Result<WalCheckResult> wal_check = examine_wal(db_options_, dir_->database(), *families);
+    if (!wal_check) return unusable_error(wal_check.error().text);
+    if (wal_check->sequence < durable_mark_->sequence())
+      return missing_data_error(wal_check->sequence, wal_check->file);
+    wal_continuity_.expect_start_after(wal_check->flushed_sequence);
     return {};
   }
   [[nodiscard]] Result<void> open_rocksdb();
@@ -286,7 +287,7 @@ class StoreDatabase {
     return handle;
   }
   // Drops the unused data column families that a crash during a snapshot installation left behind.
-  [[nodiscard]] Result<void> drop_orphans() {
+  [[nodiscard]] Result<void> drop_orphaned_generations() {
     if (options_.read_only) return {};
     for (rocksdb::ColumnFamilyHandle* handle : unassigned_handles_) {
       const rocksdb::Status status = db_->DropColumnFamily(handle);
@@ -295,7 +296,7 @@ class StoreDatabase {
     }
     return {};
   }
-  [[nodiscard]] Result<void> open_identity();
+  [[nodiscard]] Result<void> load_or_create_identity();
   // Creates and stores the node's identity in a new database. The identity includes a random number
   // (the incarnation) that distinguishes this data directory from others with the same node id.
   [[nodiscard]] Result<void> make_identity() {
@@ -307,10 +308,10 @@ class StoreDatabase {
     identity_.shards = options_.shards;
     while (identity_.incarnation == 0) identity_.incarnation = system_random();
     if (Result<void> written = write_identity(); !written) return written;
-    if (Result<void> advanced = mark_->advance(db_->GetLatestSequenceNumber()); !advanced) {
+    if (Result<void> advanced = durable_mark_->advance(db_->GetLatestSequenceNumber()); !advanced) {
       return advanced;
     }
-    return mark_->sync();
+    return durable_mark_->sync();
   }
   // Stores identity_ durably. No other thread writes yet, so the synced write blocks nobody.
   [[nodiscard]] Result<void> write_identity() {
@@ -323,7 +324,7 @@ class StoreDatabase {
   [[nodiscard]] Error missing_data_error(std::uint64_t found, const std::string& file) const {
     const std::string where = file.empty() ? dir_->database() : file;
     return Error{"synced data is missing or damaged: " + dir_->durable_mark() +
-                 " says that all changes up to " + std::to_string(mark_->sequence()) +
+                 " says that all changes up to " + std::to_string(durable_mark_->sequence()) +
                  " are on disk, but only those up to " + std::to_string(found) + " are there (" +
                  where + "). The disk has lost synced data, which may include votes " +
                  "and log entries of this node. " + rebuild_advice(path())};
@@ -332,14 +333,14 @@ class StoreDatabase {
   std::unique_ptr<rocksdb::Env> real_env_;  // null if a test supplies its own Env
   StoreOptions options_;
   std::optional<DataDir> dir_;
-  std::optional<DurableMark> mark_;
-  std::unique_ptr<DiskSpace> space_;
+  std::optional<DurableMark> durable_mark_;
+  std::unique_ptr<DiskSpace> disk_space_;
   std::shared_ptr<store_detail::SplitKeys> split_keys_ =
       std::make_shared<store_detail::SplitKeys>();
   std::atomic<std::uint64_t> compaction_steps_{0};
-  WalContinuity continuity_{WalContinuity::Mode::kReplay};  // must outlive db_
-  std::unique_ptr<rocksdb::Env> wal_env_;                   // must outlive db_
-  std::unique_ptr<rocksdb::Env> outer_env_;                 // wraps wal_env_
+  WalContinuity wal_continuity_{WalContinuity::Mode::kReplay};  // must outlive db_
+  std::unique_ptr<rocksdb::Env> wal_env_;                       // must outlive db_
+  std::unique_ptr<rocksdb::Env> no_options_file_env_;           // wraps wal_env_
   std::shared_ptr<rocksdb::Cache> block_cache_;
   std::shared_ptr<Listener> listener_;
   rocksdb::DBOptions db_options_;
@@ -366,15 +367,15 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   db_options_ = store_detail::database_options(options_);
   wal_env_ = env_with_wal_zero_fill(*options_.env);
   db_options_.env = wal_env_.get();
-  outer_env_ = store_detail::omit_options_file(db_options_);
-  space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
-  listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
+  no_options_file_env_ = store_detail::omit_options_file(db_options_);
+  disk_space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
+  listener_ = std::make_shared<Listener>(std::move(on_failure), *disk_space_);
   db_options_.listeners.push_back(listener_);
   if (options_.read_only) db_options_.sst_file_manager.reset();  // the SstFileManager deletes files
   if (Result<void> checked = check_synced_data(); !checked) return checked;
   const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
-  if (Result<void> result = open_identity(); !result) return result;
+  if (Result<void> result = load_or_create_identity(); !result) return result;
   if (options_.read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
@@ -411,7 +412,7 @@ inline Result<void> StoreDatabase::open_dir() {
   }
   Result<DurableMark> mark = DurableMark::open(*options_.env, dir_->durable_mark());
   if (!mark) return mark.error();
-  mark_.emplace(std::move(*mark));
+  durable_mark_.emplace(std::move(*mark));
   return {};
 }
 
@@ -472,10 +473,11 @@ inline StoreDatabase::GroupFamilies& StoreDatabase::add_group(GroupId id) {
   };
   group.log_options = options_for(store_detail::kSystemLog, store_detail::kDataLog);
   group.rows_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
-  group.log_options.compaction_filter_factory = store_detail::below_floor_factory(group.floor);
+  group.log_options.compaction_filter_factory =
+      store_detail::below_floor_filter_factory(group.floor);
   if (id == kSystemGroup) return group;
   group.rows_options.compaction_filter_factory =
-      store_detail::dead_rows_factory(group.dead_databases);
+      store_detail::dead_rows_filter_factory(group.dead_databases);
   group.rows_options.sst_partitioner_factory = split_keys_;
   group.rows_options.table_properties_collector_factories = {
       std::make_shared<store_detail::RowSamplerFactory>()};
@@ -514,7 +516,7 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   const auto descriptors = find_families();
   if (!descriptors) return descriptors.error();
   rocksdb::DBOptions with_filter = db_options_;
-  with_filter.wal_filter = &continuity_;
+  with_filter.wal_filter = &wal_continuity_;
   with_filter.create_if_missing = true;
   with_filter.create_missing_column_families = true;
   const std::string path = dir_->database();
@@ -528,7 +530,7 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   if (Result<void> sorted = assign_family_handles(); !sorted) return sorted;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t found = db_->GetLatestSequenceNumber();
-  if (found < mark_->sequence()) return missing_data_error(found, continuity_.file());
+  if (found < durable_mark_->sequence()) return missing_data_error(found, wal_continuity_.file());
   return {};
 }
 
@@ -548,7 +550,7 @@ inline Result<void> StoreDatabase::assign_family_handles() {
       return unusable_error("the state in " + name + " is missing. " + rebuild_advice(path()));
     }
   }
-  return drop_orphans();
+  return drop_orphaned_generations();
 }
 
 inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(GroupId group) {
@@ -561,7 +563,7 @@ inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(Group
   return handle;
 }
 
-inline Result<void> StoreDatabase::open_identity() {
+inline Result<void> StoreDatabase::load_or_create_identity() {
   std::string bytes;
   const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kIdentityKey, &bytes);
   if (status.IsNotFound() && options_.read_only) return unusable_error("it contains no node id");
@@ -605,11 +607,11 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
   measured.block_cache_bytes = block_cache_->GetUsage();
   measured.write_buffers_bytes = db_options_.write_buffer_manager->memory_usage();
   measured.compactions = listener_->compactions() + compaction_steps_;
-  measured.stalled_us = ticker(rocksdb::STALL_MICROS);
+  measured.write_stall_us = ticker(rocksdb::STALL_MICROS);
   measured.skipped_rows = ticker(rocksdb::NUMBER_ITER_SKIP);
   measured.block_cache_hits = ticker(rocksdb::BLOCK_CACHE_HIT);
   measured.block_cache_misses = ticker(rocksdb::BLOCK_CACHE_MISS);
-  store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *space_);
+  store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
 }
 
 // Checks that all column families except the default one are empty, including those of groups that

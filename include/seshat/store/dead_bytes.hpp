@@ -62,10 +62,10 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
     if (file_bytes != block_offset_) end_block(file_bytes);
     const std::uint64_t row_bytes = 1 + key.size() + value.size();
     block_bytes_ += row_bytes;
-    if (splitmix64(random_) % block_bytes_ >= row_bytes) return {};
-    candidate_.clear();
+    if (splitmix64(random_state_) % block_bytes_ >= row_bytes) return {};
+    candidate_row_.clear();
     append_row(key.ToStringView(), type == rocksdb::kEntryPut ? sample_hash(value) : "",
-               candidate_);
+               candidate_row_);
     return {};
   }
   rocksdb::Status Finish(rocksdb::UserCollectedProperties* properties) override {
@@ -82,20 +82,20 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   void end_block(std::uint64_t file_bytes) {
     block_offset_ = file_bytes;
     block_bytes_ = 0;
-    while ((samples_.size() + 1) * distance_bytes_ <= file_bytes) {
-      samples_.push_back(candidate_);
+    while ((samples_.size() + 1) * sample_distance_bytes_ <= file_bytes) {
+      samples_.push_back(candidate_row_);
       if (samples_.size() < kMaxSamples) continue;
       for (std::size_t i = 0; i < kMaxSamples / 2; ++i) samples_[i].swap(samples_[2 * i + 1]);
       samples_.resize(kMaxSamples / 2);
-      distance_bytes_ *= 2;
+      sample_distance_bytes_ *= 2;
     }
   }
 
   std::uint64_t block_offset_ = 0;
   std::uint64_t block_bytes_ = 0;  // total size of the current block's rows so far
-  std::string candidate_;          // the row chosen to represent the current block
-  std::uint64_t random_ = 0;
-  std::uint64_t distance_bytes_ = 1024;
+  std::string candidate_row_;      // the row chosen to represent the current block
+  std::uint64_t random_state_ = 0;
+  std::uint64_t sample_distance_bytes_ = 1024;
   std::vector<std::string> samples_;
 };
 
@@ -141,7 +141,7 @@ struct DeadBytes {
 [[nodiscard]] inline DeadBytes estimate_dead_bytes(rocksdb::DB& db,
                                                    rocksdb::ColumnFamilyHandle& family,
                                                    const DeadDatabases::Numbers& numbers) {
-  constexpr std::uint64_t kLookups = 128;
+  constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinDistanceBytes = 64 << 10;
   DeadBytes found;
   rocksdb::TablePropertiesCollection unordered;
@@ -155,7 +155,7 @@ struct DeadBytes {
     found.table_bytes += size_of(*table);
     found.tombstones += table->num_deletions;
   }
-  const std::uint64_t distance_bytes = std::max(found.table_bytes / kLookups, kMinDistanceBytes);
+  const std::uint64_t distance_bytes = std::max(found.table_bytes / kMaxLookups, kMinDistanceBytes);
   std::uint64_t offset = distance_bytes / 2;
   for (const auto& [name, table] : tables) {
     const std::uint64_t size_bytes = size_of(*table);

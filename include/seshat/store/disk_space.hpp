@@ -34,15 +34,17 @@ class DiskSpace {
     std::uint64_t free_bytes = 0;
     if (!env_.GetFreeSpace(path_, &free_bytes).ok()) return;
     free_bytes_ = free_bytes;
-    const std::uint64_t borrowed_bytes = input_bytes_ - std::min(input_bytes_, reserve_bytes_ / 3);
-    is_low_ = free_bytes + std::min(output_bytes_, input_bytes_) < reserve_bytes_ + borrowed_bytes;
+    const std::uint64_t borrowed_bytes =
+        compaction_input_bytes_ - std::min(compaction_input_bytes_, reserve_bytes_ / 3);
+    is_low_ = free_bytes + std::min(compaction_output_bytes_, compaction_input_bytes_) <
+              reserve_bytes_ + borrowed_bytes;
   }
   // Counts written bytes, and measures the free space after every 4 MB. Measuring once a second is
   // not enough, because a fast disk can use up the reserved free space in that time.
   void note_written(std::uint64_t size_bytes) {
     constexpr std::uint64_t kIntervalBytes = 4 << 20;
-    if ((unmeasured_bytes_ += size_bytes) < kIntervalBytes) return;
-    unmeasured_bytes_ = 0;
+    if ((bytes_since_measurement_ += size_bytes) < kIntervalBytes) return;
+    bytes_since_measurement_ = 0;
     measure();
   }
 
@@ -60,18 +62,18 @@ class DiskSpace {
     return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;
   }
   // Records the input size of the compaction that starts now. Pass 0 when the compaction ends.
-  void set_compaction(std::uint64_t input_bytes) {
+  void set_compaction_input(std::uint64_t input_bytes) {
     {
       const std::lock_guard lock(mutex_);
-      input_bytes_ = input_bytes;
-      output_bytes_ = 0;
+      compaction_input_bytes_ = input_bytes;
+      compaction_output_bytes_ = 0;
     }
     measure();
   }
   // Records that the running compaction has written a table file of `size_bytes`.
   void add_compaction_output(std::uint64_t size_bytes) {
     const std::lock_guard lock(mutex_);
-    output_bytes_ += size_bytes;
+    compaction_output_bytes_ += size_bytes;
   }
 
  private:
@@ -79,12 +81,12 @@ class DiskSpace {
   const std::string path_;
   const std::uint64_t reserve_bytes_;
   std::atomic<std::uint64_t> free_bytes_{std::uint64_t{1} << 50};  // huge until first measured
-  std::atomic<std::uint64_t> unmeasured_bytes_{0};
+  std::atomic<std::uint64_t> bytes_since_measurement_{0};
   std::atomic<bool> is_low_{false};
 
   std::mutex mutex_;  // guards the sizes of the running compaction
-  std::uint64_t input_bytes_ = 0;
-  std::uint64_t output_bytes_ = 0;
+  std::uint64_t compaction_input_bytes_ = 0;
+  std::uint64_t compaction_output_bytes_ = 0;
 };
 
 }  // namespace seshat

@@ -114,9 +114,9 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
   const std::string path_;
 };
 
-class TableFiles final : public rocksdb::FileSystemWrapper {
+class TableFileSystem final : public rocksdb::FileSystemWrapper {
  public:
-  TableFiles() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
+  TableFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
 
   static constexpr const char* kName = "seshat.TableFiles";
   const char* Name() const override { return kName; }
@@ -138,13 +138,13 @@ class TableFiles final : public rocksdb::FileSystemWrapper {
 
 // Returns an Env like RocksDB's default one, except that table reads obey OnlyFileCache.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_file_cache() {
-  return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::TableFiles>());
+  return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::TableFileSystem>());
 }
 
 // Returns true if `env` uses the real file system, and false if it simulates a disk.
 [[nodiscard]] inline bool is_real_disk(const rocksdb::Env& env) {
   const std::string_view name = env.GetFileSystem()->Name();
-  return &env == rocksdb::Env::Default() || name == file_cache_detail::TableFiles::kName;
+  return &env == rocksdb::Env::Default() || name == file_cache_detail::TableFileSystem::kName;
 }
 
 }  // namespace seshat

@@ -49,9 +49,9 @@ class StoreGeneration {
         family_(family),
         // The expiry index is not cached, because only scans read it.
         cache_(row_cache_size_bytes, kDataStateKey, {kExpiryPrefix, kNumberedExpiryPrefix}),
-        in_memory_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
-        cached_(buffer_, cache_, StoreMap(db, family, nonblocking_read_mode, on_damage)),
-        on_disk_(buffer_, cache_, StoreMap(db, family, ReadFrom::kDisk, std::move(on_damage))) {}
+        memory_view_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
+        file_cache_view_(buffer_, cache_, StoreMap(db, family, nonblocking_read_mode, on_damage)),
+        disk_view_(buffer_, cache_, StoreMap(db, family, ReadFrom::kDisk, std::move(on_damage))) {}
   StoreGeneration(const StoreGeneration&) = delete;
   StoreGeneration& operator=(const StoreGeneration&) = delete;
   ~StoreGeneration() { db_.DestroyColumnFamilyHandle(&family_).PermitUncheckedError(); }
@@ -63,18 +63,18 @@ class StoreGeneration {
   // These return views of the data. in_memory() reads only process memory, cached() also reads the
   // OS file cache, and on_disk() also reads the disk. Every view includes the write-behind buffer
   // and the row cache.
-  [[nodiscard]] const BufferedMap& in_memory() const { return in_memory_; }
-  [[nodiscard]] const BufferedMap& cached() const { return cached_; }
-  [[nodiscard]] const BufferedMap& on_disk() const { return on_disk_; }
+  [[nodiscard]] const BufferedMap& in_memory() const { return memory_view_; }
+  [[nodiscard]] const BufferedMap& cached() const { return file_cache_view_; }
+  [[nodiscard]] const BufferedMap& on_disk() const { return disk_view_; }
 
  private:
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& family_;
   mutable StoreBuffer buffer_;
   mutable RowCache cache_;
-  BufferedMap in_memory_;
-  BufferedMap cached_;
-  BufferedMap on_disk_;
+  BufferedMap memory_view_;
+  BufferedMap file_cache_view_;
+  BufferedMap disk_view_;
 };
 
 // A map that reads a group's current data and never waits for the disk. A snapshot may replace the
@@ -114,7 +114,7 @@ class GenerationMap final : public OrderedMap {
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> frozen_map(
     rocksdb::DB& db, std::shared_ptr<const StoreGeneration> generation,
     std::shared_ptr<const void> hold) {
-  struct Frozen {
+  struct FrozenView {
     std::shared_ptr<const void> hold;
     std::shared_ptr<const StoreGeneration> generation;
     std::shared_ptr<const rocksdb::Snapshot> snapshot;
@@ -122,8 +122,8 @@ class GenerationMap final : public OrderedMap {
   };
   const StoreMap now(db, generation->family(), ReadFrom::kDisk);
   auto snapshot = now.snapshot();
-  const auto frozen = std::make_shared<const Frozen>(
-      Frozen{std::move(hold), std::move(generation), snapshot, now.at(*snapshot)});
+  const auto frozen = std::make_shared<const FrozenView>(
+      FrozenView{std::move(hold), std::move(generation), snapshot, now.at(*snapshot)});
   return {frozen, &frozen->map};
 }
 

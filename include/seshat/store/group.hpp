@@ -3,8 +3,8 @@
 //
 // Threads: log: see store/log.hpp; the storage thread writes. data: any thread reads, the storage
 //          thread switches. `applied` is set by the thread that applies, `written` by the writer
-//          and the storage thread, `applied_durable` by the thread that syncs; any thread reads
-//          them. reclaim_queued, applier.post(): any.
+//          and the storage thread, `durable_applied_index` by the thread that syncs; any thread reads
+//          them. is_log_reclaim_queued, applier.post(): any.
 //          Everything else: the owner, before threads start.
 #ifndef SESHAT_STORE_GROUP_HPP
 #define SESHAT_STORE_GROUP_HPP
@@ -52,13 +52,14 @@ class StoreGroup {
     if (!state) return unusable_error(state.error().text);
     machine = &state_machine;
     machine->committed();
-    applied = written = applied_durable = state->applied_index.value;  // this state came from disk
+    applied = written = durable_applied_index =
+        state->applied_index.value;  // this state came from disk
     return restore_log(*state, tail_size_bytes);
   }
   [[nodiscard]] Result<raft::Restored> restore_log(const MachineState& state,
                                                    std::size_t tail_size_bytes);
   [[nodiscard]] LogStats log_stats() const {
-    return {log.first_index(), log.last_index(), Index{applied_durable}, log.size_bytes()};
+    return {log.first_index(), log.last_index(), Index{durable_applied_index}, log.size_bytes()};
   }
 
   // Applies committed entries on the event loop, so that clients get their replies without waking
@@ -85,7 +86,7 @@ class StoreGroup {
   void share_memory(const GroupInfo& info) {
     has_keys_ = info.has_keys();
     const std::shared_ptr<const StoreGeneration> generation = data.now();
-    generation->cache().set_limit_bytes(cache_bytes());
+    generation->cache().set_limit_bytes(row_cache_limit_bytes());
   }
 
   // Creates an empty column family (a generation) that can later replace the group's current data.
@@ -117,8 +118,8 @@ class StoreGroup {
   std::atomic<std::uint64_t> applied{0};  // index of the last applied entry
   std::atomic<std::uint64_t> written{0};  // index of the last entry whose changes are in RocksDB
   // The index of the last entry whose changes are in RocksDB and synced to disk.
-  std::atomic<std::uint64_t> applied_durable{0};
-  std::atomic<bool> reclaim_queued{false};  // a call of reclaim_log() is queued
+  std::atomic<std::uint64_t> durable_applied_index{0};
+  std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log() is queued
   // The latest measurements of the group's state machine data.
   std::atomic<std::uint64_t> size_bytes{0};
   std::atomic<std::uint64_t> dead_bytes{0};
@@ -126,9 +127,9 @@ class StoreGroup {
 
   // StoreWriter uses the next five members. The first is the steady-clock time of the oldest
   // applied change that waits to be written to RocksDB, or 0 if there is none.
-  std::atomic<std::int64_t> unwritten_since_ns{0};
+  std::atomic<std::int64_t> oldest_unwritten_change_ns{0};
   std::atomic<bool> is_write_requested{false};
-  bool writing = false;
+  bool is_writing_batch = false;
   bool is_sweeping = false;  // whether `sweeper` is removing pages of deleted collections
   // Removes the pages of deleted collections. Only StoreWriter's thread uses it.
   PageSweeper sweeper;
@@ -142,12 +143,12 @@ class StoreGroup {
   }
   [[nodiscard]] std::shared_ptr<const StoreGeneration> wrap_generation(
       rocksdb::ColumnFamilyHandle& family) const {
-    return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes(),
+    return std::make_shared<const StoreGeneration>(database_.db(), family, row_cache_limit_bytes(),
                                                    database_.nonblocking_read_mode(), on_damage_);
   }
   // Returns the size limit of the group's row cache. It is small for a group without keys, and for
   // the SQL group, whose rows are read only once.
-  [[nodiscard]] std::size_t cache_bytes() const {
+  [[nodiscard]] std::size_t row_cache_limit_bytes() const {
     constexpr std::size_t kSmallBytes = 1 << 20;
     const std::size_t share_bytes =
         database_.options().row_cache_size_bytes / database_.shard_count();
@@ -155,11 +156,11 @@ class StoreGroup {
   }
   struct RowPrefetch {
     std::vector<std::string> keys;
-    std::atomic<std::size_t> next{0};
+    std::atomic<std::size_t> next_key_index{0};
     std::atomic<std::size_t> size_bytes{0};  // total size of the values read so far
   };
-  [[nodiscard]] std::shared_ptr<RowPrefetch> read_ahead(const std::vector<raft::Entry>& entries,
-                                                        WorkPool& readers) const;
+  [[nodiscard]] std::shared_ptr<RowPrefetch> prefetch_rows(const std::vector<raft::Entry>& entries,
+                                                           WorkPool& readers) const;
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void commit(StoreBatch& batch, Index last) {
     batch.commit(last);
@@ -232,7 +233,7 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
   StoreBatch batch(generation->buffer(), generation->in_memory(), changes, kMaxReadBytesInMemory);
   Result<std::vector<Outcome>> outcomes =
       machine->apply(batch, entries, {awaited, kMaxProducedBytesInMemory, true});
-  if (batch.has_missed_read() || !outcomes) return std::nullopt;
+  if (batch.has_incomplete_read() || !outcomes) return std::nullopt;
   commit(batch, entries.back().index);
   return std::move(*outcomes);
 }
@@ -243,10 +244,11 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
   const std::shared_ptr<const StoreGeneration> generation = data.now();
   StoreBatch batch(generation->buffer(), generation->cached(), changes);
   std::shared_ptr<RowPrefetch> prefetch;
-  batch.fall_back_to(generation->on_disk(), [&] { prefetch = read_ahead(entries, readers); });
+  batch.fall_back_to(generation->on_disk(), [&] { prefetch = prefetch_rows(entries, readers); });
   batch.allow_scans(std::move(write_out));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
-  if (prefetch != nullptr) prefetch->next = prefetch->keys.size();  // stop the prefetching threads
+  if (prefetch != nullptr)
+    prefetch->next_key_index = prefetch->keys.size();  // stop the prefetching threads
   const std::string name = "group " + std::to_string(id.value);
   if (!batch.failure().ok()) {
     return Error{name + " could not be read: " + batch.failure().ToString()};
@@ -261,7 +263,7 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
 // Prefetches the rows that `entries` will read, in parallel on `readers`. Otherwise the entries
 // would wait for the disk one after the other. Prefetching only fills the caches, so it can't
 // change a result. Half of the readers stay free for clients.
-inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::read_ahead(
+inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::prefetch_rows(
     const std::vector<raft::Entry>& entries, WorkPool& readers) const {
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
   auto rows = std::make_shared<RowPrefetch>();
@@ -269,7 +271,8 @@ inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::read_ahead(
   const std::size_t others = rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
   for (std::size_t i = 0; i < std::min(others, readers.size() / 2); ++i) {
     readers.post([rows, generation = data.now()] {
-      for (std::size_t at = rows->next++; at < rows->keys.size(); at = rows->next++) {
+      for (std::size_t at = rows->next_key_index++; at < rows->keys.size();
+           at = rows->next_key_index++) {
         std::string value;
         (void)generation->on_disk().get(rows->keys[at], value);
         rows->size_bytes += value.size();
@@ -289,22 +292,22 @@ class StoreGroups {
     void operator++() { ++at; }
     bool operator!=(std::nullptr_t) const { return *at != nullptr; }
   };
-  [[nodiscard]] Iterator begin() const { return {in_order_.data()}; }
+  [[nodiscard]] Iterator begin() const { return {groups_in_order_.data()}; }
   [[nodiscard]] static std::nullptr_t end() { return nullptr; }
   // Returns the group `id`, or null if it is not open.
-  [[nodiscard]] StoreGroup* find(GroupId id) const { return by_id_.at(id.value); }
+  [[nodiscard]] StoreGroup* find(GroupId id) const { return groups_by_id_.at(id.value); }
 
   void add(std::unique_ptr<StoreGroup> group) {
-    in_order_[owned_.size()] = by_id_.at(group->id.value) = group.get();
-    owned_.push_back(std::move(group));
+    groups_in_order_[owned_groups_.size()] = groups_by_id_.at(group->id.value) = group.get();
+    owned_groups_.push_back(std::move(group));
   }
   // Destroys all groups. No other function may be called afterwards.
-  void close() { owned_.clear(); }
+  void close() { owned_groups_.clear(); }
 
  private:
-  std::vector<std::unique_ptr<StoreGroup>> owned_;
-  std::array<std::atomic<StoreGroup*>, kMaxGroups + 1> in_order_{};
-  std::array<std::atomic<StoreGroup*>, kMaxGroups> by_id_{};
+  std::vector<std::unique_ptr<StoreGroup>> owned_groups_;
+  std::array<std::atomic<StoreGroup*>, kMaxGroups + 1> groups_in_order_{};
+  std::array<std::atomic<StoreGroup*>, kMaxGroups> groups_by_id_{};
 };
 
 // Returns all column families of the database. It appends the owners of the data families to

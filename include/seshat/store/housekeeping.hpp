@@ -44,7 +44,7 @@ class StoreHousekeeping {
       MachineState state;
       const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
       if (read_data_state(written, storage, state) != Lookup::kFound) continue;
-      if (state.applied_index > Index{group.applied_durable}) continue;  // not durable yet
+      if (state.applied_index > Index{group.durable_applied_index}) continue;  // not durable yet
       database_.families_of(group.id).dead_databases->note_durable(state);
     }
   }
@@ -55,17 +55,17 @@ class StoreHousekeeping {
     std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
     database_.flush_if_room(all_families(database_, groups_, generations));
     for (StoreGroup& group : groups_) group.reclaim_log();
-    give_back_free_memory();
+    release_free_memory();
   }
 
   // Frees memory and disk space once five consecutive calls of this function have seen no log
   // write. Otherwise memtables and malloc would keep their memory forever after a burst of writes.
   void free_when_idle(const StoreStats& stats) {
-    constexpr int kIdleRounds = 5;
+    constexpr int kIdleCallsBeforeFreeing = 5;
     constexpr std::uint64_t kMinBytesToFree = 8 << 20;
-    const bool is_idle = std::exchange(batches_seen_, stats.batches) == stats.batches;
-    idle_rounds_ = is_idle ? std::min(idle_rounds_, kIdleRounds) + 1 : 0;
-    if (idle_rounds_ != kIdleRounds) return;
+    const bool is_idle = std::exchange(last_log_batch_count_, stats.batches) == stats.batches;
+    idle_call_count_ = is_idle ? std::min(idle_call_count_, kIdleCallsBeforeFreeing) + 1 : 0;
+    if (idle_call_count_ != kIdleCallsBeforeFreeing) return;
     post_([this, is_worth_flushing = stats.write_buffers_bytes >= kMinBytesToFree] {
       if (is_worth_flushing) return flush_all();
       for (StoreGroup& group : groups_) group.reclaim_log();
@@ -78,8 +78,8 @@ class StoreHousekeeping {
   StoreDatabase& database_;
   const StoreGroups& groups_;
   const Post post_;
-  std::uint64_t batches_seen_ = 0;
-  int idle_rounds_ = 0;  // consecutive calls of free_when_idle() that saw no new log write
+  std::uint64_t last_log_batch_count_ = 0;
+  int idle_call_count_ = 0;  // consecutive calls of free_when_idle() that saw no new log write
 };
 
 }  // namespace seshat

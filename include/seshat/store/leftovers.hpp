@@ -44,7 +44,7 @@ namespace seshat {
 // Merges small tables that are next to each other in a level. Large tables are not rewritten, so
 // this is quick. Tables that RocksDB is compacting right now are left until the next node start.
 inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family) {
-  constexpr std::uint64_t kSmallBytes = 1 << 20;
+  constexpr std::uint64_t kSmallTableBytes = 1 << 20;
   constexpr std::size_t kMinTablesToMerge = 4;
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kDisableCompressionOption;  // use the family's compression
@@ -54,7 +54,7 @@ inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& fam
     if (level.level == 0) continue;  // RocksDB itself limits the number of level-0 tables
     std::vector<std::vector<std::string>> runs(1);
     for (const rocksdb::SstFileMetaData& table : level.files) {
-      if (table.size < kSmallBytes) {
+      if (table.size < kSmallTableBytes) {
         runs.back().push_back(table.name);
       } else {
         runs.emplace_back();

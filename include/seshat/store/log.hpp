@@ -71,11 +71,11 @@ struct LogKey {
 [[nodiscard]] std::optional<Index> log_index(rocksdb::Slice key);
 
 // Returns how many entries at the front of `entries` go into one row. `entries` must not be empty.
-[[nodiscard]] std::size_t log_row_length(std::span<const raft::Entry> entries);
+[[nodiscard]] std::size_t log_row_entry_count(std::span<const raft::Entry> entries);
 
 // Returns an iterator over the rows of `log` that does not fill the block cache.
-[[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_rows(rocksdb::DB& db,
-                                                          rocksdb::ColumnFamilyHandle& log);
+[[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
+                                                                  rocksdb::ColumnFamilyHandle& log);
 
 // Returns the index of the last entry in the last row of `log`, or 0 if there are no rows.
 [[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
@@ -88,8 +88,8 @@ struct LogKey {
 class LogReader {
  public:
   LogReader(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, Index from)
-      : rows_(log_rows(db, log)), next_(from) {
-    rows_->SeekForPrev(log_key(from).slice());
+      : row_iterator_(log_row_iterator(db, log)), next_index_(from) {
+    row_iterator_->SeekForPrev(log_key(from).slice());
   }
 
   // Returns the next entry, or an error if it is missing, damaged or unreadable.
@@ -97,27 +97,27 @@ class LogReader {
 
  private:
   [[nodiscard]] Result<void> read_row();
-  // Moves the iterator to the next row. If that row starts inside `row_`, it has overwritten the
-  // later entries of `row_`, so those entries are dropped.
+  // Moves the iterator to the next row. If that row starts inside `row_entries_`, it has overwritten the
+  // later entries of `row_entries_`, so those entries are dropped.
   [[nodiscard]] Result<void> trim_row() {
-    rows_->Next();
-    if (!rows_->status().ok()) return unreadable();
+    row_iterator_->Next();
+    if (!row_iterator_->status().ok()) return read_error();
     is_row_trimmed_ = true;
     const std::optional<Index> next_row_start =
-        rows_->Valid() ? log_index(rows_->key()) : std::nullopt;
-    if (next_row_start && *next_row_start - next_ < row_.size() - position_)
-      row_.resize(position_ + (*next_row_start - next_));
+        row_iterator_->Valid() ? log_index(row_iterator_->key()) : std::nullopt;
+    if (next_row_start && *next_row_start - next_index_ < row_entries_.size() - position_)
+      row_entries_.resize(position_ + (*next_row_start - next_index_));
     return {};
   }
-  [[nodiscard]] Error unreadable() const {
-    return Error{name_of(next_) + " can't be read: " + rows_->status().ToString()};
+  [[nodiscard]] Error read_error() const {
+    return Error{name_of(next_index_) + " can't be read: " + row_iterator_->status().ToString()};
   }
 
-  // The iterator points at the row decoded into `row_`, or at the next row after trim_row().
-  std::unique_ptr<rocksdb::Iterator> rows_;
-  Index next_;
-  std::vector<raft::Entry> row_;
-  std::size_t position_ = 0;  // position of the next entry in `row_`
+  // The iterator points at the row decoded into `row_entries_`, or at the next row after trim_row().
+  std::unique_ptr<rocksdb::Iterator> row_iterator_;
+  Index next_index_;
+  std::vector<raft::Entry> row_entries_;
+  std::size_t position_ = 0;  // position of the next entry in `row_entries_`
   bool is_row_trimmed_ = true;
 };
 
@@ -146,7 +146,7 @@ inline std::optional<Index> log_index(rocksdb::Slice key) {
   return index;
 }
 
-inline std::size_t log_row_length(std::span<const raft::Entry> entries) {
+inline std::size_t log_row_entry_count(std::span<const raft::Entry> entries) {
   constexpr std::size_t kRowSizeBytes = 64 << 10;
   std::size_t size_bytes = entries.front().size_bytes();
   std::size_t length = 1;
@@ -158,8 +158,8 @@ inline std::size_t log_row_length(std::span<const raft::Entry> entries) {
   return length;
 }
 
-inline std::unique_ptr<rocksdb::Iterator> log_rows(rocksdb::DB& db,
-                                                   rocksdb::ColumnFamilyHandle& log) {
+inline std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
+                                                           rocksdb::ColumnFamilyHandle& log) {
   rocksdb::ReadOptions options;
   options.fill_cache = false;
   options.total_order_seek = true;
@@ -167,7 +167,7 @@ inline std::unique_ptr<rocksdb::Iterator> log_rows(rocksdb::DB& db,
 }
 
 // Decodes the entries in the iterator's current row.
-inline Result<std::vector<raft::Entry>> entries_at(const rocksdb::Iterator& at) {
+inline Result<std::vector<raft::Entry>> decode_current_row(const rocksdb::Iterator& at) {
   const std::optional<Index> first = log_index(at.key());
   if (!first) return Error{"the log contains a key that does not belong to a log entry"};
   const std::string name = name_of(*first);
@@ -180,11 +180,11 @@ inline Result<std::vector<raft::Entry>> entries_at(const rocksdb::Iterator& at) 
 }
 
 inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log) {
-  const auto at = log_rows(db, log);
+  const auto at = log_row_iterator(db, log);
   at->SeekToLast();
   if (!at->status().ok()) return Error{"the log can't be read: " + at->status().ToString()};
   if (!at->Valid()) return Index{0};
-  const auto entries = entries_at(*at);
+  const auto entries = decode_current_row(*at);
   if (!entries) return entries.error();
   return entries->back().index;
 }
@@ -193,22 +193,23 @@ inline Result<raft::Entry> LogReader::next() {
   if (!is_row_trimmed_) {
     if (Result<void> found = trim_row(); !found) return found.error();
   }
-  if (position_ == row_.size()) {
+  if (position_ == row_entries_.size()) {
     if (Result<void> read = read_row(); !read) return read.error();
   }
-  next_ = next_ + 1;
-  return std::move(row_[position_++]);
+  next_index_ = next_index_ + 1;
+  return std::move(row_entries_[position_++]);
 }
 
 inline Result<void> LogReader::read_row() {
-  if (!rows_->status().ok()) return unreadable();
-  if (!rows_->Valid()) return Error{name_of(next_) + " is missing"};
-  auto entries = entries_at(*rows_);
+  if (!row_iterator_->status().ok()) return read_error();
+  if (!row_iterator_->Valid()) return Error{name_of(next_index_) + " is missing"};
+  auto entries = decode_current_row(*row_iterator_);
   if (!entries) return entries.error();
-  row_ = std::move(*entries);
-  const Index first = row_.front().index;
-  if (first > next_ || next_ - first >= row_.size()) return Error{name_of(next_) + " is missing"};
-  position_ = next_ - first;
+  row_entries_ = std::move(*entries);
+  const Index first = row_entries_.front().index;
+  if (first > next_index_ || next_index_ - first >= row_entries_.size())
+    return Error{name_of(next_index_) + " is missing"};
+  position_ = next_index_ - first;
   is_row_trimmed_ = false;
   return {};
 }
@@ -234,61 +235,64 @@ class LogSize {
   [[nodiscard]] Index cut_point(std::uint64_t keep_size_bytes) const {
     if (size_bytes() <= keep_size_bytes) return base_;
     const std::uint64_t until_bytes = end_bytes() - keep_size_bytes;
-    const auto beyond = std::partition_point(steps_.begin(), steps_.end(), [=](const Step& step) {
-      return step.end_bytes <= until_bytes;
-    });
-    return step_before(static_cast<std::size_t>(beyond - steps_.begin())).last;
+    const auto beyond = std::partition_point(
+        segments_.begin(), segments_.end(),
+        [=](const Segment& segment) { return segment.end_bytes <= until_bytes; });
+    return segment_before(static_cast<std::size_t>(beyond - segments_.begin())).last;
   }
   // Returns the size of the entries up to and including `last`.
   [[nodiscard]] std::uint64_t size_until(Index last) const {
-    return last <= base_ ? 0 : bytes_at(last) - start_bytes_;
+    return last <= base_ ? 0 : end_offset_of(last) - start_bytes_;
   }
 
   // Records that `size_bytes` of entries were appended, up to and including `last`.
   void add(Index last, std::uint64_t size_bytes) {
-    const std::size_t count = steps_.size();
+    const std::size_t count = segments_.size();
     const bool full =
-        count == 0 || steps_.back().end_bytes - step_before(count - 1).end_bytes >= kStepSizeBytes;
+        count == 0 ||
+        segments_.back().end_bytes - segment_before(count - 1).end_bytes >= kSegmentSizeBytes;
     const std::uint64_t end = end_bytes() + size_bytes;
     if (full) {
-      steps_.push_back({last, end});
+      segments_.push_back({last, end});
     } else {
-      steps_.back() = {last, end};
+      segments_.back() = {last, end};
     }
   }
   // Records that the entries after `last` were removed.
   void truncate(Index last) {
-    const std::uint64_t end = bytes_at(last);
-    while (!steps_.empty() && step_before(steps_.size() - 1).last >= last) steps_.pop_back();
-    if (!steps_.empty() && steps_.back().last > last) steps_.back() = {last, end};
+    const std::uint64_t end = end_offset_of(last);
+    while (!segments_.empty() && segment_before(segments_.size() - 1).last >= last)
+      segments_.pop_back();
+    if (!segments_.empty() && segments_.back().last > last) segments_.back() = {last, end};
   }
   // Records that the entries up to and including `base` were removed.
   void cut(Index base) {
-    start_bytes_ = bytes_at(base);
-    while (!steps_.empty() && steps_.front().last <= base) steps_.pop_front();
+    start_bytes_ = end_offset_of(base);
+    while (!segments_.empty() && segments_.front().last <= base) segments_.pop_front();
     base_ = base;
   }
 
  private:
-  static constexpr std::uint64_t kStepSizeBytes = 256 << 10;
+  static constexpr std::uint64_t kSegmentSizeBytes = 256 << 10;
 
-  struct Step {
+  struct Segment {
     Index last;  // last entry of the segment
     std::uint64_t end_bytes;
   };
 
   [[nodiscard]] std::uint64_t end_bytes() const {
-    return steps_.empty() ? start_bytes_ : steps_.back().end_bytes;
+    return segments_.empty() ? start_bytes_ : segments_.back().end_bytes;
   }
   // Returns the segment before segment `i`. For i == 0, returns an empty one at the log's start.
-  [[nodiscard]] Step step_before(std::size_t i) const {
-    return i == 0 ? Step{base_, start_bytes_} : steps_[i - 1];
+  [[nodiscard]] Segment segment_before(std::size_t i) const {
+    return i == 0 ? Segment{base_, start_bytes_} : segments_[i - 1];
   }
-  [[nodiscard]] std::uint64_t bytes_at(Index index) const {
-    const auto found = std::partition_point(steps_.begin(), steps_.end(),
-                                            [=](const Step& step) { return step.last < index; });
-    if (found == steps_.end()) return end_bytes();
-    const Step from = step_before(static_cast<std::size_t>(found - steps_.begin()));
+  [[nodiscard]] std::uint64_t end_offset_of(Index index) const {
+    const auto found =
+        std::partition_point(segments_.begin(), segments_.end(),
+                             [=](const Segment& segment) { return segment.last < index; });
+    if (found == segments_.end()) return end_bytes();
+    const Segment from = segment_before(static_cast<std::size_t>(found - segments_.begin()));
     if (index <= from.last) return from.end_bytes;
     const double part =
         static_cast<double>(index - from.last) / static_cast<double>(found->last - from.last);
@@ -298,12 +302,12 @@ class LogSize {
 
   Index base_;
   std::uint64_t start_bytes_ = 0;
-  std::deque<Step> steps_;
+  std::deque<Segment> segments_;
 };
 
 class StoreLog {
  public:
-  struct Fetched {
+  struct FetchedEntries {
     Term prev_log_term;
     std::vector<raft::Entry> entries;
   };
@@ -317,8 +321,8 @@ class StoreLog {
   StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, rocksdb::ColumnFamilyHandle& state,
            std::shared_ptr<LogFloor> floor, const std::string& key_suffix)
       : db_(db),
-        log_(log),
-        state_(state),
+        log_family_(log),
+        state_family_(state),
         state_key_("state" + key_suffix),
         base_key_("base" + key_suffix),
         floor_(std::move(floor)) {}
@@ -357,7 +361,7 @@ class StoreLog {
   // Adds writes to `batch` that empty the log and make it continue after `base`.
   [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
   // Allows reclaim() to remove the entries below `first` from disk. Call it once cut() is durable.
-  void on_cut_durable(Index first) { durable_base_ = first.value - 1; }
+  void on_cut_durable(Index first) { durable_base_index_ = first.value - 1; }
   // Allows the rows below `first` to be removed from disk. Call it once restart() is durable.
   void on_restart_durable(Index first) {
     floor_->raise(store_detail::log_key(first).slice().ToString());
@@ -366,8 +370,8 @@ class StoreLog {
   void reclaim(std::uint64_t min_compaction_bytes) {
     // Keep the row that contains the last deleted entry. The row with the first live entry is not a
     // safe boundary, because it may come from a write that is not durable yet.
-    raise_floor_to_row_of(Index{durable_base_});
-    store_detail::reclaim(db_, log_, floor_->key(), min_compaction_bytes);
+    raise_floor_to_row_of(Index{durable_base_index_});
+    store_detail::reclaim(db_, log_family_, floor_->key(), min_compaction_bytes);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
@@ -376,11 +380,11 @@ class StoreLog {
   [[nodiscard]] Result<raft::Restored> restore(Index applied, std::size_t tail_size_bytes) const;
   // Returns the entries from `fetch.from` on, within the limits of `fetch`, and the term of the
   // entry before them. Returns no entries if they have been deleted.
-  [[nodiscard]] Result<Fetched> read(const raft::Fetch& fetch) const {
-    Result<Fetched> fetched = read_from(fetch);
+  [[nodiscard]] Result<FetchedEntries> read(const raft::Fetch& fetch) const {
+    Result<FetchedEntries> fetched = read_from(fetch);
     // Discard the result if log compaction deleted these entries during the read. It could be
     // incomplete, or contain stale entries that had been overwritten after a conflict.
-    if (fetch.from < first_index()) return Fetched{};
+    if (fetch.from < first_index()) return FetchedEntries{};
     return fetched;
   }
 
@@ -394,7 +398,8 @@ class StoreLog {
   }
   [[nodiscard]] Result<void> load_base() {
     std::string bytes;
-    const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &state_, base_key_, &bytes);
+    const rocksdb::Status status =
+        db_.Get(rocksdb::ReadOptions(), &state_family_, base_key_, &bytes);
     if (status.IsNotFound()) return {};
     if (!status.ok()) return Error{"the log's base can't be read: " + status.ToString()};
     Result<raft::Entry> base = codec::decode_entry(bytes);
@@ -404,7 +409,7 @@ class StoreLog {
   }
   void load_size();
   void raise_floor_to_row_of(Index index);
-  void note_terms(std::span<const raft::Entry> entries) {
+  void record_term_starts(std::span<const raft::Entry> entries) {
     std::erase_if(term_starts_, [&](Base start) { return start.index >= entries.front().index; });
     for (const raft::Entry& entry : entries) {
       const bool is_new = term_starts_.empty() || term_starts_.back().term != entry.term;
@@ -427,25 +432,27 @@ class StoreLog {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
                   kDatabasesRecordVersion);
-    return batch.Put(&state_, base_key_, bytes);
+    return batch.Put(&state_family_, base_key_, bytes);
   }
-  [[nodiscard]] store_detail::LogReader reader(Index from) const { return {db_, log_, from}; }
+  [[nodiscard]] store_detail::LogReader reader(Index from) const {
+    return {db_, log_family_, from};
+  }
   [[nodiscard]] Result<Term> term_of(Index index) const {
     if (const Base at = base(); index == at.index) return at.term;
     const Result<raft::Entry> entry = reader(index).next();
     if (!entry) return entry.error();
     return entry->term;
   }
-  [[nodiscard]] Result<Fetched> read_from(const raft::Fetch& fetch) const;
+  [[nodiscard]] Result<FetchedEntries> read_from(const raft::Fetch& fetch) const;
   [[nodiscard]] Result<Index> tail_start_index(Index applied, std::size_t size_bytes) const;
 
   rocksdb::DB& db_;
-  rocksdb::ColumnFamilyHandle& log_;
-  rocksdb::ColumnFamilyHandle& state_;
+  rocksdb::ColumnFamilyHandle& log_family_;
+  rocksdb::ColumnFamilyHandle& state_family_;
   const std::string state_key_;
   const std::string base_key_;
   std::shared_ptr<LogFloor> floor_;
-  std::atomic<std::uint64_t> durable_base_{0};
+  std::atomic<std::uint64_t> durable_base_index_{0};
   // The first entry of each term that add() has seen. Only the writing thread uses it.
   std::deque<Base> term_starts_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
@@ -461,7 +468,7 @@ class StoreLog {
 
 inline Result<void> StoreLog::load() {
   if (Result<void> found = load_base(); !found) return found;
-  const Result<Index> last = store_detail::last_stored_index(db_, log_);
+  const Result<Index> last = store_detail::last_stored_index(db_, log_family_);
   if (!last) return last.error();
   last_index_ = std::max(*last, base_.index);
   if (last_index_ > base_.index) {
@@ -486,7 +493,7 @@ inline void StoreLog::load_size() {
     const store_detail::LogKey end = store_detail::log_key(to + 1);
     const rocksdb::Range range{begin.slice(), end.slice()};
     std::uint64_t size_bytes = 0;
-    db_.GetApproximateSizes(options, &log_, &range, 1, &size_bytes).PermitUncheckedError();
+    db_.GetApproximateSizes(options, &log_family_, &range, 1, &size_bytes).PermitUncheckedError();
     size_.add(to, size_bytes);
     from = to;
   }
@@ -496,7 +503,7 @@ inline rocksdb::Status StoreLog::add(const raft::Write& write, rocksdb::WriteBat
   rocksdb::Status status;
   if (!write.entries.empty()) status = add(write.entries, batch);
   if (status.ok() && write.hard_state) {
-    status = batch.Put(&state_, state_key_, codec::encode(*write.hard_state));
+    status = batch.Put(&state_family_, state_key_, codec::encode(*write.hard_state));
   }
   return status;
 }
@@ -509,7 +516,7 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
   // Delete each row that may hold conflicting entries individually. Conflicts are rare and short,
   // and a range tombstone would slow down all later reads of the log.
   for (Index old = from + 1; old <= last_index_; ++old) {
-    rocksdb::Status status = batch.Delete(&log_, store_detail::log_key(old).slice());
+    rocksdb::Status status = batch.Delete(&log_family_, store_detail::log_key(old).slice());
     if (!status.ok()) return status;
   }
   {
@@ -517,20 +524,20 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
     size_.truncate(from - 1);
     last_index_ = entries.back().index;
   }
-  note_terms(entries);
+  record_term_starts(entries);
   while (!entries.empty()) {
-    const auto row = entries.first(store_detail::log_row_length(entries));
+    const auto row = entries.first(store_detail::log_row_entry_count(entries));
     const store_detail::LogKey key = store_detail::log_key(row.front().index);
     scratch_.clear();
     codec::encode(row, scratch_);
-    rocksdb::Status status = batch.Put(&log_, key.slice(), scratch_);
+    rocksdb::Status status = batch.Put(&log_family_, key.slice(), scratch_);
     if (!status.ok()) return status;
     entries = entries.subspan(row.size());
     const std::lock_guard lock(mutex_);
     size_.add(row.back().index, key.bytes.size() + scratch_.size());
   }
-  constexpr std::size_t kKeptSizeBytes = 256 << 10;
-  if (scratch_.capacity() > kKeptSizeBytes) std::string().swap(scratch_);
+  constexpr std::size_t kMaxKeptScratchBytes = 256 << 10;
+  if (scratch_.capacity() > kMaxKeptScratchBytes) std::string().swap(scratch_);
   return {};
 }
 
@@ -552,7 +559,7 @@ inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
 // Allows the removal of all rows before the row that contains entry `index`. Finding that row reads
 // it from disk, which is slow if the row is large.
 inline void StoreLog::raise_floor_to_row_of(Index index) {
-  const auto at = store_detail::log_rows(db_, log_);
+  const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(index).slice());
   if (at->Valid()) floor_->raise(at->key().ToString());
 }
@@ -563,7 +570,7 @@ inline void StoreLog::raise_floor_to_row_of(Index index) {
 inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) {
   rocksdb::Status status = put_base(base, batch);
   if (status.ok() && last_index_ > base.index) {
-    status = batch.DeleteRange(&log_, store_detail::log_key(Index{0}).slice(),
+    status = batch.DeleteRange(&log_family_, store_detail::log_key(Index{0}).slice(),
                                store_detail::log_key(last_index_ + 1).slice());
   }
   term_starts_.clear();
@@ -576,7 +583,8 @@ inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) 
 
 inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   std::string bytes;
-  const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &state_, state_key_, &bytes);
+  const rocksdb::Status status =
+      db_.Get(rocksdb::ReadOptions(), &state_family_, state_key_, &bytes);
   if (status.IsNotFound()) return std::optional<raft::HardState>{};
   if (!status.ok()) return Error{"term and vote can't be read: " + status.ToString()};
   Result<raft::HardState> state = codec::decode_hard_state(bytes);
@@ -589,7 +597,7 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
 inline Result<Index> StoreLog::tail_start_index(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;
-  const auto at = store_detail::log_rows(db_, log_);
+  const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(applied).slice());
   for (; from > base_.index + 1 && at->Valid(); at->Prev()) {
     gathered_bytes += at->value().size();
@@ -629,8 +637,8 @@ inline Result<raft::Restored> StoreLog::restore(Index applied, std::size_t tail_
   return restored;
 }
 
-inline Result<StoreLog::Fetched> StoreLog::read_from(const raft::Fetch& fetch) const {
-  Fetched fetched;
+inline Result<StoreLog::FetchedEntries> StoreLog::read_from(const raft::Fetch& fetch) const {
+  FetchedEntries fetched;
   const Result<Term> prev_log_term = term_of(fetch.from - 1);
   if (!prev_log_term) return prev_log_term.error();
   fetched.prev_log_term = *prev_log_term;

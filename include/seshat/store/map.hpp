@@ -51,7 +51,7 @@ class StoreMap final : public OrderedMap {
 
   StoreMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadFrom from,
            OnDamage on_damage = nullptr)
-      : db_(&db), family_(&family), from_(from), on_damage_(std::move(on_damage)) {
+      : db_(&db), family_(&family), read_from_(from), on_damage_(std::move(on_damage)) {
     // State machine data has no range deletions. Ignoring them saves a check in every table.
     options_.ignore_range_deletions = true;
     if (from == ReadFrom::kMemory) options_.read_tier = rocksdb::kBlockCacheTier;
@@ -67,10 +67,11 @@ class StoreMap final : public OrderedMap {
     // Work around a bug in RocksDB 7.8.3: if a memory-only read needs a table that is not open, it
     // returns OK and leaves `value` unchanged. So an empty value is treated as not in memory.
     value.clear();
-    const OnlyFileCache scope(from_ == ReadFrom::kFileCache);
+    const OnlyFileCache scope(read_from_ == ReadFrom::kFileCache);
     status = db_->Get(options_, family_, slice(key), &value);
     if (status.IsCorruption() && on_damage_) on_damage_(status);
-    if (from_ == ReadFrom::kMemory && status.ok() && value.empty()) return Lookup::kNotInMemory;
+    if (read_from_ == ReadFrom::kMemory && status.ok() && value.empty())
+      return Lookup::kNotInMemory;
     return lookup_of(status);
   }
 
@@ -104,7 +105,7 @@ class StoreMap final : public OrderedMap {
     return map;
   }
 
-  [[nodiscard]] bool is_nonblocking() const { return from_ != ReadFrom::kDisk; }
+  [[nodiscard]] bool is_nonblocking() const { return read_from_ != ReadFrom::kDisk; }
 
   // Visits the rows in [from, to). It uses a single iterator, so the scan sees one point in time
   // even if `visit` skips ahead.
@@ -153,7 +154,7 @@ class StoreMap final : public OrderedMap {
  private:
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
-  ReadFrom from_ = ReadFrom::kDisk;
+  ReadFrom read_from_ = ReadFrom::kDisk;
   rocksdb::ReadOptions options_;
   OnDamage on_damage_;
 };
@@ -176,7 +177,8 @@ class BufferedMap final : public OrderedMap {
     if (cache_.get(key, value)) return Lookup::kFound;
     const std::uint64_t version = cache_.version();
     const Lookup lookup = rocksdb_map_.get(key, value, status);
-    if (lookup == Lookup::kFound && (!rocksdb_map_.is_nonblocking() || cache_.admits_cheap_row()))
+    if (lookup == Lookup::kFound &&
+        (!rocksdb_map_.is_nonblocking() || cache_.admits_row_read_from_memory()))
       cache_.add_read_row(key, value, version);
     return lookup;
   }
@@ -243,7 +245,7 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
   std::vector<std::string_view> unique_keys(keys.begin(), keys.end());
   std::sort(unique_keys.begin(), unique_keys.end());
   unique_keys.erase(std::unique(unique_keys.begin(), unique_keys.end()), unique_keys.end());
-  std::vector<StoreBuffer::Found> buffered;
+  std::vector<StoreBuffer::LookupResult> buffered;
   std::uint64_t version = 0;
   std::shared_ptr<const rocksdb::Snapshot> snapshot;
   std::uint64_t written = 0;
@@ -252,7 +254,7 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
     version = cache_.version();
     snapshot = rocksdb_map_.snapshot();
   } while (!buffer_.get_all(unique_keys, written, buffered));
-  const auto buffered_at = [&](std::string_view key) -> const StoreBuffer::Found& {
+  const auto buffered_at = [&](std::string_view key) -> const StoreBuffer::LookupResult& {
     const auto at = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
     return buffered[static_cast<std::size_t>(at - unique_keys.begin())];
   };
@@ -271,7 +273,7 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
       rocksdb_map_.multi_get({below.data(), count}, *snapshot, lookups.data(), values.data());
     std::size_t next = 0;
     for (const std::string& key : batch_keys) {
-      const StoreBuffer::Found& found = buffered_at(key);
+      const StoreBuffer::LookupResult& found = buffered_at(key);
       const std::size_t at = found.lookup ? next : next++;
       Lookup lookup = found.lookup ? *found.lookup : lookups[at];
       std::string_view value = found.lookup ? found.value : values[at].ToStringView();
@@ -310,24 +312,26 @@ class StoreBatch final : public Batch {
   // Makes lookups read from `disk` if a row is not in memory. `on_first_disk_read` is called before
   // the first read from `disk`.
   void fall_back_to(const BufferedMap& disk, std::function<void()> on_first_disk_read) {
-    disk_ = &disk;
+    disk_map_ = &disk;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
   // Enables range scans; call fall_back_to() first. Each scan calls `write_out`, which must wait
   // until RocksDB has the changes of all earlier batches, or return false if that can't happen.
-  void allow_scans(std::function<bool()> write_out) { write_out_ = std::move(write_out); }
+  void allow_scans(std::function<bool()> write_out) {
+    wait_for_earlier_batches_ = std::move(write_out);
+  }
 
   // Returns the RocksDB status of the last failed lookup, or OK if no lookup has failed.
   [[nodiscard]] const rocksdb::Status& failure() const { return failure_; }
   // Returns whether a lookup was not answered because it needed the disk or exceeded the read
   // limit. The caller must then discard the batch.
-  [[nodiscard]] bool has_missed_read() const { return has_missed_read_; }
+  [[nodiscard]] bool has_incomplete_read() const { return has_incomplete_read_; }
   // Makes the changes visible as the state after entry `last`.
   void commit(Index last) { buffer_.merge(changes_, last); }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     const Lookup lookup = read_budget_bytes_ == 0 ? Lookup::kNotInMemory : look_up(key, value);
-    if (lookup == Lookup::kNotInMemory) has_missed_read_ = true;
+    if (lookup == Lookup::kNotInMemory) has_incomplete_read_ = true;
     const std::size_t found_bytes = lookup == Lookup::kFound ? value.size() : 0;
     read_budget_bytes_ -=
         std::min<std::uint64_t>(read_budget_bytes_, kLookupCostBytes + found_bytes);
@@ -335,8 +339,8 @@ class StoreBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    if (!write_out_ || !write_out_()) return Lookup::kFailed;
-    if (!scans_) scans_ = std::make_unique<BatchScans>(*disk_, changes_);
+    if (!wait_for_earlier_batches_ || !wait_for_earlier_batches_()) return Lookup::kFailed;
+    if (!scans_) scans_ = std::make_unique<BatchScans>(*disk_map_, changes_);
     return scans_->scan(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
@@ -355,9 +359,9 @@ class StoreBatch final : public Batch {
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
     Lookup lookup = base_state_.get(key, value, status);
-    if (disk_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
+    if (disk_map_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
       if (on_first_disk_read_) std::exchange(on_first_disk_read_, nullptr)();
-      lookup = disk_->get(key, value, status);
+      lookup = disk_map_->get(key, value, status);
     }
     if (lookup == Lookup::kFailed) failure_ = status;
     return lookup;
@@ -365,14 +369,14 @@ class StoreBatch final : public Batch {
 
   StoreBuffer& buffer_;
   const BufferedMap& base_state_;
-  const BufferedMap* disk_ = nullptr;
+  const BufferedMap* disk_map_ = nullptr;
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
-  std::function<bool()> write_out_;
+  std::function<bool()> wait_for_earlier_batches_;
   mutable std::unique_ptr<BatchScans> scans_;  // created by the first scan
   mutable std::uint64_t read_budget_bytes_;
   mutable rocksdb::Status failure_;
-  mutable bool has_missed_read_ = false;
+  mutable bool has_incomplete_read_ = false;
 };
 
 }  // namespace seshat

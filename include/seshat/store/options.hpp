@@ -161,17 +161,17 @@ template <class Open>
 // startup; min_free_disk_mb covers disks that fill up later.
 inline constexpr std::uint64_t kMinFreeForFallocateBytes = 512u << 20;
 
-inline constexpr std::int64_t kDeletedPerSecondBytes = 100 << 20;
+inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 
 // Returns a file manager that deletes large files gradually. A file system mounted with "discard"
 // blocks all writes while it frees space: deleting 40 MB at once delayed every sync by 30 ms.
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
     rocksdb::Env& env) {
-  constexpr std::uint64_t kPieceBytes = 1 << 20;
+  constexpr std::uint64_t kDeleteChunkBytes = 1 << 20;
   constexpr double kNoTrashLimit = 1e9;  // allowed ratio of trash to database size
-  return std::shared_ptr<rocksdb::SstFileManager>(
-      rocksdb::NewSstFileManager(&env, std::make_shared<NullLogger>(), "", kDeletedPerSecondBytes,
-                                 true, nullptr, kNoTrashLimit, kPieceBytes));
+  return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
+      &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
+      kNoTrashLimit, kDeleteChunkBytes));
 }
 
 // Sets the rate of file deletion: unlimited while disk space is short or many files wait for
@@ -179,7 +179,7 @@ inline constexpr std::int64_t kDeletedPerSecondBytes = 100 << 20;
 inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace& space) {
   const std::uint64_t max_trash_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
   const bool is_urgent = space.is_nearly_low() || files.GetTotalTrashSize() > max_trash_bytes;
-  files.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kDeletedPerSecondBytes);
+  files.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kFileDeletionBytesPerSecond);
 }
 
 [[nodiscard]] inline rocksdb::DBOptions database_options(const StoreOptions& options) {

@@ -39,19 +39,21 @@ class PageSweeper {
   // `rows` to `generation` before the next sweep().
   void note_garbage_rows(const StoreGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.family().GetID();
-    if (std::exchange(family_, family) != family) {
-      garbage_.clear();
-      search_from_ = collections::kGarbagePrefix;
+    if (std::exchange(family_id_, family) != family) {
+      garbage_rows_.clear();
+      search_resume_key_ = collections::kGarbagePrefix;
     }
     for (const RowTable::Row& row : rows) {
       if (!row.key().starts_with(collections::kGarbagePrefix)) continue;
-      garbage_[std::string(row.key())].clear();
-      if (garbage_.size() <= kMaxGarbageRows) continue;
-      garbage_.clear();
-      search_from_ = collections::kGarbagePrefix;
+      garbage_rows_[std::string(row.key())].clear();
+      if (garbage_rows_.size() <= kMaxGarbageRows) continue;
+      garbage_rows_.clear();
+      search_resume_key_ = collections::kGarbagePrefix;
     }
   }
-  [[nodiscard]] bool has_work() const { return !garbage_.empty() || !search_from_.empty(); }
+  [[nodiscard]] bool has_work() const {
+    return !garbage_rows_.empty() || !search_resume_key_.empty();
+  }
 
   // Removes one batch of pages of deleted collections. It reads RocksDB directly and ignores the
   // newer rows in the write-behind buffer.
@@ -59,9 +61,9 @@ class PageSweeper {
     note_garbage_rows(generation, {});
     const StoreMap map(database.db(), generation.family(), ReadFrom::kDisk);
     rocksdb::WriteBatch batch;
-    bool ok = !garbage_.empty() || find_garbage_rows(map);
-    collections::Sweep found{{}, true};
-    while (ok && found.is_complete && !garbage_.empty() && batch.Count() < kMaxRowsPerSweep) {
+    bool ok = !garbage_rows_.empty() || find_garbage_rows(map);
+    collections::SweepResult found{{}, true};
+    while (ok && found.is_complete && !garbage_rows_.empty() && batch.Count() < kMaxRowsPerSweep) {
       ok = sweep_first_collection(map, kMaxRowsPerSweep - batch.Count(), found);
       for (const std::string& row : found.rows)
         ok = ok && batch.Delete(&generation.family(), row).ok();
@@ -77,18 +79,18 @@ class PageSweeper {
   static constexpr std::size_t kMaxGarbageRows = 20'000;
 
   [[nodiscard]] bool find_garbage_rows(const StoreMap& map) {
-    if (search_from_.empty()) return true;
+    if (search_resume_key_.empty()) return true;
     const std::string end(1, collections::kGarbagePrefix + 1);
     const auto visit = [&](std::string_view row, std::string_view) {
-      if (garbage_.size() < kMaxRowsPerSweep) return garbage_.emplace(row, "").second;
-      search_from_ = row;
+      if (garbage_rows_.size() < kMaxRowsPerSweep) return garbage_rows_.emplace(row, "").second;
+      search_resume_key_ = row;
       return false;
     };
-    return map.scan(std::exchange(search_from_, {}), end, visit) == Lookup::kFound;
+    return map.scan(std::exchange(search_resume_key_, {}), end, visit) == Lookup::kFound;
   }
   [[nodiscard]] bool sweep_first_collection(const StoreMap& map, std::size_t max_rows,
-                                            collections::Sweep& found) {
-    auto& [row, swept_until] = *garbage_.begin();
+                                            collections::SweepResult& found) {
+    auto& [row, swept_until] = *garbage_rows_.begin();
     std::string unused;
     found = {{}, true};
     // Check that the marker row still exists: moving keys to another shard may have erased it.
@@ -96,15 +98,15 @@ class PageSweeper {
     if (lookup == Lookup::kFound)
       lookup = collections::sweep(map, row, max_rows, found, swept_until);
     if (!found.rows.empty()) swept_until = found.rows.back();
-    if (found.is_complete) garbage_.erase(garbage_.begin());
+    if (found.is_complete) garbage_rows_.erase(garbage_rows_.begin());
     return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
   }
 
-  std::optional<std::uint32_t> family_;
+  std::optional<std::uint32_t> family_id_;
   // Maps each garbage row (the marker of a deleted collection) to the last page removed so far.
-  std::map<std::string, std::string> garbage_;
+  std::map<std::string, std::string> garbage_rows_;
   // The key at which find_garbage_rows() continues its scan; empty if it has found all rows.
-  std::string search_from_;
+  std::string search_resume_key_;
 };
 
 }  // namespace seshat

@@ -72,7 +72,7 @@ class StoreQueue {
     }
     // Returns the id of each group's last write in `writes`. Acknowledging that id also
     // acknowledges the group's earlier writes.
-    [[nodiscard]] std::map<GroupId, std::uint64_t> last_writes() const {
+    [[nodiscard]] std::map<GroupId, std::uint64_t> last_write_ids() const {
       std::map<GroupId, std::uint64_t> last;
       for (const LogWrite& work : writes) last[work.group->id] = work.write.id;
       return last;
@@ -91,10 +91,10 @@ class StoreQueue {
     wake_for_writes(lock);
   }
   void add(Install install) {
-    update([&] { installs_.push_back(std::move(install)); });
+    update([&] { snapshot_installs_.push_back(std::move(install)); });
   }
   void add(Cut cut) {
-    update([&] { cuts_.push_back(cut); });
+    update([&] { log_compactions_.push_back(cut); });
   }
   void add(NodeIdentity identity) {
     update([&] { identity_ = std::move(identity); });
@@ -105,45 +105,45 @@ class StoreQueue {
   }
   // Stops the queue. take() still returns the work that was added before, and then returns false.
   void stop() {
-    update([&] { stopping_ = true; });
+    update([&] { is_stopping_ = true; });
   }
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
-  void drop_pending_installs() { installs_.clear(); }
+  void drop_pending_installs() { snapshot_installs_.clear(); }
 
   // Waits for work and moves it into `round`. It returns by `due` at the latest, possibly with an
   // empty round. Returns false if the queue is stopped and empty.
   [[nodiscard]] bool take(Round& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);
-    while (!stopping_ && !is_wake_requested_ && is_empty() && Clock::now() < due) {
+    while (!is_stopping_ && !is_wake_requested_ && is_empty() && Clock::now() < due) {
       lock.unlock();
       wakeup_.wait_until(due);
       lock.lock();
     }
     is_wake_requested_ = false;
-    if (stopping_ && is_empty()) return false;
+    if (is_stopping_ && is_empty()) return false;
     take_writes(round);
     round.identity = std::exchange(identity_, std::nullopt);
-    round.cuts.swap(cuts_);
+    round.cuts.swap(log_compactions_);
     // Install a snapshot only after all queued log writes of its group have been taken.
     const auto is_earlier = [this](const LogWrite& write) {
-      return write.group == installs_.front().group;
+      return write.group == snapshot_installs_.front().group;
     };
-    if (!installs_.empty() && std::ranges::none_of(writes_, is_earlier)) {
-      round.install = std::move(installs_.front());
-      installs_.pop_front();
+    if (!snapshot_installs_.empty() && std::ranges::none_of(writes_, is_earlier)) {
+      round.install = std::move(snapshot_installs_.front());
+      snapshot_installs_.pop_front();
     }
     return true;
   }
   // Returns whether the queue is empty and has not been stopped.
   [[nodiscard]] bool is_idle() {
     const std::lock_guard lock(mutex_);
-    return is_empty() && !stopping_;
+    return is_empty() && !is_stopping_;
   }
 
  private:
   // take() stops collecting log writes once they reach this total size.
-  static constexpr std::size_t kMaxWritesBytes = 8 << 20;
+  static constexpr std::size_t kMaxRoundWriteBytes = 8 << 20;
 
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>
@@ -161,11 +161,11 @@ class StoreQueue {
   }
   // Returns whether no work is queued. The caller holds mutex_.
   [[nodiscard]] bool is_empty() const {
-    return writes_.empty() && installs_.empty() && cuts_.empty() && !identity_;
+    return writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() && !identity_;
   }
   void take_writes(Round& round) {
     std::size_t taken_bytes = 0;
-    while (!writes_.empty() && taken_bytes < kMaxWritesBytes) {
+    while (!writes_.empty() && taken_bytes < kMaxRoundWriteBytes) {
       taken_bytes += writes_.front().write.size_bytes();
       round.writes.push_back(std::move(writes_.front()));
       writes_.pop_front();
@@ -175,12 +175,12 @@ class StoreQueue {
   std::mutex mutex_;
   Wakeup wakeup_;
   std::deque<LogWrite> writes_;
-  std::deque<Install> installs_;
-  std::vector<Cut> cuts_;
+  std::deque<Install> snapshot_installs_;
+  std::vector<Cut> log_compactions_;
   std::optional<NodeIdentity> identity_;
   bool is_wake_requested_ = false;
   bool holds_writes_ = false;
-  bool stopping_ = false;
+  bool is_stopping_ = false;
 };
 
 }  // namespace seshat

@@ -62,7 +62,7 @@ class Recovery {
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, 0); !loaded) return loaded;
     const auto membership = read_membership(*survivor_.groups[kSystemGroup].rows);
-    const Result<ShardMap> map = newest_map(survivor_);
+    const Result<ShardMap> map = newest_shard_map(survivor_);
     if (!membership || !map)
       return database_.unusable_error((map ? membership.error() : map.error()).text);
     membership_ = *membership;
@@ -91,7 +91,7 @@ class Recovery {
   }
 
   [[nodiscard]] Result<RecoveryPlan> make_plan();
-  [[nodiscard]] StoppedNode contents() const;
+  [[nodiscard]] StoppedNode describe_node() const;
   [[nodiscard]] bool is_only_voter() const;
   // Returns the newest leader timestamp in the group's log or applied state.
   [[nodiscard]] static std::uint64_t last_write_ms(const Survivor::Group& data) {
@@ -120,9 +120,9 @@ class Recovery {
   // The subdirectory `sql`, and two names in it: the file with Seshat's metadata about PostgreSQL's
   // files, and PostgreSQL's data directory. The names differ from these defaults if the node
   // stopped while it was replacing PostgreSQL's files.
-  std::optional<postgres::Directory> sql_;
-  std::string sql_record_ = "copy";
-  std::string sql_files_ = "data";
+  std::optional<postgres::Directory> sql_directory_;
+  std::string sql_record_file_name_ = "copy";
+  std::string sql_data_dir_name_ = "data";
 };
 
 // =================================================================================================
@@ -146,14 +146,14 @@ inline Result<StoppedNode> Recovery::examine(StoreOptions options) {
   options.read_only = true;
   Recovery recovery(std::move(options));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
-  return recovery.contents();
+  return recovery.describe_node();
 }
 
 inline Result<StoppedNode> Recovery::plan(StoreOptions options) {
   options.read_only = true;
   Recovery recovery(std::move(options));
   if (Result<void> loaded = recovery.load(true); !loaded) return loaded.error();
-  StoppedNode node = recovery.contents();
+  StoppedNode node = recovery.describe_node();
   if (node.is_only_voter || !node.has_data()) return node;
   const Result<RecoveryPlan> plan = recovery.make_plan();
   if (!plan) return plan.error();
@@ -192,12 +192,12 @@ inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
   const rocksdb::Status status =
       batch.Put(StoreDatabase::kIdentityKey, codec::encode(recovery.identity_));
   if (Result<void> written = recovery.write(batch, status); !written) return written.error();
-  return recovery.contents();
+  return recovery.describe_node();
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-inline StoppedNode Recovery::contents() const {
+inline StoppedNode Recovery::describe_node() const {
   StoppedNode node;
   node.data_dir = database_.path();
   node.identity = identity_;
@@ -279,10 +279,12 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
     auto opened =
         postgres::Directory::open(sql_path, ::geteuid() == 0 ? std::optional(owner) : std::nullopt);
     if (!opened) return opened.error();
-    sql_.emplace(*std::move(opened));
-    if (sql_->has("next-copy")) sql_record_ = "next-copy";
-    if (sql_->has("next-copy") && sql_->has("next")) sql_files_ = "next";
-    if (sql_->has(sql_files_ + "/PG_VERSION")) survivor_.sql_copy = sql_->read(sql_record_);
+    sql_directory_.emplace(*std::move(opened));
+    if (sql_directory_->has("next-copy")) sql_record_file_name_ = "next-copy";
+    if (sql_directory_->has("next-copy") && sql_directory_->has("next"))
+      sql_data_dir_name_ = "next";
+    if (sql_directory_->has(sql_data_dir_name_ + "/PG_VERSION"))
+      survivor_.sql_metadata = sql_directory_->read(sql_record_file_name_);
   }
   Result<RecoveryPlan> plan = plan_recovery(survivor_, random_hex(32), wall_clock_us() / 1000);
   return plan ? std::move(plan) : database_.unusable_error(plan.error().text);
@@ -297,13 +299,14 @@ inline Result<void> Recovery::bootstrap_cluster() {
   if (!plan) return plan.error();
   // Update the metadata of PostgreSQL's files. After a crash, the next recovery safely repeats
   // this.
-  if (!plan->sql_copy.empty()) {
-    if (Result<void> saved =
-            sql_->write(sql_record_, plan->sql_copy, postgres::Directory::Sync::kYes);
+  if (!plan->sql_metadata.empty()) {
+    if (Result<void> saved = sql_directory_->write(sql_record_file_name_, plan->sql_metadata,
+                                                   postgres::Directory::Sync::kYes);
         !saved)
       return saved;
-    sql_->remove(sql_files_ + "/standby.signal");
-    if (Result<void> synced = backup::sync_directory(sql_->name_of(sql_files_)); !synced)
+    sql_directory_->remove(sql_data_dir_name_ + "/standby.signal");
+    if (Result<void> synced = backup::sync_directory(sql_directory_->name_of(sql_data_dir_name_));
+        !synced)
       return synced;
   }
   rocksdb::Env& env = *database_.options().env;
@@ -332,7 +335,8 @@ inline Result<void> Recovery::write(rocksdb::WriteBatch& batch, rocksdb::Status 
 
 inline rocksdb::Status Recovery::add(const RecoveryPlan& plan, StoreGroup& group,
                                      rocksdb::WriteBatch& batch) {
-  if (const auto last = plan.last_entries.find(group.id); last != plan.last_entries.end()) {
+  if (const auto last = plan.entries_to_append.find(group.id);
+      last != plan.entries_to_append.end()) {
     const raft::Entry& entry = last->second;
     return group.log.add({0, raft::HardState{entry.term, {}, entry.index}, {entry}}, batch);
   }

@@ -53,17 +53,17 @@ class StoreReports {
     const std::lock_guard lock(mutex_);
     if (failed()) return false;
     failure_ = std::move(what);
-    failed_.store(true, std::memory_order_release);
+    has_failed_.store(true, std::memory_order_release);
     if (events_ != nullptr) events_->on_storage_failed(failure_);
     return true;
   }
-  [[nodiscard]] bool failed() const { return failed_.load(std::memory_order_acquire); }
+  [[nodiscard]] bool failed() const { return has_failed_.load(std::memory_order_acquire); }
 
  private:
   std::mutex mutex_;
   StoreEvents* events_ = nullptr;  // set before the store's threads start
   std::string failure_;
-  std::atomic<bool> failed_{false};
+  std::atomic<bool> has_failed_{false};
 };
 
 // The statistics that several threads update.
@@ -109,12 +109,12 @@ class StoreMeter {
       measured.write_behind_bytes += generation->buffer().memory_bytes();
     }
     measured.live_bytes = measured.dead_bytes = 0;
-    for (StoreGroup& group : groups_) measure_state(group, measured);
+    for (StoreGroup& group : groups_) measure_group_data(group, measured);
     counters_.update([&](StoreMeasurements& stats) { stats = measured; });
   }
 
  private:
-  void measure_state(StoreGroup& group, StoreMeasurements& measured) const {
+  void measure_group_data(StoreGroup& group, StoreMeasurements& measured) const {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     group.size_bytes = database_.size_bytes(generation->family());
     const std::uint64_t dead_bytes = std::min<std::uint64_t>(group.dead_bytes, group.size_bytes);

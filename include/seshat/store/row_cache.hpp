@@ -68,15 +68,15 @@ class CachedRows {
                       static_cast<std::uint32_t>(value.size())};
     std::memcpy(row.get(), &sizes, sizeof sizes);
     std::ranges::copy(value, std::ranges::copy(key, row.get() + sizeof sizes).out);
-    tags_[slot] = tag_of(hash);
+    hash_tags_[slot] = tag_of(hash);
   }
   void erase(std::uint64_t hash, std::string_view key) {
     const std::size_t slot = rows_.empty() ? 0 : slot_of(hash, key);
     if (rows_.empty() || rows_[slot] == nullptr) return;
     release(rows_[slot]);
     // Linear probing stops at an empty slot, so reinsert the rows that follow the erased one.
-    for (std::size_t at = next(slot); rows_[at] != nullptr; at = next(at)) {
-      place(std::move(rows_[at]));
+    for (std::size_t at = next_slot(slot); rows_[at] != nullptr; at = next_slot(at)) {
+      reinsert_row(std::move(rows_[at]));
     }
   }
 
@@ -106,20 +106,23 @@ class CachedRows {
   [[nodiscard]] static std::uint8_t tag_of(std::uint64_t hash) {
     return static_cast<std::uint8_t>(hash >> 56);
   }
-  [[nodiscard]] std::size_t next(std::size_t slot) const { return (slot + 1) & (rows_.size() - 1); }
+  [[nodiscard]] std::size_t next_slot(std::size_t slot) const {
+    return (slot + 1) & (rows_.size() - 1);
+  }
   // Returns the hash table slot that holds `key`, or the empty slot where `key` belongs.
   [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
     std::size_t at = hash & (rows_.size() - 1);
-    while (rows_[at] != nullptr && (tags_[at] != tag_of(hash) || key_of(rows_[at].get()) != key)) {
-      at = next(at);
+    while (rows_[at] != nullptr &&
+           (hash_tags_[at] != tag_of(hash) || key_of(rows_[at].get()) != key)) {
+      at = next_slot(at);
     }
     return at;
   }
-  void place(Row row) {
+  void reinsert_row(Row row) {
     const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
     const std::size_t slot = slot_of(hash, key_of(row.get()));
     rows_[slot] = std::move(row);
-    tags_[slot] = tag_of(hash);
+    hash_tags_[slot] = tag_of(hash);
   }
   void release(Row& row) {
     --count_;
@@ -128,14 +131,14 @@ class CachedRows {
   }
   void grow() {
     const std::size_t slots = std::max<std::size_t>(16, 2 * rows_.size());
-    tags_.assign(slots, 0);
+    hash_tags_.assign(slots, 0);
     for (Row& row : std::exchange(rows_, std::vector<Row>(slots))) {
-      if (row != nullptr) place(std::move(row));
+      if (row != nullptr) reinsert_row(std::move(row));
     }
   }
 
   std::vector<Row> rows_;  // open addressing; the size is a power of two
-  std::vector<std::uint8_t> tags_;
+  std::vector<std::uint8_t> hash_tags_;
   std::size_t count_ = 0;
   std::size_t size_bytes_ = 0;
 };
@@ -157,15 +160,15 @@ class RowCache {
     Shard& shard = shard_of(hash);
     CachedRows evicted;
     const std::lock_guard lock(shard.mutex);
-    if (shard.young.get(hash, key, value)) return true;
-    if (!shard.old.get(hash, key, value)) return false;
+    if (shard.young_rows.get(hash, key, value)) return true;
+    if (!shard.old_rows.get(hash, key, value)) return false;
     put(shard, hash, key, value, evicted);
     return true;
   }
 
   // Returns whether to cache a row that RocksDB has read without disk access. A full cache admits
   // one in eight of these rows at random: a hot row still gets in, and random reads evict less.
-  [[nodiscard]] bool admits_cheap_row() const {
+  [[nodiscard]] bool admits_row_read_from_memory() const {
     thread_local std::minstd_rand random;
     return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }
@@ -173,14 +176,14 @@ class RowCache {
   [[nodiscard]] std::uint64_t version() const { return version_; }
   // Caches a row that was read from RocksDB, unless a write has happened since `version`.
   void add_read_row(std::string_view key, std::string_view value, std::uint64_t version) {
-    if (!fits(key.size() + value.size()) || is_skipped(key)) return;
+    if (!is_cacheable_size(key.size() + value.size()) || has_skipped_prefix(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
     CachedRows evicted;
     const std::lock_guard lock(shard.mutex);
     // Check the size again under the lock. The cache limit may have dropped to 0, and
     // on_rows_written() would then not keep this row up to date.
-    const bool still_fits = fits(key.size() + value.size());
+    const bool still_fits = is_cacheable_size(key.size() + value.size());
     if (still_fits && version_ == version) put(shard, hash, key, value, evicted);
   }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
@@ -190,17 +193,17 @@ class RowCache {
     ++version_;
     if (shard_limit_bytes_ == 0) return;
     for (const RowTable::Row& row : rows) {
-      if (is_skipped(row.key())) continue;
+      if (has_skipped_prefix(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Shard& shard = shard_of(hash);
       CachedRows evicted;
       const std::lock_guard lock(shard.mutex);
       const bool is_wanted = row.size_bytes() <= kMaxCachedOnWriteBytes ||
-                             shard.young.contains(hash, row.key()) ||
-                             shard.old.contains(hash, row.key());
-      if (row.erased() || !is_wanted || !fits(row.size_bytes())) {
-        shard.young.erase(hash, row.key());
-        shard.old.erase(hash, row.key());
+                             shard.young_rows.contains(hash, row.key()) ||
+                             shard.old_rows.contains(hash, row.key());
+      if (row.erased() || !is_wanted || !is_cacheable_size(row.size_bytes())) {
+        shard.young_rows.erase(hash, row.key());
+        shard.old_rows.erase(hash, row.key());
       } else {
         put(shard, hash, row.key(), row.value(), evicted);
       }
@@ -220,7 +223,7 @@ class RowCache {
     std::size_t size_bytes = 0;
     for (const Shard& shard : shards_) {
       const std::lock_guard lock(shard.mutex);
-      size_bytes += shard.young.size_bytes() + shard.old.size_bytes();
+      size_bytes += shard.young_rows.size_bytes() + shard.old_rows.size_bytes();
     }
     return size_bytes;
   }
@@ -233,46 +236,49 @@ class RowCache {
 
   struct Shard {
     mutable std::mutex mutex;  // guards the members below
-    CachedRows young;  // recently added or used rows
-    CachedRows old;  // the rows that are evicted next
+    CachedRows young_rows;     // recently added or used rows
+    CachedRows old_rows;       // the rows that are evicted next
   };
 
   // Returns the cache shard for `hash`. It uses hash bits that CachedRows does not use.
   [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShards]; }
-  [[nodiscard]] bool fits(std::size_t size_bytes) const {
+  [[nodiscard]] bool is_cacheable_size(std::size_t size_bytes) const {
     return size_bytes <= shard_limit_bytes_ / 8;
   }
-  [[nodiscard]] bool is_skipped(std::string_view key) const {
+  [[nodiscard]] bool has_skipped_prefix(std::string_view key) const {
     return !key.empty() && skipped_prefixes_.find(key.front()) != std::string::npos;
   }
   // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `evicted`, so
   // that the caller can free them after unlocking.
   void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
            CachedRows& evicted) {
-    if (2 * shard.young.size_bytes() >= shard_limit_bytes_) {
-      std::swap(evicted, shard.old);
+    if (2 * shard.young_rows.size_bytes() >= shard_limit_bytes_) {
+      std::swap(evicted, shard.old_rows);
       if (evicted.size_bytes() != 0) is_full_.store(true, std::memory_order_relaxed);
-      std::swap(shard.old, shard.young);
+      std::swap(shard.old_rows, shard.young_rows);
       const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
-      if (shard.old.get(pinned_hash, pinned_key_, pinned_value))
-        shard.young.put(pinned_hash, pinned_key_, pinned_value);
+      if (shard.old_rows.get(pinned_hash, pinned_key_, pinned_value))
+        shard.young_rows.put(pinned_hash, pinned_key_, pinned_value);
     }
-    shard.young.put(hash, key, value);
+    shard.young_rows.put(hash, key, value);
   }
   // Evicts rows, a whole hash table at a time, until no cache shard exceeds `shard_limit_bytes`.
   void shrink(std::size_t shard_limit_bytes) {
     for (Shard& shard : shards_) {
-      CachedRows young, old;  // freed after unlocking
+      CachedRows young_rows, old_rows;  // freed after unlocking
       const std::lock_guard lock(shard.mutex);
-      if (shard.young.size_bytes() + shard.old.size_bytes() <= shard_limit_bytes) continue;
+      if (shard.young_rows.size_bytes() + shard.old_rows.size_bytes() <= shard_limit_bytes)
+        continue;
       const std::uint64_t hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
-      const bool has_pinned = shard.young.get(hash, pinned_key_, pinned_value) ||
-                              shard.old.get(hash, pinned_key_, pinned_value);
-      std::swap(old, shard.old);
-      if (shard.young.size_bytes() > shard_limit_bytes) std::swap(young, shard.young);
-      if (has_pinned && shard_limit_bytes != 0) shard.young.put(hash, pinned_key_, pinned_value);
+      const bool has_pinned = shard.young_rows.get(hash, pinned_key_, pinned_value) ||
+                              shard.old_rows.get(hash, pinned_key_, pinned_value);
+      std::swap(old_rows, shard.old_rows);
+      if (shard.young_rows.size_bytes() > shard_limit_bytes)
+        std::swap(young_rows, shard.young_rows);
+      if (has_pinned && shard_limit_bytes != 0)
+        shard.young_rows.put(hash, pinned_key_, pinned_value);
     }
   }
 

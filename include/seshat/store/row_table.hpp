@@ -36,18 +36,18 @@ class RowTable {
       return std::string_view(bytes_).substr(key_size_);
     }
     // Returns whether the row is a tombstone, which marks its key as deleted.
-    [[nodiscard]] bool erased() const { return erased_; }
+    [[nodiscard]] bool erased() const { return is_tombstone_; }
     [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
     void set(std::string_view value) {
       bytes_.resize(key_size_);
       bytes_.append(value);
       free_old_value();
-      erased_ = false;
+      is_tombstone_ = false;
     }
     void erase() {
       bytes_.resize(key_size_);
       free_old_value();
-      erased_ = true;
+      is_tombstone_ = true;
     }
 
    private:
@@ -55,17 +55,17 @@ class RowTable {
     // Frees the spare capacity left by a much larger old value. Memory limits count only the
     // current size of a row, so they would miss that capacity.
     void free_old_value() {
-      if (!erased_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
+      if (!is_tombstone_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
     }
     void set_key(std::string_view key) {
       bytes_.assign(key);
       key_size_ = static_cast<std::uint32_t>(key.size());
-      erased_ = true;
+      is_tombstone_ = true;
     }
 
     std::string bytes_;
     std::uint32_t key_size_ = 0;
-    bool erased_ = true;
+    bool is_tombstone_ = true;
   };
 
   [[nodiscard]] std::size_t size() const { return size_; }
@@ -79,7 +79,7 @@ class RowTable {
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
     if (size_ == 0) return nullptr;
     const std::uint64_t slot = slots_[slot_of(hash, key)];
-    return slot == 0 ? nullptr : &rows_[(slot & kRowMask) - 1];
+    return slot == 0 ? nullptr : &rows_[(slot & kRowPositionMask) - 1];
   }
   // Looks up `key`. Returns true and sets `value` if the key has a value, false if it is marked as
   // deleted, and nullopt if the table has no row for it.
@@ -134,7 +134,7 @@ class RowTable {
   // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
   // Removes all rows. Keeps the memory of small rows, unless the capacity exceeds `kept_rows`.
-  void clear(std::size_t kept_rows = kKeptRows) {
+  void clear(std::size_t kept_rows = kMaxKeptRows) {
     if (size_ == 0) return;
     if (capacity() > kept_rows) {
       std::vector<Row>().swap(rows_);  // an assignment would keep the memory
@@ -142,7 +142,7 @@ class RowTable {
       size_ = 0;
     }
     for (Row& row : *this) {
-      if (row.bytes_.capacity() > kKeptRowBytes) std::string().swap(row.bytes_);
+      if (row.bytes_.capacity() > kMaxKeptRowBytes) std::string().swap(row.bytes_);
     }
     std::fill(slots_.begin(), slots_.end(), 0);
     size_ = 0;
@@ -151,9 +151,9 @@ class RowTable {
  private:
   static constexpr std::size_t kMinSlots = 16;
   // Limits of the memory that clear() keeps: the number of rows, and the bytes of each row.
-  static constexpr std::size_t kKeptRows = 512;
-  static constexpr std::size_t kKeptRowBytes = 1024;
-  static constexpr std::uint64_t kRowMask = 0xffff'ffff;
+  static constexpr std::size_t kMaxKeptRows = 512;
+  static constexpr std::size_t kMaxKeptRowBytes = 1024;
+  static constexpr std::uint64_t kRowPositionMask = 0xffff'ffff;
 
   // Returns the row for `key`, and adds one if needed. For a new row it sets `was_inserted`; the
   // caller must then call set_key(), because the reused memory contains an older row.
@@ -161,10 +161,10 @@ class RowTable {
     if (2 * (size_ + 1) > slots_.size()) grow();
     std::uint64_t& slot = slots_[slot_of(hash, key)];
     was_inserted = slot == 0;
-    if (!was_inserted) return rows_[(slot & kRowMask) - 1];
+    if (!was_inserted) return rows_[(slot & kRowPositionMask) - 1];
     if (size_ == rows_.size()) rows_.emplace_back();
     ++size_;
-    slot = (hash & ~kRowMask) | size_;
+    slot = (hash & ~kRowPositionMask) | size_;
     return rows_[size_ - 1];
   }
   // Returns the slot that holds `key`, or the empty slot where `key` belongs. The probing ends
@@ -174,8 +174,8 @@ class RowTable {
     for (std::size_t at = hash & mask;; at = (at + 1) & mask) {
       const std::uint64_t slot = slots_[at];
       if (slot == 0) return at;
-      if ((slot & ~kRowMask) != (hash & ~kRowMask)) continue;
-      if (rows_[(slot & kRowMask) - 1].key() == key) return at;
+      if ((slot & ~kRowPositionMask) != (hash & ~kRowPositionMask)) continue;
+      if (rows_[(slot & kRowPositionMask) - 1].key() == key) return at;
     }
   }
   void grow() {
@@ -185,7 +185,7 @@ class RowTable {
       const std::uint64_t hash = hash_of(rows_[row].key());
       std::size_t at = hash & mask;
       while (slots_[at] != 0) at = (at + 1) & mask;
-      slots_[at] = (hash & ~kRowMask) | (row + 1);
+      slots_[at] = (hash & ~kRowPositionMask) | (row + 1);
     }
   }
 

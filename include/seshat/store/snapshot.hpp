@@ -87,7 +87,7 @@ class RowChecksum {
  private:
   std::uint64_t row_count_ = 0;
   std::uint64_t size_bytes_ = 0;
-  std::uint64_t checksum_ = kFnv1aStart;
+  std::uint64_t checksum_ = kFnv1aOffsetBasis;
   std::string row_;
 };
 
@@ -127,7 +127,7 @@ class OpenCheckpoint {
 
   // A filter that stops WAL replay at missing records, which RocksDB would silently skip. A
   // checkpoint's WAL may lack records if it was copied during a write.
-  WalContinuity continuity_{WalContinuity::Mode::kReplay};
+  WalContinuity wal_continuity_{WalContinuity::Mode::kReplay};
   std::unique_ptr<rocksdb::DB> db_;
   std::vector<rocksdb::ColumnFamilyHandle*> handles_;
 };
@@ -138,10 +138,10 @@ struct SnapshotOnDisk {
       : env(environment), path(std::move(at)) {}
   SnapshotOnDisk(const SnapshotOnDisk&) = delete;
   SnapshotOnDisk& operator=(const SnapshotOnDisk&) = delete;
-  // Deletes the files if `delete_files` is set. It renames the directory first, so that a partly
+  // Deletes the files if `should_delete_files` is set. It renames the directory first, so that a partly
   // deleted snapshot is never mistaken for a complete one.
   ~SnapshotOnDisk() {
-    if (!delete_files) return;
+    if (!should_delete_files) return;
     const std::size_t slash = path.rfind('/');
     const std::string out = path.substr(0, slash) + "/removing-" + path.substr(slash + 1);
     if (env.FileExists(out).ok()) remove_tree(env, out).PermitUncheckedError();
@@ -154,7 +154,7 @@ struct SnapshotOnDisk {
   std::string path;
   std::string family;
   SnapshotMetadata metadata;
-  std::atomic<bool> delete_files{false};  // whether the destructor deletes the snapshot
+  std::atomic<bool> should_delete_files{false};  // whether the destructor deletes the snapshot
 };
 
 class CheckpointReader final : public SnapshotReader {
@@ -170,8 +170,9 @@ class CheckpointReader final : public SnapshotReader {
   // Adds a row to the checksum, unless it was added before: after a broken connection, some rows
   // are read again.
   void add_to_checksum(std::string_view key, std::string_view value) {
-    if (!can_verify_checksum_ || (sum_.row_count() > 0 && key <= last_checksummed_key_)) return;
-    sum_.add(key, value);
+    if (!can_verify_checksum_ || (row_checksum_.row_count() > 0 && key <= last_checksummed_key_))
+      return;
+    row_checksum_.add(key, value);
     last_checksummed_key_ = key;
   }
   [[nodiscard]] Error make_error(const std::string& why) const {
@@ -183,7 +184,7 @@ class CheckpointReader final : public SnapshotReader {
   std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_key_
   std::string last_key_;
   // The checksum of all rows up to last_checksummed_key_; valid only if no rows were skipped.
-  RowChecksum sum_;
+  RowChecksum row_checksum_;
   std::string last_checksummed_key_;
   bool can_verify_checksum_ = true;
 };
@@ -282,11 +283,11 @@ class SnapshotDirectory {
     const std::lock_guard lock(mutex_);
     const GroupId group = stored->metadata.group;
     SnapshotPtr& same = snapshots_[{group, stored->metadata.snapshot.last_included_index}];
-    if (same != nullptr) same->delete_files = true;
+    if (same != nullptr) same->should_delete_files = true;
     old.push_back(std::exchange(same, stored));
     const auto last = std::prev(snapshots_.upper_bound({group, Index{UINT64_MAX}}));
     for (auto at = snapshots_.lower_bound({group, Index{}}); at != last;) {
-      at->second->delete_files = true;
+      at->second->should_delete_files = true;
       old.push_back(at->second);
       at = snapshots_.erase(at);
     }
@@ -298,7 +299,7 @@ class SnapshotDirectory {
 
   rocksdb::Env& env_;
   const std::string path_;
-  std::atomic<std::uint64_t> next_number_{1};
+  std::atomic<std::uint64_t> next_directory_number_{1};
   std::atomic<bool> is_building_{false};
   // For each group, how many bytes of disk 1 KB of snapshot rows needs. The ratio is measured when
   // an incoming snapshot runs out of disk space, and is 0 until then.
@@ -335,7 +336,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   IncomingSnapshot(const IncomingSnapshot&) = delete;
   IncomingSnapshot& operator=(const IncomingSnapshot&) = delete;
   ~IncomingSnapshot() override {
-    table_.reset();
+    table_writer_.reset();
     store_detail::remove_tree(env_, directory_).PermitUncheckedError();
   }
 
@@ -343,7 +344,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   [[nodiscard]] Result<void> write(std::string_view rows) override;
   [[nodiscard]] const std::string& last_key() const override { return last_key_; }
   [[nodiscard]] Result<void> finish() override;
-  [[nodiscard]] bool is_finished() const { return finished_; }
+  [[nodiscard]] bool is_finished() const { return is_finished_; }
 
   // Moves the rows into the empty `family`. Call it once, after finish().
   [[nodiscard]] rocksdb::Status ingest(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family);
@@ -352,28 +353,29 @@ class IncomingSnapshot final : public SnapshotWriter {
   static constexpr std::uint64_t kTableSizeBytes = 64 << 20;
 
   [[nodiscard]] rocksdb::Status add(std::string_view key, std::string_view value) {
-    sum_.add(key, value);
+    row_checksum_.add(key, value);
     rocksdb::Status status;
-    if (table_ != nullptr && table_->FileSize() >= kTableSizeBytes) status = end_table();
-    if (status.ok() && table_ == nullptr) {
-      tables_.push_back(directory_ + "/" + std::to_string(tables_.size() + 1) + ".sst");
-      table_ = std::make_unique<rocksdb::SstFileWriter>(rocksdb::EnvOptions(), options_);
-      status = table_->Open(tables_.back());
+    if (table_writer_ != nullptr && table_writer_->FileSize() >= kTableSizeBytes)
+      status = end_table();
+    if (status.ok() && table_writer_ == nullptr) {
+      table_paths_.push_back(directory_ + "/" + std::to_string(table_paths_.size() + 1) + ".sst");
+      table_writer_ = std::make_unique<rocksdb::SstFileWriter>(rocksdb::EnvOptions(), options_);
+      status = table_writer_->Open(table_paths_.back());
     }
-    return status.ok() ? table_->Put(StoreMap::slice(key), StoreMap::slice(value)) : status;
+    return status.ok() ? table_writer_->Put(StoreMap::slice(key), StoreMap::slice(value)) : status;
   }
   // Finishes and syncs the current table file.
   [[nodiscard]] rocksdb::Status end_table() {
-    finished_bytes_ += table_->FileSize();
-    rocksdb::Status status = table_->Finish();
-    table_.reset();
+    finished_table_bytes_ += table_writer_->FileSize();
+    rocksdb::Status status = table_writer_->Finish();
+    table_writer_.reset();
     return status;
   }
-  [[nodiscard]] Result<void> check() const {
-    if (!sum_.matches(metadata_))
+  [[nodiscard]] Result<void> check_against_metadata() const {
+    if (!row_checksum_.matches(metadata_))
       return make_error("does not match its metadata: rows are missing or wrong");
-    if (state_.empty()) return make_error("does not contain its log position");
-    const Result<MachineState> state = codec::decode_machine_state(state_);
+    if (encoded_machine_state_.empty()) return make_error("does not contain its log position");
+    const Result<MachineState> state = codec::decode_machine_state(encoded_machine_state_);
     if (!state) return make_error("can't be read: " + state.error().text);
     if (store_detail::snapshot_of(*state) != metadata_.snapshot) {
       return make_error("has another log position than its metadata");
@@ -387,16 +389,17 @@ class IncomingSnapshot final : public SnapshotWriter {
 
   rocksdb::Env& env_;
   CheckRoom check_room_;
-  std::uint64_t finished_bytes_ = 0;  // total size of the finished table files
+  std::uint64_t finished_table_bytes_ = 0;  // total size of the finished table files
   std::string directory_;
   SnapshotMetadata metadata_;
   rocksdb::Options options_;
-  std::unique_ptr<rocksdb::SstFileWriter> table_;  // null: no table has been started
-  std::vector<std::string> tables_;
-  store_detail::RowChecksum sum_;
+  std::unique_ptr<rocksdb::SstFileWriter> table_writer_;  // null: no table has been started
+  std::vector<std::string> table_paths_;
+  store_detail::RowChecksum row_checksum_;
   std::string last_key_;
-  std::string state_;  // the encoded MachineState, which has the snapshot's log position
-  bool finished_ = false;
+  std::string
+      encoded_machine_state_;  // the encoded MachineState, which has the snapshot's log position
+  bool is_finished_ = false;
 };
 
 // =================================================================================================
@@ -437,10 +440,10 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
   const std::vector<rocksdb::ColumnFamilyDescriptor> families{
       {rocksdb::kDefaultColumnFamilyName, family_options}, {family, family_options}};
   std::unique_ptr<OpenCheckpoint> checkpoint(new OpenCheckpoint());
-  const Result<WalCheckResult> finding = examine_wal(options, path, families);
-  if (!finding) return Error{path + " can't be read: " + finding.error().text};
-  checkpoint->continuity_.expect_start_after(finding->flushed_sequence);
-  options.wal_filter = &checkpoint->continuity_;
+  const Result<WalCheckResult> wal_check = examine_wal(options, path, families);
+  if (!wal_check) return Error{path + " can't be read: " + wal_check.error().text};
+  checkpoint->wal_continuity_.expect_start_after(wal_check->flushed_sequence);
+  options.wal_filter = &checkpoint->wal_continuity_;
   const rocksdb::Status status = store_detail::open_into(checkpoint->db_, [&](auto* db) {
     return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->handles_, db);
   });
@@ -468,7 +471,7 @@ inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
   if (!iterator_->status().ok()) return make_error(iterator_->status().ToString());
   rows.last_key = last_key_;
   rows.last = !iterator_->Valid();
-  if (rows.last && can_verify_checksum_ && !sum_.matches(snapshot_->metadata)) {
+  if (rows.last && can_verify_checksum_ && !row_checksum_.matches(snapshot_->metadata)) {
     return make_error("its rows have changed since it was built");
   }
   return rows;
@@ -497,7 +500,8 @@ inline Result<void> SnapshotDirectory::open() {
 }
 
 inline Result<std::string> SnapshotDirectory::make_directory(const char* purpose) {
-  const std::string path = path_ + "/" + purpose + "-" + std::to_string(next_number_.fetch_add(1));
+  const std::string path =
+      path_ + "/" + purpose + "-" + std::to_string(next_directory_number_.fetch_add(1));
   rocksdb::Status status = env_.CreateDirIfMissing(path_);
   store_detail::restrict_to_owner(env_, path_);
   if (status.ok()) status = store_detail::sync_directory(env_, path_.substr(0, path_.rfind('/')));
@@ -606,7 +610,7 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::ta
   const std::lock_guard lock(mutex_);
   const auto found = snapshots_.find({group, index});
   if (found == snapshots_.end()) return nullptr;
-  found->second->delete_files = true;
+  found->second->should_delete_files = true;
   SnapshotPtr stored = std::move(found->second);
   snapshots_.erase(found);
   return stored;
@@ -643,8 +647,9 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
 }
 
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
-  const std::uint64_t disk_bytes = finished_bytes_ + (table_ != nullptr ? table_->FileSize() : 0);
-  if (Result<void> room = check_room_(sum_.size_bytes(), disk_bytes); !room) return room;
+  const std::uint64_t disk_bytes =
+      finished_table_bytes_ + (table_writer_ != nullptr ? table_writer_->FileSize() : 0);
+  if (Result<void> room = check_room_(row_checksum_.size_bytes(), disk_bytes); !room) return room;
   std::string_view key;
   std::string_view value;
   while (take_row(rows, key, value)) {
@@ -652,7 +657,7 @@ inline Result<void> IncomingSnapshot::write(std::string_view rows) {
     if (const rocksdb::Status status = add(key, value); !status.ok()) {
       return make_error("could not be written to " + directory_ + ": " + status.ToString());
     }
-    if (key == store_detail::state_key(metadata_.group)) state_ = value;
+    if (key == store_detail::state_key(metadata_.group)) encoded_machine_state_ = value;
     last_key_ = key;
   }
   if (!rows.empty()) return make_error("ends with an incomplete row");
@@ -660,13 +665,13 @@ inline Result<void> IncomingSnapshot::write(std::string_view rows) {
 }
 
 inline Result<void> IncomingSnapshot::finish() {
-  if (Result<void> checked = check(); !checked) return checked;
+  if (Result<void> checked = check_against_metadata(); !checked) return checked;
   rocksdb::Status status = end_table();
   if (status.ok()) status = store_detail::sync_directory(env_, directory_);
   if (!status.ok()) {
     return make_error("could not be written to " + directory_ + ": " + status.ToString());
   }
-  finished_ = true;
+  is_finished_ = true;
   return {};
 }
 
@@ -680,7 +685,7 @@ inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
   options.allow_global_seqno = false;
   options.allow_blocking_flush = false;
   options.write_global_seqno = false;
-  return db.IngestExternalFile(&family, tables_, options);
+  return db.IngestExternalFile(&family, table_paths_, options);
 }
 
 }  // namespace seshat

@@ -25,28 +25,28 @@ struct StoreMeasurements {
   std::uint64_t write_behind_bytes = 0;
   // Counters of RocksDB
   std::uint64_t compactions = 0;
-  std::uint64_t stalled_us = 0;    // how long writes had to wait for compactions
-  std::uint64_t skipped_rows = 0;  // deleted or overwritten rows that scans have stepped over
+  std::uint64_t write_stall_us = 0;  // how long writes had to wait for compactions
+  std::uint64_t skipped_rows = 0;    // deleted or overwritten rows that scans have stepped over
   std::uint64_t block_cache_hits = 0;
   std::uint64_t block_cache_misses = 0;
 };
 
 struct StoreStats : StoreMeasurements {
-  std::uint64_t unsynced_age_ms = 0;  // age of the oldest write that is not durable
-  std::uint64_t batches = 0;          // number of RocksDB batches with Raft log writes
-  std::uint64_t syncs = 0;            // number of syncs of RocksDB's WAL
-  std::uint64_t written_rows = 0;     // number of changed rows written to RocksDB
-  std::uint64_t delayed_us = 0;       // total time that applying entries waited for compactions
-  std::uint64_t log_cuts = 0;  // number of Raft log compactions
-  std::uint64_t reclaims = 0;  // passes that removed deleted log entries from disk
+  std::uint64_t unsynced_age_ms = 0;     // age of the oldest write that is not durable
+  std::uint64_t batches = 0;             // number of RocksDB batches with Raft log writes
+  std::uint64_t syncs = 0;               // number of syncs of RocksDB's WAL
+  std::uint64_t written_rows = 0;        // number of changed rows written to RocksDB
+  std::uint64_t apply_delay_us = 0;      // total time that applying entries waited for compactions
+  std::uint64_t log_cuts = 0;            // number of Raft log compactions
+  std::uint64_t log_reclaim_passes = 0;  // passes that removed deleted log entries from disk
   std::uint64_t snapshots_built = 0;
   std::uint64_t snapshots_received = 0;  // counts only complete transfers
   std::uint64_t snapshots_installed = 0;
-  std::uint64_t last_build_ms = 0;  // how long the last snapshot took to build
+  std::uint64_t last_snapshot_build_ms = 0;  // how long the last snapshot took to build
   // How long it took to sync the log, to apply a batch of entries, and to build a snapshot.
   Histogram sync_times;
   Histogram apply_times;
-  Histogram build_times;
+  Histogram snapshot_build_times;
 };
 
 }  // namespace seshat

@@ -45,9 +45,9 @@ struct StoppedNode {
   // the term is the highest one.
   Index applied;    // last entry whose effects are in the data on disk
   Index committed;  // last entry that is known to be committed
-  Index last;  // last entry in the log
+  Index last;       // last entry in the log
   Term last_term;
-  std::uint64_t key_count = 0;      // number of keys in the data on disk
+  std::uint64_t key_count = 0;  // number of keys in the data on disk
   // The time of the last write to a key, in Unix milliseconds by the leader's clock; 0 if unknown.
   std::uint64_t last_write_ms = 0;
 
@@ -56,7 +56,7 @@ struct StoppedNode {
     GroupId id;
     GroupKind kind = GroupKind::kData;
     Term term;
-    Index last;  // index of the last entry in the group's log
+    Index last;                       // index of the last entry in the group's log
     std::uint64_t last_write_ms = 0;  // time of the last write to a key; 0: unknown
   };
   std::vector<Group> groups = {};

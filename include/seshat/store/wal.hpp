@@ -159,7 +159,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 //          next block of 32 KB, and so to the end; WalContinuity detects missing records in
 //          between.
 // Cost:    everything is written twice. So no zeros are written for a large append, or while the
-//          mean size of recent appends is above kBulkSizeBytes.
+//          mean size of recent appends is above kBulkAppendMeanBytes.
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
@@ -167,8 +167,8 @@ namespace wal_detail {
 // of Raft log writes must fit into them.
 inline constexpr std::size_t kZeroFillBytes = 256 * 1024;
 inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
-inline constexpr std::size_t kBulkSizeBytes = 48 * 1024;
-inline constexpr std::size_t kReservedSizeBytes = 4 << 20;
+inline constexpr std::size_t kBulkAppendMeanBytes = 48 * 1024;
+inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
 
 class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
  public:
@@ -191,15 +191,16 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     if (!room.ok()) return room;
     return track_failure(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
-  // Limits preallocation to kReservedSizeBytes. RocksDB would reserve 70 MB for each WAL file, so a
+  // Limits preallocation to kMaxPreallocationBytes. RocksDB would reserve 70 MB for each WAL file, so a
   // full disk would seem to have room again whenever RocksDB switched to a new file.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
-    FSWritableFileOwnerWrapper::SetPreallocationBlockSize(std::min(size_bytes, kReservedSizeBytes));
+    FSWritableFileOwnerWrapper::SetPreallocationBlockSize(
+        std::min(size_bytes, kMaxPreallocationBytes));
   }
   // Truncates the unused zeros and closes the file.
   Status Close(const Options& options, Debug* debug) override {
-    if (zeros_end_ > size_) {
-      Status cut = Truncate(size_, options, debug);
+    if (zero_fill_end_offset_ > appended_bytes_) {
+      Status cut = Truncate(appended_bytes_, options, debug);
       if (!cut.ok()) return cut;
     }
     return FSWritableFileOwnerWrapper::Close(options, debug);
@@ -207,12 +208,14 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
 
  private:
   Status zero_fill_ahead(std::size_t size_bytes, const Options& options, Debug* debug) {
-    std::uint64_t from = std::max(size_, zeros_end_);
-    size_ += size_bytes;
-    mean_bytes_ = (7 * mean_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
-    const bool is_bulk = size_bytes > kMaxZeroFilledAppendBytes || mean_bytes_ > kBulkSizeBytes;
-    if (size_ <= zeros_end_ || is_bulk || is_disk_full_) return Status::OK();
-    const std::uint64_t end = (size_ / kZeroFillBytes + 1) * kZeroFillBytes;
+    std::uint64_t from = std::max(appended_bytes_, zero_fill_end_offset_);
+    appended_bytes_ += size_bytes;
+    mean_append_bytes_ =
+        (7 * mean_append_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
+    const bool is_bulk =
+        size_bytes > kMaxZeroFilledAppendBytes || mean_append_bytes_ > kBulkAppendMeanBytes;
+    if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk || is_disk_full_) return Status::OK();
+    const std::uint64_t end = (appended_bytes_ / kZeroFillBytes + 1) * kZeroFillBytes;
     while (from < end) {
       // End the zeros at a block boundary: RocksDB reports a truncated record header as damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
@@ -222,22 +225,22 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
       is_disk_full_ = made.IsNoSpace();
       if (is_disk_full_) break;
       if (!made.ok()) return track_failure(made);
-      from = zeros_end_ = to;
+      from = zero_fill_end_offset_ = to;
     }
     return Status::OK();
   }
   // Returns `written` unchanged. If it is an error, Close() will not truncate the file.
   Status track_failure(Status written) {
-    if (!written.ok()) zeros_end_ = 0;
+    if (!written.ok()) zero_fill_end_offset_ = 0;
     return written;
   }
 
   const std::unique_ptr<rocksdb::FSRandomRWFile>
-      zero_fill_file_;      // second handle, for writing zeros
-  std::uint64_t size_ = 0;  // bytes appended by RocksDB
-  std::uint64_t zeros_end_ = 0;
-  std::size_t mean_bytes_ = 0;  // moving average of the size of appends
-  bool is_disk_full_ = false;   // the disk was full, so no more zeros are written
+      zero_fill_file_;                // second handle, for writing zeros
+  std::uint64_t appended_bytes_ = 0;  // bytes appended by RocksDB
+  std::uint64_t zero_fill_end_offset_ = 0;
+  std::size_t mean_append_bytes_ = 0;  // moving average of the size of appends
+  bool is_disk_full_ = false;          // the disk was full, so no more zeros are written
 };
 
 class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
@@ -299,7 +302,7 @@ class DurableMark {
   // Opens the durable-mark file at `path`, or durably creates it with sequence number 0.
   [[nodiscard]] static Result<DurableMark> open(rocksdb::Env& env, const std::string& path) {
     rocksdb::Status status = env.FileExists(path);
-    if (status.IsNotFound()) status = make(env, path);
+    if (status.IsNotFound()) status = create_file(env, path);
     std::unique_ptr<rocksdb::RandomRWFile> file;
     if (status.ok()) status = env.NewRandomRWFile(path, &file, rocksdb::EnvOptions());
     DurableMark mark(path, std::move(file));
@@ -325,11 +328,11 @@ class DurableMark {
     return sync();
   }
   [[nodiscard]] Result<void> sync() {
-    if (!dirty_) return {};
+    if (!needs_sync_) return {};
     const rocksdb::Status status = file_->Sync();
     if (!status.ok()) return io_error("sync", status);
     next_slot_ = 1 - next_slot_;
-    dirty_ = false;
+    needs_sync_ = false;
     return {};
   }
 
@@ -341,7 +344,7 @@ class DurableMark {
 
   // One of the two copies of the mark in the file.
   struct Slot {
-    bool valid = false;
+    bool is_valid = false;
     std::uint32_t version = 0;
     std::uint64_t sequence = 0;
   };
@@ -354,7 +357,7 @@ class DurableMark {
         file_->Write(next_slot_ * kSlotDistanceBytes, encode(sequence, version_));
     if (!status.ok()) return io_error("write", status);
     sequence_ = sequence;
-    dirty_ = true;
+    needs_sync_ = true;
     return {};
   }
   [[nodiscard]] static std::string encode(std::uint64_t sequence, std::uint32_t version = 1) {
@@ -366,7 +369,7 @@ class DurableMark {
   }
   // Creates the file with sequence number 0. It writes a temporary file and renames it, so that
   // `path` is never incomplete.
-  [[nodiscard]] static rocksdb::Status make(rocksdb::Env& env, const std::string& path) {
+  [[nodiscard]] static rocksdb::Status create_file(rocksdb::Env& env, const std::string& path) {
     const std::string new_path = path + ".new";
     std::string content = encode(0);
     content.resize(kSlotDistanceBytes);
@@ -383,20 +386,20 @@ class DurableMark {
       Result<Slot> slot = read_slot(number);
       if (!slot) return slot.error();
       slots[number] = *slot;
-      if (slot->valid) version_ = std::max(version_, slot->version);
-      if (slot->valid && slot->version > kVersion) {
+      if (slot->is_valid) version_ = std::max(version_, slot->version);
+      if (slot->is_valid && slot->version > kVersion) {
         return Error{path_ + " has version " + std::to_string(slot->version) +
                      ", but this version of seshat supports only up to " +
                      std::to_string(kVersion) + ": use the newer version that wrote it"};
       }
     }
-    if (!slots[0].valid && !slots[1].valid) {
+    if (!slots[0].is_valid && !slots[1].is_valid) {
       return Error{path_ +
                    " is damaged: neither of its two records can be read, so lost log entries could "
                    "not be detected"};
     }
     const bool uses_second_slot =
-        !slots[0].valid || (slots[1].valid && slots[1].sequence > slots[0].sequence);
+        !slots[0].is_valid || (slots[1].is_valid && slots[1].sequence > slots[0].sequence);
     sequence_ = slots[uses_second_slot ? 1 : 0].sequence;
     next_slot_ = uses_second_slot ? 0 : 1;
     // Sync the file: it may be only in the page cache if the last process was killed before sync().
@@ -414,7 +417,7 @@ class DurableMark {
     if (record.size() != kSlotSizeBytes || !record.starts_with(kMagic)) return slot;
     slot.version = static_cast<std::uint32_t>(read_little_endian(record.substr(8, 4)));
     slot.sequence = read_little_endian(record.substr(12, 8));
-    slot.valid = read_little_endian(record.substr(20)) == fnv1a(record.substr(0, 20));
+    slot.is_valid = read_little_endian(record.substr(20)) == fnv1a(record.substr(0, 20));
     return slot;
   }
   [[nodiscard]] Error io_error(const char* doing, const rocksdb::Status& status) const {
@@ -427,7 +430,7 @@ class DurableMark {
   std::uint32_t version_ = 1;
   // Which of the file's two records is written next. A power failure can damage only that record.
   std::size_t next_slot_ = 0;
-  bool dirty_ = false;
+  bool needs_sync_ = false;
 };
 
 }  // namespace seshat

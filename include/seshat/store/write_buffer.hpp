@@ -40,14 +40,15 @@ class StoreBuffer {
     return find(key, value);
   }
   // The result of get_all() for one key. `lookup` is nullopt if the key is not in the buffer.
-  struct Found {
+  struct LookupResult {
     std::optional<Lookup> lookup;
     std::string value;
   };
   // Looks up all `keys` atomically. Returns false if write_count() is not `expected_write_count`.
   // The caller's RocksDB snapshot may then be too old, so the caller must retry with a new one.
   [[nodiscard]] bool get_all(std::span<const std::string_view> keys,
-                             std::uint64_t expected_write_count, std::vector<Found>& found) const {
+                             std::uint64_t expected_write_count,
+                             std::vector<LookupResult>& found) const {
     found.resize(keys.size());
     const std::lock_guard lock(mutex_);
     if (write_count_ != expected_write_count) return false;
@@ -60,9 +61,9 @@ class StoreBuffer {
   [[nodiscard]] std::uint64_t merge_count() const { return merge_count_; }
 
   // The changes that freeze() has set aside to be written to RocksDB.
-  struct Frozen {
+  struct FrozenChanges {
     const RowTable* rows;  // valid until release_frozen()
-    Index last;  // last log entry whose changes are in `rows`
+    Index last;            // last log entry whose changes are in `rows`
   };
 
   // Atomically moves `changes`, the effects of the log entries up to `last`, into the buffer.
@@ -70,11 +71,11 @@ class StoreBuffer {
   void merge(RowTable& changes, Index last) {
     const std::lock_guard lock(mutex_);
     ++merge_count_;
-    last_ = last;
+    last_applied_index_ = last;
     std::size_t size_bytes = active_bytes_;
     for (RowTable::Row& row : changes) {
       bool was_inserted = false;
-      const RowTable::Row& stored = active_.replace(row, &was_inserted);
+      const RowTable::Row& stored = active_rows_.replace(row, &was_inserted);
       size_bytes += RowTable::rounded_size(stored.size_bytes()) +
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
       // replace() has swapped the rows, so `row` now holds the replaced contents.
@@ -89,13 +90,13 @@ class StoreBuffer {
   [[nodiscard]] std::size_t memory_bytes() const { return active_bytes_ + frozen_bytes_; }
   // Sets the buffered changes aside to be written to RocksDB, and returns them. Returns nullopt if
   // there are none, or if the previous batch is still being written. Any thread may call it.
-  [[nodiscard]] std::optional<Frozen> freeze() {
+  [[nodiscard]] std::optional<FrozenChanges> freeze() {
     const std::lock_guard lock(mutex_);
-    if (writing_ || active_.empty()) return std::nullopt;
-    std::swap(active_, frozen_);
+    if (is_writing_frozen_rows_ || active_rows_.empty()) return std::nullopt;
+    std::swap(active_rows_, frozen_rows_);
     frozen_bytes_ = active_bytes_.exchange(0);
-    writing_ = true;
-    return Frozen{&frozen_, last_};
+    is_writing_frozen_rows_ = true;
+    return FrozenChanges{&frozen_rows_, last_applied_index_};
   }
   // Drops the changes that freeze() returned. Call it, on any thread, once they are readable in
   // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. The
@@ -105,31 +106,31 @@ class StoreBuffer {
     {
       const std::lock_guard lock(mutex_);
       ++write_count_;
-      std::swap(done, frozen_);
+      std::swap(done, frozen_rows_);
       frozen_bytes_ = 0;
-      writing_ = false;
-      if (active_.empty()) return std::swap(spare, active_);
+      is_writing_frozen_rows_ = false;
+      if (active_rows_.empty()) return std::swap(spare, active_rows_);
     }
     done.clear(4 * done.size());
     const std::lock_guard lock(mutex_);
-    if (!writing_) std::swap(done, frozen_);
+    if (!is_writing_frozen_rows_) std::swap(done, frozen_rows_);
   }
 
  private:
   // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.
   [[nodiscard]] std::optional<Lookup> find(std::string_view key, std::string& value) const {
     const std::uint64_t hash = RowTable::hash_of(key);
-    std::optional<bool> found = active_.get(hash, key, value);
-    if (!found) found = frozen_.get(hash, key, value);
+    std::optional<bool> found = active_rows_.get(hash, key, value);
+    if (!found) found = frozen_rows_.get(hash, key, value);
     if (!found) return std::nullopt;
     return *found ? Lookup::kFound : Lookup::kAbsent;
   }
 
   mutable std::mutex mutex_;  // guards the members below
-  RowTable active_;
-  Index last_;
-  RowTable frozen_;
-  bool writing_ = false;  // frozen_ is not in RocksDB yet
+  RowTable active_rows_;
+  Index last_applied_index_;
+  RowTable frozen_rows_;
+  bool is_writing_frozen_rows_ = false;  // frozen_rows_ is not in RocksDB yet
   std::atomic<std::size_t> active_bytes_{0};
   std::atomic<std::size_t> frozen_bytes_{0};
   // These counters are incremented under the lock, so a reader that sees changed rows also sees the

@@ -56,7 +56,7 @@ class StoreWriter {
     std::function<void(std::size_t rows)> on_written;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
-  static constexpr std::chrono::hours kNever{24};
+  static constexpr std::chrono::hours kIdleWakeInterval{24};
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
   void set_limit_bytes(std::size_t limit_bytes) { limit_bytes_ = limit_bytes; }
@@ -77,8 +77,8 @@ class StoreWriter {
 
   // Schedules a write of the changes of `group`. Call it after the group has applied entries.
   void note_applied(StoreGroup& group) {
-    if (group.unwritten_since_ns == 0) {
-      group.unwritten_since_ns = now_ns();
+    if (group.oldest_unwritten_change_ns == 0) {
+      group.oldest_unwritten_change_ns = now_ns();
       // Wake the storage thread, so that it computes when these changes must be written.
       callbacks_.wake();
     }
@@ -96,19 +96,19 @@ class StoreWriter {
   // Waits until the buffer of `group` is no longer full; note_applied() has already requested a
   // write. If large writes arrive faster than RocksDB flushes them, it also waits for a flush.
   void wait_for_room(StoreDatabase& database, StoreGroup& group) {
-    if (database.would_overfill_buffers(group.changed_bytes) && write_out(group)) {
+    if (database.would_overfill_memtables(group.changed_bytes) && write_out(group)) {
       database.flush_if_room({&group.data.now()->family()});
     }
     if (!is_full(group)) return;
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return !is_full(group) || is_cancelled_; });
+    state_changed_.wait(lock, [&] { return !is_full(group) || are_waits_cancelled_; });
   }
   // Starts writing the buffered changes that are due. Returns when to call this function again.
   [[nodiscard]] Clock::time_point start_due_writes(StoreDatabase& database, StoreGroups& groups);
   // Waits until no write of `group` is in progress.
   void finish(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return !group.writing || is_cancelled_; });
+    state_changed_.wait(lock, [&] { return !group.is_writing_batch || are_waits_cancelled_; });
   }
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
@@ -122,7 +122,8 @@ class StoreWriter {
   void wait_for_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
     constexpr std::chrono::seconds kTimeout{10};  // sweeping may never end if clients keep deleting
-    changed_.wait_for(lock, kTimeout, [&] { return !group.is_sweeping || is_cancelled_; });
+    state_changed_.wait_for(lock, kTimeout,
+                            [&] { return !group.is_sweeping || are_waits_cancelled_; });
   }
   // Records that the state of `group` up to `index` is in RocksDB, as after installing a snapshot.
   void set_written(StoreGroup& group, Index index);
@@ -130,9 +131,9 @@ class StoreWriter {
   void cancel_waits() {
     {
       const std::lock_guard lock(mutex_);
-      is_cancelled_ = true;
+      are_waits_cancelled_ = true;
     }
-    changed_.notify_all();
+    state_changed_.notify_all();
   }
   // Writes all applied changes of `group` to RocksDB on the calling thread.
   [[nodiscard]] rocksdb::Status write_now(StoreDatabase& database, StoreGroup& group);
@@ -140,10 +141,10 @@ class StoreWriter {
   // Returns the time until changes of age `waited` must be written; negative if they are overdue.
   // Each node writes once every interval, at its own offset on the `wall` clock. So while one node
   // is busy writing, the others can still form a majority.
-  [[nodiscard]] static std::chrono::nanoseconds time_left(std::chrono::nanoseconds waited,
-                                                          std::chrono::nanoseconds interval,
-                                                          std::chrono::nanoseconds wall,
-                                                          NodeId node) {
+  [[nodiscard]] static std::chrono::nanoseconds time_until_write(std::chrono::nanoseconds waited,
+                                                                 std::chrono::nanoseconds interval,
+                                                                 std::chrono::nanoseconds wall,
+                                                                 NodeId node) {
     if (interval.count() == 0) return -waited;
     const std::chrono::nanoseconds soonest = interval / 2 - waited;
     const std::chrono::nanoseconds phase =
@@ -163,7 +164,7 @@ class StoreWriter {
   void begin(StoreDatabase& database, StoreGroup& group);
   void write(StoreDatabase& database, StoreGroup& group,
              const std::shared_ptr<const StoreGeneration>& generation,
-             const StoreBuffer::Frozen& frozen);
+             const StoreBuffer::FrozenChanges& frozen);
   // Removes the rows (pages) of deleted collections in small batches on the writer thread.
   void sweep(StoreDatabase& database, StoreGroup& group);
   // Returns the first 8 bytes of `key` as a number that sorts like the key. These bytes include the
@@ -173,19 +174,20 @@ class StoreWriter {
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
   }
   // Writes `frozen` to RocksDB and then removes it from the buffer.
-  [[nodiscard]] static rocksdb::Status put(StoreDatabase& database,
-                                           const StoreGeneration& generation,
-                                           const StoreBuffer::Frozen& frozen);
+  [[nodiscard]] static rocksdb::Status write_frozen_changes(
+      StoreDatabase& database, const StoreGeneration& generation,
+      const StoreBuffer::FrozenChanges& frozen);
 
   Options options_;
   std::atomic<std::size_t> limit_bytes_{0};
   Callbacks callbacks_;
-  std::mutex mutex_;  // guards the members below, and `writing` and `is_sweeping` of each group
-  std::condition_variable changed_;
-  bool is_cancelled_ = false;
+  std::mutex
+      mutex_;  // guards the members below, and `is_writing_batch` and `is_sweeping` of each group
+  std::condition_variable state_changed_;
+  bool are_waits_cancelled_ = false;
   // The number of write_out() calls that wait to run their callback. No batch starts while any
   // wait.
-  std::size_t waiting_callbacks_ = 0;
+  std::size_t waiting_callback_count_ = 0;
   WorkPool pool_;
 };
 
@@ -198,17 +200,18 @@ class StoreWriter {
 inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabase& database,
                                                                     StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
-  Clock::time_point next = now + kNever;
+  Clock::time_point next = now + kIdleWakeInterval;
   for (StoreGroup& group : groups) {
-    const std::int64_t since_ns = group.unwritten_since_ns;
+    const std::int64_t since_ns = group.oldest_unwritten_change_ns;
     if (since_ns == 0) continue;
     const bool at_once = group.id == kSystemGroup || group.is_write_requested;
     const Clock::time_point since{std::chrono::nanoseconds(since_ns)};
     const Clock::time_point due =
-        at_once ? since
-                : now + time_left(now - since, std::chrono::milliseconds(options_.interval_ms),
-                                  std::chrono::system_clock::now().time_since_epoch(),
-                                  database.options().node_id);
+        at_once
+            ? since
+            : now + time_until_write(now - since, std::chrono::milliseconds(options_.interval_ms),
+                                     std::chrono::system_clock::now().time_since_epoch(),
+                                     database.options().node_id);
     if (now < due) {
       next = std::min(next, due);
     } else {
@@ -224,18 +227,18 @@ inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabas
 inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   {
     const std::lock_guard lock(mutex_);
-    if (group.writing || waiting_callbacks_ > 0) return;
-    group.writing = true;
+    if (group.is_writing_batch || waiting_callback_count_ > 0) return;
+    group.is_writing_batch = true;
   }
-  group.unwritten_since_ns = 0;
+  group.oldest_unwritten_change_ns = 0;
   group.is_write_requested = false;
   const std::shared_ptr<const StoreGeneration> generation = group.data.now();
   const auto frozen = generation->buffer().freeze();
   {
     const std::lock_guard lock(mutex_);
-    group.writing = frozen.has_value();  // an earlier batch may have emptied the buffer
+    group.is_writing_batch = frozen.has_value();  // an earlier batch may have emptied the buffer
   }
-  changed_.notify_all();
+  state_changed_.notify_all();
   if (!frozen) return;
   pool_.post([this, &database, &group, generation, frozen] {
     write(database, group, generation, *frozen);
@@ -244,11 +247,11 @@ inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
 
 inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
                                const std::shared_ptr<const StoreGeneration>& generation,
-                               const StoreBuffer::Frozen& frozen) {
-  // Use `frozen.rows` before put(), which hands their memory back to the buffer.
+                               const StoreBuffer::FrozenChanges& frozen) {
+  // Use `frozen.rows` before write_frozen_changes(), which hands their memory back to the buffer.
   const std::size_t rows_count = frozen.rows->size();
   if (group.id != kSystemGroup) group.sweeper.note_garbage_rows(*generation, *frozen.rows);
-  const rocksdb::Status status = put(database, *generation, frozen);
+  const rocksdb::Status status = write_frozen_changes(database, *generation, frozen);
   if (status.ok() && group.sweeper.has_work() && !group.is_sweeping) sweep(database, group);
   if (status.ok()) {
     group.written = frozen.last.value;
@@ -257,16 +260,16 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
   }
   {
     const std::lock_guard lock(mutex_);
-    group.writing = false;
+    group.is_writing_batch = false;
   }
-  changed_.notify_all();
+  state_changed_.notify_all();
   if (status.ok()) callbacks_.on_written(rows_count);
 }
 
 inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
   const std::lock_guard lock(mutex_);
-  group.is_sweeping = group.sweeper.has_work() && !is_cancelled_;
-  if (!group.is_sweeping) return changed_.notify_all();
+  group.is_sweeping = group.sweeper.has_work() && !are_waits_cancelled_;
+  if (!group.is_sweeping) return state_changed_.notify_all();
   pool_.post([this, &database, &group] {
     const rocksdb::Status status = group.sweeper.sweep(database, *group.data.now());
     if (!status.ok()) return callbacks_.on_failed(status);
@@ -276,8 +279,9 @@ inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
 
 // Writes `frozen` to RocksDB in one batch. The rows are sorted by key, which is faster because
 // RocksDB then inserts each key next to the previous one.
-inline rocksdb::Status StoreWriter::put(StoreDatabase& database, const StoreGeneration& generation,
-                                        const StoreBuffer::Frozen& frozen) {
+inline rocksdb::Status StoreWriter::write_frozen_changes(StoreDatabase& database,
+                                                         const StoreGeneration& generation,
+                                                         const StoreBuffer::FrozenChanges& frozen) {
   const RowTable& rows = *frozen.rows;
   std::vector<std::pair<std::uint64_t, const RowTable::Row*>> sorted;
   sorted.reserve(rows.size());
@@ -313,7 +317,7 @@ inline bool StoreWriter::write_out(StoreGroup& group) {
   group.is_write_requested = true;
   callbacks_.wake();
   std::unique_lock lock(mutex_);
-  changed_.wait(lock, [&] { return group.written >= target || is_cancelled_; });
+  state_changed_.wait(lock, [&] { return group.written >= target || are_waits_cancelled_; });
   return group.written >= target;
 }
 
@@ -322,10 +326,10 @@ inline bool StoreWriter::write_out(StoreGroup& group, const std::function<void()
   bool has_called = false;
   {
     std::unique_lock lock(mutex_);
-    ++waiting_callbacks_;
-    changed_.wait(lock, [&] { return !group.writing || is_cancelled_; });
-    --waiting_callbacks_;
-    has_called = !is_cancelled_;
+    ++waiting_callback_count_;
+    state_changed_.wait(lock, [&] { return !group.is_writing_batch || are_waits_cancelled_; });
+    --waiting_callback_count_;
+    has_called = !are_waits_cancelled_;
     if (has_called) callback();
   }
   callbacks_.wake();
@@ -335,17 +339,17 @@ inline bool StoreWriter::write_out(StoreGroup& group, const std::function<void()
 inline void StoreWriter::set_written(StoreGroup& group, Index index) {
   {
     const std::lock_guard lock(mutex_);
-    group.unwritten_since_ns = 0;
+    group.oldest_unwritten_change_ns = 0;
     group.written = index.value;
   }
-  changed_.notify_all();
+  state_changed_.notify_all();
 }
 
 inline rocksdb::Status StoreWriter::write_now(StoreDatabase& database, StoreGroup& group) {
   const std::shared_ptr<const StoreGeneration> generation = group.data.now();
   const auto frozen = generation->buffer().freeze();
   if (!frozen) return {};
-  rocksdb::Status status = put(database, *generation, *frozen);
+  rocksdb::Status status = write_frozen_changes(database, *generation, *frozen);
   if (status.ok()) set_written(group, frozen->last);
   return status;
 }

@@ -23,7 +23,7 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
   if (value.type == ValueType::kString) return text.append(value.data);
   const RecordMap rows(records);
   if (value.type == ValueType::kPagedString)
-    return text + collections::String(rows, value.data, true).read_first(UINT64_MAX);
+    return text + collections::String(rows, value.data, true).read_prefix(UINT64_MAX);
   const auto add = [&](std::string_view data, collections::Order order) {
     collections::Collection collection(rows, data, order);
     (void)collection.visit(0, collection.size(), collections::Direction::kForward,

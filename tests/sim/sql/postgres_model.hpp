@@ -85,7 +85,7 @@ class PostgresModel final : public sql::Postgres {
     copy_ = {};
   }
   void crash() {
-    cause_ = world_.one_in(2) ? Cause::kBackend : Cause::kOther;
+    cause_ = world_.one_in(2) ? FailureCause::kBackend : FailureCause::kOther;
     if (activity_ != Activity::kStopped && activity_ != Activity::kStopping) fail("it has crashed");
   }
   void end_with_node(bool loses_power) {
@@ -103,7 +103,7 @@ class PostgresModel final : public sql::Postgres {
   Status poll() override {
     return activity_ == Activity::kStopped ? std::exchange(status_, {}) : Status{activity_};
   }
-  Cause cause() override { return cause_; }
+  FailureCause cause() override { return cause_; }
   bool is_disk_low() override { return false; }
   sql::Copy load() override { return copy_; }
   Result<void> save(const sql::Copy& copy) override {
@@ -154,14 +154,14 @@ class PostgresModel final : public sql::Postgres {
     begin(Activity::kStarting, 100);
     is_promoting_ = true;
   }
-  Result<Origin> origin() override {
+  Result<PrimaryWalState> origin() override {
     const auto [parent, fork] = files_.forks.rbegin()->second;
-    return Origin{timeline(), parent, fork, {}, 0, wal().size()};
+    return PrimaryWalState{timeline(), parent, fork, {}, 0, wal().size()};
   }
   void stream(std::shared_ptr<sql::WalFeed> feed) override {
     feed_ = std::move(feed);
     sent_to_ = feed_->first().offset;
-    feed_->on_safe([this](Lsn safe) {
+    feed_->set_acknowledge_callback([this](Lsn safe) {
       acknowledged_ = safe;
       visible_to_ = std::max(visible_to_, safe);
     });
@@ -225,7 +225,7 @@ class PostgresModel final : public sql::Postgres {
   Lsn visible_to_ = 0;
 
   Lsn acknowledged_ = 0;
-  Cause cause_ = Cause::kOther;
+  FailureCause cause_ = FailureCause::kOther;
 
   CopyPlan plan_;
   PostgresModel* source_ = nullptr;  // its files were copied, and it has to commit once more
@@ -272,7 +272,7 @@ inline void PostgresModel::finish_start() {
 }
 
 inline void PostgresModel::finish_copy() {
-  if (plan_.method == Method::kCreate) {
+  if (plan_.method == CopyMethod::kCreate) {
     next_ = {};
     next_.wal[1] = next_.tables = world_.record('c');
   } else if (source_ == nullptr) {
@@ -280,7 +280,7 @@ inline void PostgresModel::finish_copy() {
     if (source_ == nullptr || source_->timeline() != plan_.timeline.number ||
         source_->files_.is_replica != plan_.from_replica)
       return fail("no primary");
-    const Lsn kept = plan_.method == Method::kRewind ? divergence_from(source_->files_) : 0;
+    const Lsn kept = plan_.method == CopyMethod::kRewind ? divergence_from(source_->files_) : 0;
     next_ = source_->files_;
     next_.tables.replace(0, kept, files_.tables.substr(0, kept));
     next_.is_replica = true;
@@ -293,7 +293,7 @@ inline void PostgresModel::finish_copy() {
   } else if (log_().end < source_commit_) {
     return;
   }
-  status_.copied_to = next_.wal[next_.forks.rbegin()->first].size();
+  status_.copied_to_lsn = next_.wal[next_.forks.rbegin()->first].size();
   activity_ = Activity::kStopped;
 }
 

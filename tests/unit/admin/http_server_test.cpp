@@ -104,7 +104,8 @@ class Endpoint {
  public:
   enum class Loop : std::uint8_t { kAnswers, kHangs };
 
-  explicit Endpoint(Loop loop = Loop::kAnswers, std::chrono::milliseconds max_time = 20s) {
+  explicit Endpoint(Loop loop = Loop::kAnswers,
+                    std::chrono::milliseconds max_connection_time = 20s) {
     const int listener = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     sockaddr_in address = local("127.0.0.1", 0);
     socklen_t size = sizeof(address);
@@ -115,7 +116,7 @@ class Endpoint {
     HttpEndpoint::Options options;
     options.listener = listener;
     options.access.host_names = {"localhost"};
-    options.max_time = max_time;
+    options.max_connection_time = max_connection_time;
     options.request_metrics = [this, loop] {
       ++requests_;
       if (loop == Loop::kAnswers) server_->publish(std::make_shared<ServerMetrics>());

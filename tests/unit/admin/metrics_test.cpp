@@ -11,7 +11,7 @@
 #include "support/catch.hpp"
 
 namespace seshat::admin_metrics_test {
-using admin_detail::Exposition;
+using admin_detail::PrometheusWriter;
 namespace {
 
 // The names and labels of all series.
@@ -43,10 +43,10 @@ ServerMetrics one_node() {
 
 TEST_CASE("metrics are in the text format of Prometheus", "[admin]") {
   std::string out;
-  Exposition page(out);
+  PrometheusWriter page(out);
   page.begin("requests_total", "counter", "Answered requests");
   page.sample({{"command", "a\"b\\c\nd"}, {"status", "ok"}}, std::uint64_t{3});
-  page.single("age_seconds", "gauge", "Age", 0.25);
+  page.write_unlabeled("age_seconds", "gauge", "Age", 0.25);
   CHECK(out ==
         "# HELP requests_total Answered requests\n"
         "# TYPE requests_total counter\n"
@@ -58,7 +58,7 @@ TEST_CASE("metrics are in the text format of Prometheus", "[admin]") {
 
 TEST_CASE("the buckets of a histogram are cumulative, in seconds, and end with +Inf", "[admin]") {
   std::string out;
-  Exposition page(out);
+  PrometheusWriter page(out);
   page.begin("took_seconds", "histogram", "Duration");
   Histogram took;
   for (const std::uint64_t us : {10, 100, 5000, 60'000'000}) took.add(us);
@@ -69,7 +69,7 @@ TEST_CASE("the buckets of a histogram are cumulative, in seconds, and end with +
   CHECK_THAT(out, ContainsSubstring("took_seconds_bucket{to=\"2\",le=\"+Inf\"} 4\n"));
   CHECK_THAT(out, ContainsSubstring("took_seconds_sum{to=\"2\"} 60.00511\n"));
   CHECK_THAT(out, ContainsSubstring("took_seconds_count{to=\"2\"} 4\n"));
-  CHECK(std::ranges::count(out, '\n') == 2 + Exposition::kSeriesPerHistogram);
+  CHECK(std::ranges::count(out, '\n') == 2 + PrometheusWriter::kSeriesPerHistogram);
 }
 
 TEST_CASE("each metric has the labels that dashboards expect", "[admin]") {

@@ -122,7 +122,7 @@ TEST_CASE("/live fails only while the event loop hangs", "[admin]") {
 TEST_CASE("/health says why no majority is reachable", "[admin]") {
   ServerMetrics metrics;
   CHECK(show("/health", {.metrics = &metrics}).status == 200);
-  metrics.node.no_majority = "no answer from nodes 2, 3";
+  metrics.node.no_majority_reason = "no answer from nodes 2, 3";
   CHECK(show("/health", {.metrics = &metrics}).status == 503);
   CHECK(show("/health", {.metrics = &metrics}).body == "no answer from nodes 2, 3\n");
   CHECK(show("/health", {}).status == 503);

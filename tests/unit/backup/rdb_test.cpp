@@ -22,8 +22,8 @@ namespace seshat::rdb_test {
 namespace {
 
 using backup::Record;
+using backup::serialize_stream_part;
 using backup::Type;
-using backup::write_part;
 using namespace std::string_literals;
 
 // Reads pieces of `file`, as a disk gives them.
@@ -185,14 +185,15 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
   std::vector<std::string> parts;
   for (int i = 1; i <= 250; ++i) {
     const std::string id = "7-" + std::to_string(i);
-    backup::StreamPart part = backup::entry_part(id);
+    backup::StreamPart part = backup::stream_entry_part(id);
     part.insert(part.end(), {"field", i % 9 == 0 ? std::string_view("300") : "value"});
-    parts.push_back(write_part(part));
+    parts.push_back(serialize_stream_part(part));
   }
-  parts.push_back(write_part(backup::head_part("9-0", "300", "8-5")));
-  parts.push_back(write_part(backup::group_part("readers", "7-2", "2")));
-  parts.push_back(write_part(backup::consumer_part("readers", "ann", "5", "5")));
-  parts.push_back(write_part(backup::pending_part("readers", "ann", "7-2", "1000", "3")));
+  parts.push_back(serialize_stream_part(backup::stream_metadata_part("9-0", "300", "8-5")));
+  parts.push_back(serialize_stream_part(backup::stream_group_part("readers", "7-2", "2")));
+  parts.push_back(serialize_stream_part(backup::stream_consumer_part("readers", "ann", "5", "5")));
+  parts.push_back(serialize_stream_part(
+      backup::stream_pending_entry_part("readers", "ann", "7-2", "1000", "3")));
   for (const auto type :
        {backup::kStreamOfRedis5, backup::kStreamOfRedis7, backup::kStreamOfRedis72}) {
     std::string bytes;
@@ -204,7 +205,7 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
     std::vector<std::string> found;
     for (std::string part; reader.next(part);) found.push_back(part);
     CHECK(input.is_valid());
-    CHECK(input.find_end());
+    CHECK(input.reached_end());
     REQUIRE(found.size() == parts.size());
     if (type == backup::kStreamOfRedis5) continue;  // it does not have all numbers
     CHECK(found == parts);
@@ -313,7 +314,7 @@ TEST_CASE("a large collection is written in parts, and their number of elements 
           "[rdb]") {
   const auto part = [](std::uint64_t before, std::uint64_t total, std::string_view element) {
     std::string value;
-    backup::begin_elements(before, total, value);
+    backup::append_elements_header(before, total, value);
     backup::append_element(Type::kList, {element}, value);
     return value;
   };
@@ -328,13 +329,14 @@ TEST_CASE("a large collection is written in parts, and their number of elements 
 }
 
 TEST_CASE("an RDB file keeps the counters of a stream and of its groups", "[rdb]") {
-  backup::StreamPart entry = backup::entry_part("7-1");
+  backup::StreamPart entry = backup::stream_entry_part("7-1");
   entry.insert(entry.end(), {"field", "value"});
-  const std::vector<std::string> parts = {write_part(entry),
-                                          write_part(backup::head_part("9-0", "300", "8-5")),
-                                          write_part(backup::group_part("readers", "7-1", "2"))};
+  const std::vector<std::string> parts = {
+      serialize_stream_part(entry),
+      serialize_stream_part(backup::stream_metadata_part("9-0", "300", "8-5")),
+      serialize_stream_part(backup::stream_group_part("readers", "7-1", "2"))};
   std::string value;
-  backup::begin_elements(0, 1, value);
+  backup::append_elements_header(0, 1, value);
   for (const std::string& part : parts) backup::append_element(Type::kStream, {part}, value);
   const std::string file = written({{0, Type::kStream, "s", value}});
   CHECK(file.starts_with("REDIS0010"));

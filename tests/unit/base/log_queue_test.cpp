@@ -87,7 +87,7 @@ TEST_CASE("a destination that blocks delays nobody who logs, and what has no roo
   destination.set(Destination::State::kBlocks);
   sink("first\n");
   destination.await_blocked_write();
-  const std::string half(LogQueue::kMaxWaitingBytes / 2, 'x');
+  const std::string half(LogQueue::kMaxQueuedBytes / 2, 'x');
   for (int i = 0; i < 5; ++i) sink(half + "\n");  // the first of them has room
   sink("short, but not before its predecessors\n");
   destination.set(Destination::State::kTakes);

@@ -149,13 +149,13 @@ TEST_CASE("a logger writes its level and what is above") {
 TEST_CASE("JSON names the part and the thread, and each part has its own level") {
   Lines lines;
   const Logger log = lines.logger(LogLevel::kWarn, LogFormat::kJson);
-  const Logger peer = log.of(LogPart::kPeer);
+  const Logger peer = log.of(LogComponent::kPeer);
   LogLevels levels;
   levels.fill(LogLevel::kWarn);
-  levels.at(static_cast<std::size_t>(LogPart::kPeer)) = LogLevel::kDebug;
+  levels.at(static_cast<std::size_t>(LogComponent::kPeer)) = LogLevel::kDebug;
   log.set_levels(levels);
   log.info("no");
-  log.of(LogPart::kNode).info("no");
+  log.of(LogComponent::kNode).info("no");
   std::thread([&] {
     name_this_thread("seshat-peers");
     peer.debug("yes");

@@ -22,12 +22,12 @@ std::string shown(const Findings& findings) {
 cli::DiskFacts healthy_disk() {
   return {.dir = "/data",
           .error = std::nullopt,
-          .sync_us = {900, 1'000, 1'100},
+          .fsync_durations_us = {900, 1'000, 1'100},
           .free_bytes = std::uint64_t{500} << 30,
           .size_bytes = std::uint64_t{1000} << 30};
 }
 
-cli::SelfFacts node_1() { return {NodeId{1}, "c1", 0xab}; }
+cli::LocalNodeFacts node_1() { return {NodeId{1}, "c1", 0xab}; }
 cli::PeerFacts peer(std::uint64_t id, std::string error = {}) {
   return {NodeId{id}, "node-" + std::to_string(id) + ":7379", std::move(error)};
 }
@@ -71,10 +71,10 @@ TEST_CASE("a disk that is full, slow, missing or no disk is found", "[cli][docto
              StartsWith("WARNING  the disk of /data has 53.6GB left of 1.0TB"));
 
   disk = healthy_disk();
-  disk.sync_us = {11'000, 12'000, 90'000};
+  disk.fsync_durations_us = {11'000, 12'000, 90'000};
   CHECK_THAT(shown(cli::check(disk, config)),
              StartsWith("WARNING  an fsync on the disk of /data takes 12 ms, and up to 90 ms"));
-  disk.sync_us = {1, 1, 200};
+  disk.fsync_durations_us = {1, 1, 200};
   CHECK_THAT(shown(cli::check(disk, config)),
              StartsWith("WARNING  an fsync in /data takes no time: this is memory"));
 
@@ -100,12 +100,12 @@ TEST_CASE("clocks that are not synchronized, or differ, are found", "[cli][docto
   cli::ClockFacts clock;
   CHECK(cli::check(clock).empty());
   clock.is_synchronized = true;
-  clock.others = {{"a:6379", 900, 0}, {"b:6379", -1'500, 600}};
+  clock.peer_clocks = {{"a:6379", 900, 0}, {"b:6379", -1'500, 600}};
   CHECK(cli::check(clock).empty());
-  clock.others.push_back({"c:6379", -5'000, 10});
+  clock.peer_clocks.push_back({"c:6379", -5'000, 10});
   CHECK_THAT(shown(cli::check(clock)),
              StartsWith("WARNING  the clock of the node at c:6379 is 5 s behind this one"));
-  clock.others.clear();
+  clock.peer_clocks.clear();
   clock.is_synchronized = false;
   CHECK_THAT(shown(cli::check(clock)), StartsWith("WARNING  the clock of this machine is not"));
 }
@@ -155,11 +155,11 @@ TEST_CASE("other nodes that can't be reached are found, and a lost majority", "[
 
 TEST_CASE("nodes of another cluster are found", "[cli][doctor]") {
   cli::PeerFacts other = peer(2);
-  other.is_other_cluster = true;
+  other.is_in_other_cluster = true;
   CHECK_THAT(
       shown(cli::check(std::vector{other, peer(3)}, node_1())),
       StartsWith("PROBLEM  node 2 at node-2:7379 belongs to another cluster than this node"));
-  cli::SelfFacts self = node_1();
+  cli::LocalNodeFacts self = node_1();
   self.cluster_id.clear();
   CHECK_THAT(
       shown(cli::check(std::vector{other, peer(3)}, self)),

@@ -14,10 +14,10 @@ namespace cli = seshat::cli;
 TEST_CASE("the manual pages name every subcommand, flag and setting", "[cli]") {
   const std::string program = cli::program_manual();
   for (const cli::Subcommand& subcommand : cli::kSubcommands) {
-    CHECK_THAT(program, ContainsSubstring(cli::detail::roff(cli::usage_of(subcommand))));
+    CHECK_THAT(program, ContainsSubstring(cli::detail::roff_escaped(cli::usage_of(subcommand))));
   }
   for (const cli::SubcommandFlag& flag : cli::kSubcommandFlags) {
-    CHECK_THAT(program, ContainsSubstring("\\fB" + cli::detail::roff(flag.name)));
+    CHECK_THAT(program, ContainsSubstring("\\fB" + cli::detail::roff_escaped(flag.name)));
   }
   const std::string settings = cli::settings_manual();
   for (const config::Key& key : config::keys()) {
@@ -26,7 +26,8 @@ TEST_CASE("the manual pages name every subcommand, flag and setting", "[cli]") {
 }
 
 TEST_CASE("no text can become a request of roff", "[cli]") {
-  CHECK(cli::detail::roff(".TH a\n.B\n'br -x \\fB") == "\\&.TH a\n\\&.B\n\\(aqbr \\-x \\efB");
+  CHECK(cli::detail::roff_escaped(".TH a\n.B\n'br -x \\fB") ==
+        "\\&.TH a\n\\&.B\n\\(aqbr \\-x \\efB");
 }
 
 TEST_CASE("completion offers a subcommand only the flags that it accepts", "[cli]") {

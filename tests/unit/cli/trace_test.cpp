@@ -27,7 +27,7 @@ TEST_CASE("a trace is printed as a waterfall", "[cli][traces]") {
   const resp::Value trace =
       parsed("%1\r\n+steps\r\n*3\r\n" + step("set", 1, 0, 0, 2000) +
              step("to node 2", 1, 1, 500, 1000) + step("x\x1B", 2, 2, 1999, 1));
-  CHECK(cli::waterfall(trace) ==
+  CHECK(cli::waterfall_text(trace) ==
         "STEP         NODE  START-MS   TOOK-MS\n"
         "set             1     0.000     2.000  ########################################\n"
         "  to node 2     1     0.500     1.000            ####################\n"

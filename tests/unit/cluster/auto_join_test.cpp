@@ -55,7 +55,7 @@ TEST_CASE_METHOD(Founders, "founding needs the same answer of every founder twic
 }
 
 TEST_CASE_METHOD(Founders, "one founder can prevent the founding", "[founding]") {
-  SECTION("it has heard of a cluster") { third.note_cluster(); }
+  SECTION("it has heard of a cluster") { third.note_cluster_exists(); }
   SECTION("it has other settings") { third = empty_node({3}, 13, 4); }
   for (int round = 0; round < 3; ++round) ask({&second, &third});
   CHECK_FALSE(first.origin());

@@ -35,7 +35,7 @@ struct Citizen final : ClusterChanges::OtherNodes {
   Town& town;
   Membership membership;
   std::unique_ptr<ClusterChanges> changes;
-  Recorder proposal;
+  Recorder membership_proposal;
   bool proposing = false;
   bool has_voted = false;
   std::size_t read = 0;               // of the records that were applied
@@ -135,7 +135,7 @@ class Town {
     const Answered& answered = ask_to_join(leader(), node);
     run_until([&] { return !answered.replies.empty(); });
     const CallReply reply = answered.only();
-    if (reply.membership) at(node).membership.set_joined(*reply.membership);
+    if (reply.membership) at(node).membership.on_join_accepted(*reply.membership);
     return reply;
   }
   // With an empty data directory, under the same id.
@@ -198,7 +198,7 @@ class Town {
     self.incarnation = incarnation;
     self.addr = "node-" + std::to_string(id) + ":7379";
     self.client_addr = "node-" + std::to_string(id) + ":6379";
-    self.new_at_start = true;
+    self.started_empty = true;
     std::map<NodeId, std::string> addresses;
     for (std::uint64_t founder = 1; founder <= founders_ && id <= founders_; ++founder) {
       addresses[NodeId{founder}] = "node-" + std::to_string(founder) + ":7379";
@@ -230,18 +230,18 @@ class Town {
   void propose_record(std::uint64_t id) {
     Citizen& citizen = at(id);
     const raft::Raft& raft = system.raft(id);
-    if (!citizen.proposal.heard.empty()) citizen.proposing = false;
+    if (!citizen.membership_proposal.heard.empty()) citizen.proposing = false;
     if (!raft.is_leader() || citizen.proposing || citizen.reads_nothing ||
         raft.last_applied() != raft.log().last_index()) {
       return;
     }
-    auto next = citizen.membership.proposal("c1", system.clock.now);
+    auto next = citizen.membership.membership_proposal("c1", system.clock.now);
     if (!next) next = citizen.changes->next_record(system.clock.now);
     if (!next) return;
     records_.push_back(*next);
-    citizen.proposal = {};
+    citizen.membership_proposal = {};
     citizen.proposing = true;
-    system.replica(id).propose(std::to_string(records_.size() - 1), citizen.proposal);
+    system.replica(id).propose(std::to_string(records_.size() - 1), citizen.membership_proposal);
   }
   // What must be true after every step.
   void watch(std::uint64_t id) {

@@ -42,7 +42,7 @@ class Channel {
   // What was sent arrives; then everything that follows from it, until nothing does.
   void settle() {
     for (bool busy = true; busy;) {
-      for (auto& end : ends_) end->forwarding->serve_delayed();
+      for (auto& end : ends_) end->forwarding->serve_delayed_requests();
       for (auto& end : ends_) end->forwarding->end_iteration();
       group.settle();
       notice_leaders();
@@ -94,20 +94,20 @@ class Channel {
           forwarding(std::make_unique<Forwarding>(
               std::map<GroupId, Replica*>{{kFirstDataGroup, &owner.group.replica(id)}},
               owner.group.clock, kTimeoutMs, 1'000 * id, *this)) {}
-    Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
-      if (channel.unreachable.contains(to)) return Forwarding::Sent::kNo;
+    Forwarding::SendResult send_forwarded(NodeId to, Forwarded forwarded) override {
+      if (channel.unreachable.contains(to)) return Forwarding::SendResult::kNo;
       const auto* reply = std::get_if<ForwardedReply>(&forwarded);
       if (reply != nullptr && reply->refusal == 0 && !channel.answers_fit) {
-        return Forwarding::Sent::kTooLarge;
+        return Forwarding::SendResult::kTooLarge;
       }
       channel.requests_ += reply == nullptr ? 1 : 0;
       channel.wire.push_back({self, to, std::move(forwarded)});
-      return Forwarding::Sent::kYes;
+      return Forwarding::SendResult::kYes;
     }
-    Forwarding::Sent send_rpc(NodeId to, EncodedMessage&& message) override {
+    Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
       channel.rpcs_.emplace_back(
           [this, to, message] { channel.forwarding(to.value).receive(self, message); });
-      return Forwarding::Sent::kYes;
+      return Forwarding::SendResult::kYes;
     }
     void serve_rpc(MessageKind, GroupId, const std::string&, Waiter& waiter) override {
       channel.remote_reads.push_back(&waiter);
@@ -161,10 +161,10 @@ TEST_CASE("a write goes to the leader, is applied everywhere and answered once",
   Three three;
   Recorder waiter;
   CHECK(three.here().propose(kFirstDataGroup, "x", waiter) != 0);
-  CHECK(three.here().waiting() == 1);
+  CHECK(three.here().pending_requests() == 1);
   three.settle();
   CHECK_THAT(waiter.only(), StartsWith("done "));
-  CHECK(three.here().waiting() == 0);
+  CHECK(three.here().pending_requests() == 0);
   three.run_for(300);
   for (std::uint64_t id = 1; id <= 3; ++id) {
     CHECK(three.group.at(id).applied == std::vector<std::string>{"x"});
@@ -373,7 +373,7 @@ TEST_CASE("no leader, no stream to it, too much that waits: refused at once, and
 
   Recorder large;
   three.holds_wire = true;
-  REQUIRE(three.here().propose(kFirstDataGroup, std::string(Forwarding::kMaxWaitingSizeBytes, 'x'),
+  REQUIRE(three.here().propose(kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'),
                                large) != 0);
   Recorder more;
   CHECK(three.here().propose(kFirstDataGroup, "y", more) == 0);
@@ -426,7 +426,7 @@ TEST_CASE("who waits for a leader that says nothing hears in time", "[forwarding
   three.run_for(2 * kTickMs);
   CHECK(write.last == Refusal::kTimeout);
   CHECK(read.last == Refusal::kTimeout);
-  CHECK(three.here().waiting() == 0);
+  CHECK(three.here().pending_requests() == 0);
 }
 
 TEST_CASE("once another leads, nobody waits long for the one before", "[forwarding]") {
@@ -501,7 +501,7 @@ TEST_CASE("a node that can promise nothing more says so to all who wait", "[forw
   three.here().abandon();
   CHECK(write.last == Refusal::kUnknown);
   CHECK(read.last == Refusal::kStorage);
-  CHECK(three.here().waiting() == 0);
+  CHECK(three.here().pending_requests() == 0);
 }
 
 TEST_CASE("a remote read does not overtake the write before it", "[forwarding]") {
@@ -540,7 +540,7 @@ TEST_CASE("writes that wait for one group leave room for the others", "[forwardi
   Three three;
   CallbackWaiters waiters;
   Forwarding& follower = three.forwarding(three.follower);
-  follower.propose(kFirstDataGroup, std::string(Forwarding::kMaxWaitingSizeBytes, 'x'),
+  follower.propose(kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'),
                    waiters.add([](auto) {}));
   CHECK(follower.is_full(kFirstDataGroup));
   CHECK_FALSE(follower.is_full(GroupId{2}));
@@ -552,7 +552,7 @@ TEST_CASE("a call for a backup fails if its node refuses it or goes down", "[for
   CallbackWaiters waiters;
   bool has_failed = false;
   Waiter& waiter = waiters.add([&](const Outcome* outcome) { has_failed = outcome == nullptr; });
-  three.here().call_backup(NodeId{three.third()}, "step", kTimeoutMs, waiter);
+  three.here().send_backup_request(NodeId{three.third()}, "step", kTimeoutMs, waiter);
   three.settle();
   if (three.serves) three.here().peer_down(NodeId{three.third()});
   CHECK(has_failed);

@@ -32,7 +32,7 @@ Membership::Self self_of(std::uint64_t id, std::uint64_t incarnation = 0) {
   self.node_id = NodeId{id};
   self.incarnation = incarnation != 0 ? incarnation : 100 + id;
   self.client_addr = "node-" + std::to_string(id) + ":6379";
-  self.new_at_start = true;
+  self.started_empty = true;
   return self;
 }
 
@@ -93,7 +93,7 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   one.set_record(record_of({1, 2, 3}));
   const auto all = [](NodeId) { return true; };
   one.note_peer(hello_of(2));
-  CHECK_FALSE(one.upgraded(all));  // node 3 is unknown
+  CHECK_FALSE(one.upgraded_record(all));  // node 3 is unknown
   Hello old = hello_of(3);
   old.max_record_version = record_version_in(ClusterVersion::k1_0);
   Hello holding = hello_of(3);
@@ -101,11 +101,11 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   for (const Hello& hello : {old, holding}) {
     CHECK_FALSE(one.why_refused(hello));
     one.note_peer(hello);
-    CHECK_FALSE(one.upgraded(all));
+    CHECK_FALSE(one.upgraded_record(all));
   }
   one.note_peer(hello_of(3));
-  CHECK_FALSE(one.upgraded([](NodeId id) { return id != NodeId{3}; }));
-  one.set_record(one.upgraded(all).value());
+  CHECK_FALSE(one.upgraded_record([](NodeId id) { return id != NodeId{3}; }));
+  one.set_record(one.upgraded_record(all).value());
   CHECK(one.cluster_version() == ClusterVersion::kNewest);
   CHECK_THAT(one.why_refused(old).value(), ContainsSubstring("older than the cluster's version"));
 }
@@ -135,7 +135,7 @@ class Town {
     Founder& founder = at(id);
     if (founder.incarnation == 0) founder.incarnation = next_incarnation_++;
     Membership::Self self = self_of(id, founder.incarnation);
-    self.new_at_start = founder.log == 0 && founder.vote == 0;
+    self.started_empty = founder.log == 0 && founder.vote == 0;
     founder.membership = std::make_unique<Membership>(self, addresses(size_));
     founder.has_voted = false;
     if (founder.record) founder.membership->set_record(*founder.record);
@@ -201,7 +201,7 @@ class Town {
   // The leader records what it knows, until there is nothing to record.
   void settle() {
     for (int round = 0; round < 10; ++round) {
-      const auto next = at(leader_).membership->proposal("c1", 5);
+      const auto next = at(leader_).membership->membership_proposal("c1", 5);
       if (!next) return;
       ++at(leader_).log;
       replicate();
@@ -291,19 +291,19 @@ TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
 TEST_CASE("a late founder believes members that it never heard of once a founder vouches for them",
           "[membership]") {
   Membership late = node(3);
-  Membership joined(self_of(4), addresses(4));
+  Membership with_new_member(self_of(4), addresses(4));
   ClusterMembership record = record_of({1, 2, 3});
   record.members[NodeId{4}].id = NodeId{4};
   record.members[NodeId{4}].addr = "node-4:7379";
-  joined.set_record(record);
-  CHECK(late.why_refused(joined.hello(false, false)));
+  with_new_member.set_record(record);
+  CHECK(late.why_refused(with_new_member.hello(false, false)));
   Hello founder = hello_of(1);
   founder.cluster_id = "c2";
   late.note_peer(founder);
-  CHECK(late.why_refused(joined.hello(false, false)));
+  CHECK(late.why_refused(with_new_member.hello(false, false)));
   founder.cluster_id = "c1";
   late.note_peer(founder);
-  CHECK_FALSE(late.why_refused(joined.hello(false, false)));
+  CHECK_FALSE(late.why_refused(with_new_member.hello(false, false)));
 }
 
 TEST_CASE("nobody joins while a member was never heard from, and that is said", "[membership]") {
@@ -398,7 +398,7 @@ TEST_CASE("what was said before a disk was lost is not taken for what its succes
 TEST_CASE("the first leader draws the cluster id and records whom it has heard", "[membership]") {
   Membership leader = node(1);
   leader.note_peer(hello_of(2));
-  const auto record = leader.proposal("fresh", 77);
+  const auto record = leader.membership_proposal("fresh", 77);
   REQUIRE(record);
   CHECK(record->cluster_id == "fresh");
   CHECK(record->membership_version == 1);
@@ -414,17 +414,17 @@ TEST_CASE("the first leader draws the cluster id and records whom it has heard",
 TEST_CASE("a record that is as it should be is left alone", "[membership]") {
   Membership leader = node(1);
   leader.note_peer(hello_of(2));
-  leader.set_record(*leader.proposal("fresh", 77));
+  leader.set_record(*leader.membership_proposal("fresh", 77));
   CHECK(leader.cluster_id() == "fresh");
-  CHECK_FALSE(leader.proposal("another", 99));
+  CHECK_FALSE(leader.membership_proposal("another", 99));
 }
 
 TEST_CASE("a late founder and a moved client address are recorded, on the record that stands",
           "[membership]") {
   Membership leader = node(1);
-  leader.set_record(*leader.proposal("fresh", 77));
+  leader.set_record(*leader.membership_proposal("fresh", 77));
   leader.note_peer(hello_of(3));
-  auto record = leader.proposal("another", 99);
+  auto record = leader.membership_proposal("another", 99);
   REQUIRE(record);
   CHECK(record->cluster_id == "fresh");
   CHECK(record->membership_version == 2);
@@ -436,7 +436,7 @@ TEST_CASE("a late founder and a moved client address are recorded, on the record
   moved.client_tls_port = 6380;
   moved.http_addr = "elsewhere:9090";
   leader.note_peer(moved);
-  record = leader.proposal("another", 99);
+  record = leader.membership_proposal("another", 99);
   REQUIRE(record);
   CHECK(record->members.at(NodeId{3}).client_addr == "elsewhere:6379");
   CHECK(record->members.at(NodeId{3}).client_tls_port == 6380);
@@ -447,7 +447,7 @@ TEST_CASE("an incarnation once recorded is never replaced", "[membership]") {
   Membership leader = node(1);
   leader.set_record(record_of({1, 2, 3}));
   leader.note_peer(hello_of(2, 999));
-  const auto record = leader.proposal("fresh", 1);
+  const auto record = leader.membership_proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).incarnation == 102);
 }
 
@@ -488,7 +488,7 @@ TEST_CASE("a new node votes as long as everybody who answers is new too", "[memb
 
 TEST_CASE("a node with a past votes, until the record says it is another", "[membership]") {
   Membership::Self self = self_of(1);
-  self.new_at_start = false;
+  self.started_empty = false;
   Membership node(self, addresses());
   node.note_peer(hello_of(2));
   CHECK(node.may_vote(kSystemGroup, false));
@@ -646,12 +646,12 @@ TEST_CASE("the address of a peer is recorded anew from what it says, unless it s
   Hello silent = joiner(2);
   silent.addr.clear();
   leader.note_peer(silent);
-  auto record = leader.proposal("fresh", 1);
+  auto record = leader.membership_proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");
   Hello moved = joiner(2);
   moved.addr = "elsewhere:7379";
   leader.note_peer(moved);
-  record = leader.proposal("fresh", 1);
+  record = leader.membership_proposal("fresh", 1);
   REQUIRE(record);
   CHECK(record->members.at(NodeId{2}).addr == "elsewhere:7379");
   leader.set_record(*record);
@@ -664,7 +664,7 @@ TEST_CASE("what a removed node says is not recorded any more", "[membership]") {
   Hello moved = joiner(2);
   moved.addr = "elsewhere:7379";
   leader.note_peer(moved);
-  const auto record = leader.proposal("fresh", 1);
+  const auto record = leader.membership_proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");
 }
 
@@ -727,7 +727,7 @@ TEST_CASE("who may join: every answer, and what to do", "[membership]") {
 TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]") {
   Membership leader = node(1);
   leader.set_record(with_states({{1, MemberState::kActive}}));
-  const auto record = leader.joined(joiner(4), 77);
+  const auto record = leader.with_new_member(joiner(4), 77);
   REQUIRE(record);
   const NodeInfo& info = record->members.at(NodeId{4});
   CHECK(info.state == MemberState::kJoining);
@@ -738,9 +738,9 @@ TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]
   CHECK(info.max_record_version == kRecordVersion);
   CHECK(record->membership_version == leader.record()->membership_version + 1);
   leader.set_record(*record);
-  CHECK_FALSE(leader.joined(joiner(4), 99));
+  CHECK_FALSE(leader.with_new_member(joiner(4), 99));
   leader.set_record(leader.with_state(NodeId{4}, MemberState::kActive, 9));
-  CHECK_FALSE(leader.joined(joiner(4), 99));
+  CHECK_FALSE(leader.with_new_member(joiner(4), 99));
 }
 
 TEST_CASE("a removed id joins again with another data directory, and with that one only (class 11)",
@@ -751,7 +751,7 @@ TEST_CASE("a removed id joins again with another data directory, and with that o
   CHECK_THAT(*leader.why_refused(joiner(2)), ContainsSubstring("was removed from this cluster"));
   CHECK_FALSE(leader.was_removed(joiner(2, 999)));
   CHECK_THAT(*leader.why_refused(joiner(2, 999)), ContainsSubstring("is not a member"));  // not yet
-  leader.set_record(*leader.joined(joiner(2, 999), 1));
+  leader.set_record(*leader.with_new_member(joiner(2, 999), 1));
   CHECK(leader.state(NodeId{2}) == MemberState::kJoining);
   Hello present = joiner(2, 999);
   Hello past = joiner(2);
@@ -769,7 +769,7 @@ TEST_CASE("who was let in knows its peers, until it has the record itself", "[me
   CHECK(fresh.why_refused(hello_of(1)));  // it knows nobody yet
   const ClusterMembership town = with_states(
       {{1, MemberState::kActive}, {2, MemberState::kActive}, {3, MemberState::kRemoved}});
-  fresh.set_joined(town);
+  fresh.on_join_accepted(town);
   CHECK(fresh.cluster_id() == "c1");
   CHECK(fresh.members() == Addresses{{{1}, "node-1:7379"}, {{2}, "node-2:7379"}, {{4}, self.addr}});
   Hello member = hello_of(1);
@@ -778,7 +778,7 @@ TEST_CASE("who was let in knows its peers, until it has the record itself", "[me
   ClusterMembership record = town;
   record.members.erase(NodeId{2});
   fresh.set_record(record);
-  fresh.set_joined(town);  // an answer that comes late
+  fresh.on_join_accepted(town);  // an answer that comes late
   CHECK(fresh.members().size() == 1);
 }
 
@@ -789,11 +789,11 @@ TEST_CASE("a node that joins does not vote before a leader has recorded it (clas
   Membership fresh(self, {});
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
   const ClusterMembership town = with_states({{1, MemberState::kActive}});
-  fresh.set_joined(town);
+  fresh.on_join_accepted(town);
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
   Membership leader = node(1);
   leader.set_record(town);
-  fresh.set_record(*leader.joined(fresh.hello(true, false), 1));
+  fresh.set_record(*leader.with_new_member(fresh.hello(true, false), 1));
   CHECK(fresh.may_vote(kSystemGroup, false));
 }
 

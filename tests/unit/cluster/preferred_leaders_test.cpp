@@ -105,9 +105,9 @@ TEST_CASE("the best leaders are the healthy nodes with the highest priority", "[
   };
   hear({1}, 0);  // a node of 1.0
   CHECK(hear({2}, kDefaultLeaderPriority).size() == 2);
-  CHECK_FALSE(priorities.differ());
+  CHECK_FALSE(priorities.are_unequal());
   CHECK(hear({3}, 90) == std::vector{NodeId{3}});
-  CHECK(priorities.differ());
+  CHECK(priorities.are_unequal());
   CHECK(hear({3}, 90, true) == std::vector{NodeId{1}, NodeId{2}});
 }
 

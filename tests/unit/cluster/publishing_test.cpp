@@ -81,7 +81,8 @@ class Cluster {
   }
   // So many messages that nodes without subscribers want no more.
   void publish_many(std::uint64_t from) {
-    for (std::uint64_t i = 0; i <= Publishing::kMaxUnwantedPerSec; ++i) publish(from, "a", "many");
+    for (std::uint64_t i = 0; i <= Publishing::kMaxUnwantedMessagesPerSec; ++i)
+      publish(from, "a", "many");
     settle();
   }
   // The second node gets a subscriber.
@@ -144,7 +145,7 @@ TEST_CASE("a few messages that nobody wants do not make a later subscription wai
           "[publishing]") {
   Cluster cluster;
   for (int i = 0; i < 10; ++i) {
-    for (std::uint64_t k = 0; k < Publishing::kMaxUnwantedPerSec; ++k)
+    for (std::uint64_t k = 0; k < Publishing::kMaxUnwantedMessagesPerSec; ++k)
       cluster.publish(1, "a", "some");
     cluster.settle();
     cluster.run_for(1'000);
@@ -199,7 +200,7 @@ TEST_CASE("a lost answer is asked for again, so that no node stays paused", "[pu
   cluster.publish(1, "a", "two");
   CHECK(cluster.wire.size() == 1);  // to node 3
   cluster.loses = false;
-  cluster.run_for(2 * Publishing::kRepeatMs);
+  cluster.run_for(2 * Publishing::kResendIntervalMs);
   cluster.publish(1, "a", "three");
   cluster.settle();
   CHECK(cluster.node(2).take() == Texts{"a: three"});
@@ -232,30 +233,30 @@ TEST_CASE("a question is answered by all connected nodes, or until the time is u
           "[publishing]") {
   Cluster cluster;
   std::vector<Texts> answers;
-  const auto ask = [&](std::string question) {
-    cluster.node(1).publishing.ask(std::move(question),
-                                   [&](const Texts& all) { answers.push_back(all); });
+  const auto query_peers = [&](std::string question) {
+    cluster.node(1).publishing.query_peers(std::move(question),
+                                           [&](const Texts& all) { answers.push_back(all); });
   };
   const Texts both = {"2 heard who?", "3 heard who?"};
-  ask("who?");
+  query_peers("who?");
   CHECK(answers.empty());
   cluster.settle();
   CHECK(answers == std::vector<Texts>{both});
 
-  ask("who?");
+  query_peers("who?");
   cluster.node(1).publishing.peer_down(NodeId{3});
   cluster.settle();
   CHECK(answers.back() == Texts{"2 heard who?"});
 
   cluster.loses = true;
-  ask("who?");
+  query_peers("who?");
   cluster.run_for(Publishing::kAnswerTimeoutMs / 2);
   CHECK(answers.size() == 2);
   cluster.run_for(Publishing::kAnswerTimeoutMs);
   CHECK(answers.back().empty());
 
   cluster.is_connected = false;
-  ask("who?");
+  query_peers("who?");
   CHECK(answers.size() == 4);
 }
 
@@ -270,7 +271,7 @@ TEST_CASE("a message whose channel is longer than its body is ignored", "[publis
 TEST_CASE("a message waits for that of an earlier script, on every node", "[publishing]") {
   Cluster cluster;
   cluster.node(1).listens = cluster.node(2).listens = true;
-  cluster.node(1).publishing.published_in(kFirstDataGroup, Index{40});
+  cluster.node(1).publishing.note_script_published(kFirstDataGroup, Index{40});
   CHECK_FALSE(cluster.node(1).publishing.publish(false, "a", "plain"));
   cluster.settle();
   for (Node* node : {&cluster.node(1), &cluster.node(2)}) {

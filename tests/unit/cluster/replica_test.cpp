@@ -73,7 +73,7 @@ TEST_CASE("many proposals are answered in order, each with its own outcome", "[r
   std::vector<std::string> heard;
   for (const Recorder& waiter : waiters) heard.push_back(waiter.only());
   CHECK(heard == expected);
-  CHECK(group.replica(1).waiting() == 0);
+  CHECK(group.replica(1).pending_requests() == 0);
 }
 
 // ---- Three nodes: proposals ---------------------------------------------------------------------
@@ -165,7 +165,7 @@ TEST_CASE("not committed in time is a timeout, and a later commit is not told", 
   group.settle();
   CHECK(node.applied == std::vector<std::string>{"x"});
   CHECK(waiter.heard.size() == 1);
-  CHECK(group.replica(1).waiting() == 0);
+  CHECK(group.replica(1).pending_requests() == 0);
 }
 
 TEST_CASE("a full log refuses and says so", "[replica]") {

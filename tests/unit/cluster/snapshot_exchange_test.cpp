@@ -232,7 +232,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     const Index last = last_index();
     REQUIRE(pass_until([&] { return raft().last_applied() >= last; }));
     replica_->propose(set_operation("k", "v"), deaf_);  // its sync makes that durable
-    REQUIRE(pass_until([&] { return store_->log_stats(kData).applied_durable >= last; }));
+    REQUIRE(pass_until([&] { return store_->log_stats(kData).durable_applied_index >= last; }));
   }
   [[nodiscard]] CallReply snapshot_all_groups() {
     std::optional<CallReply> taken;
@@ -281,10 +281,10 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     post([this, peer, term, entries] { replica_->on_fetched(peer, term, entries); });
   }
   void on_log_cut(GroupId group, Index first_index) override {
-    post([this, group, first_index] { exchange_->handle_log_cut(group, first_index); });
+    post([this, group, first_index] { exchange_->handle_log_compacted(group, first_index); });
   }
   void on_installed(GroupId group, const MachineState&) override {
-    post([this, group] { exchange_->installed(group); });
+    post([this, group] { exchange_->on_snapshot_installed(group); });
   }
   void on_storage_failed(std::string) override {}
 

@@ -70,7 +70,7 @@ void sweep_all(Key& key, std::size_t most) {
       if (row[0] == collections::kGarbagePrefix) garbage = row;
     }
     if (garbage.empty()) break;
-    collections::Sweep found;
+    collections::SweepResult found;
     REQUIRE(collections::sweep(key.batch, garbage, most, found) == Lookup::kFound);
     REQUIRE(!found.rows.empty());
     for (const std::string& row : found.rows) key.batch.erase(row);

@@ -54,7 +54,7 @@ struct Fixture {
 
 std::string page_key(std::uint64_t page) {
   std::string key = collections::collection_key(collections::kPagePrefix, kId);
-  collections::append_page(key, page);
+  collections::append_page_number(key, page);
   return key;
 }
 

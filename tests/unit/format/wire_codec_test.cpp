@@ -280,7 +280,7 @@ std::string nanopb_field(const Frame& frame) {
         shard_reports{}, sql_reports{}, sql_tunnels{};
   } flat{frame};
   for (const PeerMessage& message : frame.messages) {
-    const codec::WrittenMessage written = codec::detail::flat(message);
+    const codec::FlatMessageView written = codec::detail::flat(message);
     flat.messages.push_back({written});
     for (const raft::Entry& entry : written.entries)
       flat.messages.back().entries.push_back(nanopb_field(std::vector{entry}));

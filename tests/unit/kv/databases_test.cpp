@@ -84,7 +84,7 @@ class Replica1 {
   [[nodiscard]] std::vector<std::uint64_t> counts() const {
     const MachineState now = state();
     std::vector<std::uint64_t> counts;
-    for (std::uint32_t i = 0; i < 4; ++i) counts.push_back(counts_of(now, i).key_count);
+    for (std::uint32_t i = 0; i < 4; ++i) counts.push_back(database_state_of(now, i).key_count);
     return counts;
   }
   [[nodiscard]] std::size_t rows_of(char prefix) const {
@@ -153,7 +153,7 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
     CHECK(place->copy == 0);
     CHECK(place->key == "foo");
     CHECK(place->position >> 48 == slot_of("foo"));
-    CHECK(row.starts_with(row_at(number, place->position)));
+    CHECK(row.starts_with(first_row_key_at(number, place->position)));
   }
   CHECK_FALSE(parse_value_key(""));
   CHECK_FALSE(parse_value_key("\x10short"));
@@ -234,7 +234,7 @@ TEST_CASE("SWAPDB exchanges two databases, also database 0", "[databases]") {
   CHECK(r.run(0, "get a") == "$1 1");
   CHECK(r.run(1, "mget a b") == "*2 $1 0 $1 0");
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 2, 0, 0});
-  CHECK(counts_of(r.state(), 0).expiring_count == 1);
+  CHECK(database_state_of(r.state(), 0).expiring_count == 1);
   CHECK(r.run(0, "swapdb 1 1") == "+OK");
   CHECK(r.run(0, "swapdb 1 2") == "+OK");
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 0, 2, 0});
@@ -430,12 +430,12 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   r.run(2, "set two 1 PX 50");
   r.run(3, "set three 1 PX 200");
   const std::uint64_t now = r.time_ms;
-  CHECK(expired_keys(r.rows, {{}, now}).next_ms == now + 50);
+  CHECK(expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 50);
   r.run(2, "flushdb");
-  CHECK(expired_keys(r.rows, {{}, now}).next_ms == now + 100);
+  CHECK(expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 100);
   const ExpiredKeys found = expired_keys(r.rows, {{}, now + 250});
   CHECK(found.keys == Keys{"one", "three"});
-  CHECK(found.next_ms == now + 300);
+  CHECK(found.next_expiry_ms == now + 300);
   r.time_ms += 250;
   std::vector<std::string> numbers;
   r.run(3, "flushdb");  // between the scan and the entry
@@ -470,11 +470,11 @@ TEST_CASE("a reader notices a change of the numbers while it reads", "[databases
   DatabaseStates databases;
   const std::uint64_t before = numbers.version();
   CHECK(numbers.number(3) == 3);
-  numbers.begin_change(databases);  // nothing changes
+  numbers.begin_renumbering(databases);  // nothing changes
   numbers.publish(databases);
   CHECK(numbers.is_unchanged(before));
   databases[3].number = 16;
-  numbers.begin_change(databases);
+  numbers.begin_renumbering(databases);
   CHECK_FALSE(numbers.is_unchanged(before));
   CHECK_FALSE(numbers.is_unchanged(numbers.version()));  // not yet
   numbers.publish(databases);

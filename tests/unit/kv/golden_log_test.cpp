@@ -105,8 +105,8 @@ TEST_CASE("each command is in the log of a release, or names a later version", "
     for (const Command& command :
          parent.subcommands.empty() ? CommandTable(&parent, 1) : parent.subcommands) {
       const bool can_be_logged =
-          command.is_write() ||
-          (command.is_read() && command.may_be_nested(kLastRelease) && !command.has(kRunsInMulti));
+          command.is_write() || (command.is_read() && command.may_be_nested(kLastRelease) &&
+                                 !command.has(kNotQueuedInMulti));
       if (can_be_logged && command.first_version <= kLastRelease && !logged.contains(&command))
         without_first_version.push_back(command.name);
     }

@@ -105,7 +105,7 @@ TEST_CASE("a read waits once for the log if a field has expired by the leader's 
                                 reply);
   };
   CHECK(read(0, false) == Lookup::kFound);
-  CHECK(read(1, false) == Lookup::kDue);
+  CHECK(read(1, false) == Lookup::kExpiryPending);
   CHECK(read(1, true) == Lookup::kFound);
 }
 

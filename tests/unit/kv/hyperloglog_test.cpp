@@ -75,16 +75,16 @@ TEST_CASE("many elements at once lead to the same bytes", "[hyperloglog]") {
     HyperLogLog one_by_one;
     for (std::size_t i = 0; i < count; ++i) (void)one_by_one.add(elements[i]);
     HyperLogLog at_once;
-    CHECK(at_once.add_all(std::span(elements).first(count)) == HyperLogLog::Change::kChanged);
+    CHECK(at_once.add_all(std::span(elements).first(count)) == HyperLogLog::UpdateResult::kChanged);
     CHECK(at_once.bytes() == one_by_one.bytes());
-    CHECK(at_once.add_all(std::span(elements).first(count)) == HyperLogLog::Change::kNone);
+    CHECK(at_once.add_all(std::span(elements).first(count)) == HyperLogLog::UpdateResult::kNone);
   }
 }
 
 TEST_CASE("a count that is stored is used until an element changes a register", "[hyperloglog]") {
   HyperLogLog counter;
   CHECK(HyperLogLogView(counter.bytes()).cached_count() == 0U);
-  CHECK(counter.add("a") == HyperLogLog::Change::kChanged);
+  CHECK(counter.add("a") == HyperLogLog::UpdateResult::kChanged);
   CHECK_FALSE(HyperLogLogView(counter.bytes()).cached_count());
 }
 
@@ -93,7 +93,7 @@ TEST_CASE("a merge finds each register, even if equal runs were not joined", "[h
   // 5, 5, 0, 5, and zeros.
   HyperLogLog counter(header + std::string("\x90\x90\x00\x90\x7f\xfb", 6));
   const HyperLogLog::Registers registers{5, 5, 5, 7, 9};
-  REQUIRE(counter.raise_to(registers, false));
+  REQUIRE(counter.merge_registers(registers, false));
   HyperLogLog::Registers found{};
   REQUIRE(HyperLogLogView(counter.bytes()).merge_into(found));
   CHECK((found == registers));

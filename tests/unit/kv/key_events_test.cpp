@@ -36,14 +36,14 @@ struct Entry {
 };
 
 // What the command reports if it writes this key, and if it removes it.
-Names written(const std::vector<std::string_view>& args, std::string_view key) {
+Names on_key_written(const std::vector<std::string_view>& args, std::string_view key) {
   Entry entry(args);
-  entry.events.written(0, key, false, Expiry::kNever);
+  entry.events.on_key_written(0, key, false, Expiry::kNever);
   return names_of(entry.events);
 }
-Names removed(const std::vector<std::string_view>& args, std::string_view key) {
+Names on_key_removed(const std::vector<std::string_view>& args, std::string_view key) {
   Entry entry(args);
-  entry.events.removed(0, key);
+  entry.events.on_key_removed(0, key);
   return names_of(entry.events);
 }
 
@@ -51,22 +51,22 @@ Names removed(const std::vector<std::string_view>& args, std::string_view key) {
 
 TEST_CASE("a new expiry time is an event of its own", "[keyevents]") {
   Entry set({"SET", "k", "v"});
-  set.events.written(0, "k", true, Expiry::kNewTime);
+  set.events.on_key_written(0, "k", true, Expiry::kNewTime);
   CHECK(names_of(set.events) == Names{"set k", "expire k"});
   Entry keep_ttl({"set", "k", "v"});
-  keep_ttl.events.written(0, "k", false, Expiry::kSameTime);
+  keep_ttl.events.on_key_written(0, "k", false, Expiry::kSameTime);
   CHECK(names_of(keep_ttl.events) == Names{"set k"});
   Entry getex({"getex", "k"});
-  getex.events.written(0, "k", false, Expiry::kNever);
-  getex.events.written(0, "j", false, Expiry::kNewTime);
-  getex.events.removed(0, "i");
+  getex.events.on_key_written(0, "k", false, Expiry::kNever);
+  getex.events.on_key_written(0, "j", false, Expiry::kNewTime);
+  getex.events.on_key_removed(0, "i");
   CHECK(names_of(getex.events) == Names{"persist k", "expire j", "del i"});
 }
 
 TEST_CASE("MOVE reports the old database first", "[keyevents]") {
   Entry move({"move", "k", "1"});
-  move.events.written(1, "k", true, Expiry::kNever);
-  move.events.removed(0, "k");
+  move.events.on_key_written(1, "k", true, Expiry::kNever);
+  move.events.on_key_removed(0, "k");
   const std::vector<KeyEvent> events = move.events.take();
   REQUIRE(events.size() == 2);
   CHECK(events[0] == KeyEvent{{1}, "move_from", "k", 0});
@@ -75,36 +75,36 @@ TEST_CASE("MOVE reports the old database first", "[keyevents]") {
 
 TEST_CASE("a command that takes the last element reports that, and that the key is gone",
           "[keyevents]") {
-  CHECK(removed({"HDEL", "k", "f"}, "k") == Names{"hdel k", "del k"});
-  CHECK(removed({"BLPOP", "j", "k", "0"}, "k") == Names{"lpop k", "del k"});
-  CHECK(removed({"SINTERSTORE", "k", "a", "b"}, "k") == Names{"del k"});
+  CHECK(on_key_removed({"HDEL", "k", "f"}, "k") == Names{"hdel k", "del k"});
+  CHECK(on_key_removed({"BLPOP", "j", "k", "0"}, "k") == Names{"lpop k", "del k"});
+  CHECK(on_key_removed({"SINTERSTORE", "k", "a", "b"}, "k") == Names{"del k"});
 }
 
 TEST_CASE("a command that moves an element reports another event for each of its keys",
           "[keyevents]") {
-  CHECK(written({"LMOVE", "a", "b", "LEFT", "RIGHT"}, "a") == Names{"lpop a"});
-  CHECK(removed({"LMOVE", "a", "b", "LEFT", "RIGHT"}, "a") == Names{"lpop a", "del a"});
-  CHECK(written({"LMOVE", "a", "b", "LEFT", "RIGHT"}, "b") == Names{"rpush b"});
-  CHECK(written({"RPOPLPUSH", "a", "a"}, "a") == Names{"lpush a", "rpop a"});
-  CHECK(written({"SMOVE", "a", "b", "x"}, "a") == Names{"srem a"});
-  CHECK(written({"SMOVE", "a", "b", "x"}, "b") == Names{"sadd b"});
+  CHECK(on_key_written({"LMOVE", "a", "b", "LEFT", "RIGHT"}, "a") == Names{"lpop a"});
+  CHECK(on_key_removed({"LMOVE", "a", "b", "LEFT", "RIGHT"}, "a") == Names{"lpop a", "del a"});
+  CHECK(on_key_written({"LMOVE", "a", "b", "LEFT", "RIGHT"}, "b") == Names{"rpush b"});
+  CHECK(on_key_written({"RPOPLPUSH", "a", "a"}, "a") == Names{"lpush a", "rpop a"});
+  CHECK(on_key_written({"SMOVE", "a", "b", "x"}, "a") == Names{"srem a"});
+  CHECK(on_key_written({"SMOVE", "a", "b", "x"}, "b") == Names{"sadd b"});
 }
 
 TEST_CASE("some names depend on arguments", "[keyevents]") {
-  CHECK(written({"LMPOP", "2", "left", "k", "RIGHT"}, "k") == Names{"rpop k"});
-  CHECK(written({"BLMPOP", "0", "1", "k", "left"}, "k") == Names{"lpop k"});
-  CHECK(written({"ZMPOP", "1", "k", "MIN", "COUNT", "2"}, "k") == Names{"zpopmin k"});
-  CHECK(written({"LMPOP", "9", "k", "LEFT"}, "k") ==
+  CHECK(on_key_written({"LMPOP", "2", "left", "k", "RIGHT"}, "k") == Names{"rpop k"});
+  CHECK(on_key_written({"BLMPOP", "0", "1", "k", "left"}, "k") == Names{"lpop k"});
+  CHECK(on_key_written({"ZMPOP", "1", "k", "MIN", "COUNT", "2"}, "k") == Names{"zpopmin k"});
+  CHECK(on_key_written({"LMPOP", "9", "k", "LEFT"}, "k") ==
         Names{"rpop k"});  // an error that changes nothing
-  CHECK(written({"ZADD", "k", "XX", "INCR", "1", "a"}, "k") == Names{"zincr k"});
-  CHECK(written({"ZADD", "k", "1", "incr"}, "k") == Names{"zadd k"});
-  CHECK(written({"XGROUP", "CREATE", "k", "g", "$"}, "k") == Names{"xgroup-create k"});
-  CHECK(written({"XACK", "k", "g", "1-1"}, "k").empty());
+  CHECK(on_key_written({"ZADD", "k", "XX", "INCR", "1", "a"}, "k") == Names{"zincr k"});
+  CHECK(on_key_written({"ZADD", "k", "1", "incr"}, "k") == Names{"zadd k"});
+  CHECK(on_key_written({"XGROUP", "CREATE", "k", "g", "$"}, "k") == Names{"xgroup-create k"});
+  CHECK(on_key_written({"XACK", "k", "g", "1-1"}, "k").empty());
 }
 
 TEST_CASE("a command without a row reports its own name", "[keyevents]") {
-  CHECK(written({"NEWEST", "k"}, "k") == Names{"newest k"});
-  CHECK(removed({"NEWEST", "k"}, "k") == Names{"del k"});
+  CHECK(on_key_written({"NEWEST", "k"}, "k") == Names{"newest k"});
+  CHECK(on_key_removed({"NEWEST", "k"}, "k") == Names{"del k"});
 }
 
 TEST_CASE("every command that writes keys has names for its events", "[keyevents]") {
@@ -121,12 +121,12 @@ TEST_CASE("every command that writes keys has names for its events", "[keyevents
 
 TEST_CASE("only the classes that were asked for are reported", "[keyevents]") {
   Entry expired({"set"}, "Ex");
-  expired.events.written(0, "k", true, Expiry::kNewTime);
+  expired.events.on_key_written(0, "k", true, Expiry::kNewTime);
   expired.events.expired(0, "k");
   CHECK(names_of(expired.events) == Names{"expired k"});
   Entry new_keys({"set"}, "Kn$");
-  new_keys.events.written(0, "k", true, Expiry::kNever);
-  new_keys.events.written(0, "k", false, Expiry::kNever);
+  new_keys.events.on_key_written(0, "k", true, Expiry::kNever);
+  new_keys.events.on_key_written(0, "k", false, Expiry::kNever);
   CHECK(names_of(new_keys.events) == Names{"new k", "set k", "set k"});
 }
 
@@ -135,7 +135,7 @@ TEST_CASE("without K and E nobody wants changes", "[keyevents]") {
   const auto wants = [&](std::string_view classes) {
     events.set_classes(parse_key_event_classes(classes).value());
     events.begin_entry({1});
-    return events.wants_changes();
+    return events.are_notifications_on();
   };
   CHECK_FALSE(wants(""));
   CHECK_FALSE(wants("A"));
@@ -148,10 +148,10 @@ TEST_CASE("an entry that is applied again reports its changes once", "[keyevents
     for (const std::uint64_t index : {7, 8}) {
       entry.events.begin_entry({index});
       entry.events.begin_command(entry.args);
-      entry.events.written(0, "k" + std::to_string(index), false, Expiry::kNever);
+      entry.events.on_key_written(0, "k" + std::to_string(index), false, Expiry::kNever);
     }
   }
-  entry.events.drop_from({8});
+  entry.events.drop_events_from({8});
   CHECK(names_of(entry.events) == Names{"set k7"});
 }
 

@@ -178,7 +178,7 @@ TEST_CASE("a read distinguishes keys that are due by the leader's clock from abs
   };
   const std::uint64_t due = r.time_ms + 100;
   CHECK(read(due - 1, due - 1) == Lookup::kFound);
-  CHECK(read(due - 1, due) == Lookup::kDue);
+  CHECK(read(due - 1, due) == Lookup::kExpiryPending);
   CHECK(read(due, due) == Lookup::kAbsent);
   CHECK(read(due, due - 1) == Lookup::kAbsent);
 }
@@ -617,19 +617,19 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   };
   using Keys = std::vector<std::string>;
   CHECK(found(0, now + 99).keys.empty());
-  CHECK(found(0, now + 99).next_ms == now + 100);
+  CHECK(found(0, now + 99).next_expiry_ms == now + 100);
   CHECK(found(0, now + 100).keys == Keys{"soon"});
-  CHECK(found(0, now + 100).next_ms == now + 300);
+  CHECK(found(0, now + 100).next_expiry_ms == now + 300);
   CHECK(found(0, now + 300).keys == Keys{"soon", "late"});
-  CHECK(found(0, now + 300).next_ms == Keyspace::kNever);
+  CHECK(found(0, now + 300).next_expiry_ms == Keyspace::kNever);
   CHECK(found(now + 101, now + 300).keys == Keys{"late"});
   for (int i = 0; i < 600; ++i) {
     const std::string key = "k" + std::to_string(i);
     r.run(Words{"set", key, "1", "PX", "50"});
   }
-  CHECK(found(0, now + 400).keys.size() == ExpiryScan::kKeysPerEntry);
-  CHECK(found(0, now + 400).next_ms == now + 50);  // of the same moment
-  CHECK(expired_keys(FailedMap(), {{}, now + 400}).next_ms == 0);
+  CHECK(found(0, now + 400).keys.size() == ExpiryScan::kKeysPerLogEntry);
+  CHECK(found(0, now + 400).next_expiry_ms == now + 50);  // of the same moment
+  CHECK(expired_keys(FailedMap(), {{}, now + 400}).next_expiry_ms == 0);
 }
 
 TEST_CASE("keys that expire are looked for when the time of the next is over", "[expiry]") {

@@ -25,10 +25,10 @@ TEST_CASE("a leader that repeats a batch learns its errors", "[outbox]") {
   mark.record_reply("+OK\r\n");
   REQUIRE(mark.advance(5, 11));
   mark.record_reply("-WRONGTYPE not a list\r\n");
-  CHECK(errors_by_id(Mark(mark.row()).errors_of(5)) ==
+  CHECK(errors_by_id(Mark(mark.row()).errors_of_batch(5)) ==
         std::map<std::uint64_t, std::string>{{11, "WRONGTYPE not a list"}});
   REQUIRE(mark.advance(6, 12));
-  CHECK(mark.errors_of(6).empty());
+  CHECK(mark.errors_of_batch(6).empty());
 }
 
 }  // namespace

@@ -201,11 +201,11 @@ TEST_CASE("permissions can be sent as text", "[permissions]") {
 }
 
 TEST_CASE("only a user without any limit may do everything", "[permissions]") {
-  CHECK(permissions_of({"~*", "&*", "+@all"}).allow_everything());
-  CHECK(permissions_of({"(~* &* +@all)"}).allow_everything());
-  CHECK_FALSE(permissions_of({"~*", "+@all"}).allow_everything());
-  CHECK_FALSE(permissions_of({"~*", "&*", "+@all", "-get"}).allow_everything());
-  CHECK_FALSE(permissions_of({"~a", "&*", "+@all"}).allow_everything());
+  CHECK(permissions_of({"~*", "&*", "+@all"}).allows_everything());
+  CHECK(permissions_of({"(~* &* +@all)"}).allows_everything());
+  CHECK_FALSE(permissions_of({"~*", "+@all"}).allows_everything());
+  CHECK_FALSE(permissions_of({"~*", "&*", "+@all", "-get"}).allows_everything());
+  CHECK_FALSE(permissions_of({"~a", "&*", "+@all"}).allows_everything());
 }
 
 TEST_CASE("patterns have limits, and keys that take too long are denied", "[permissions]") {

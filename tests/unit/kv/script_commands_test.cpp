@@ -104,7 +104,7 @@ TEST_CASE("only the last scripts of EVAL are kept, but all of SCRIPT LOAD", "[sc
   r.run({"eval", "return 'first'", "0"});
   r.run({"eval", "return 'second'", "0"});
   r.run({"script", "load", "return 'second'"});
-  for (std::size_t i = 0; i < ScriptStore::kMaxEvaluated; ++i) {
+  for (std::size_t i = 0; i < ScriptStore::kMaxEvalScripts; ++i) {
     r.run({"eval", "return " + std::to_string(i), "0"});
   }
   CHECK(r.run({"evalsha", sha1_hex("return 'first'"), "0"}).starts_with("-NOSCRIPT"));

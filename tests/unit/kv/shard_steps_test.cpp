@@ -41,8 +41,8 @@ TEST_CASE_METHOD(Shard, "CommitSteps lock a key for one transaction, and run its
 
 TEST_CASE_METHOD(Shard, "CommitSteps keep the first decision", "[shards]") {
   CHECK(run(Commit::kAbort, 5).integer == 0);
-  CHECK(run(Commit::kCommit, 5, {"incr", "b"}).get<Outcome::AbortedUntil>() ==
-        Outcome::AbortedUntil{5});
+  CHECK(run(Commit::kCommit, 5, {"incr", "b"}).get<Outcome::AbortedUntilStamp>() ==
+        Outcome::AbortedUntilStamp{5});
   CHECK(run(Commit::kCommit, 6, {"incr", "b"}).reply == ":1\r\n");
   CHECK(run(Commit::kAbort, 7).integer == 0);
   CHECK(run(Commit::kAbort, 6).integer == 1);
@@ -97,7 +97,7 @@ TEST_CASE_METHOD(Shard, "a recovery warns of keys that only an abandoned shard h
   const ScannedMap rows(store[2].map);
   REQUIRE(shards.add({2}, {&rows, *detail::read_state(rows, kDataStateKey), {}}));
   REQUIRE(shards.assign_keys());
-  CHECK(plan.losses.outdated == (is_abandoned ? moved : KeySet{}));
+  CHECK(plan.losses.outdated_keys == (is_abandoned ? moved : KeySet{}));
 }
 
 }  // namespace

@@ -115,18 +115,18 @@ TEST_CASE("a request that waits remembers what $ was", "[streams][commands]") {
   std::string bytes;
   resp::Writer reply(bytes, Protocol::kResp2);
   const tests::Words args = tests::split("XREAD BLOCK 50 STREAMS a none b $ $ 5-1");
-  std::vector<std::string> next_args;
+  std::vector<std::string> retry_args;
   ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
   call.first_key = kNoKey;
-  call.next_args = &next_args;
+  call.retry_args = &retry_args;
   const Command* command = kv::find(args);
   REQUIRE(command->read(call, reply) == Lookup::kFound);
   CHECK(is_null(bytes));
-  CHECK(next_args == std::vector<std::string>{"XREAD", "BLOCK", "50", "STREAMS", "a", "none", "b",
-                                              "7-0", "0-0", "5-1"});
-  CHECK(command->waits(args) == 50);
-  CHECK(command->waits(tests::split("XREAD STREAMS a $")) == std::nullopt);
-  CHECK(command->waits(tests::split("XREAD BLOCK 0 STREAMS a $")) == 0);
+  CHECK(retry_args == std::vector<std::string>{"XREAD", "BLOCK", "50", "STREAMS", "a", "none", "b",
+                                               "7-0", "0-0", "5-1"});
+  CHECK(command->block_timeout(args) == 50);
+  CHECK(command->block_timeout(tests::split("XREAD STREAMS a $")) == std::nullopt);
+  CHECK(command->block_timeout(tests::split("XREAD BLOCK 0 STREAMS a $")) == 0);
   CHECK(awaited_keys(*command, args) == std::vector<std::string>{"a", "none", "b"});
 }
 

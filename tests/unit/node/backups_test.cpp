@@ -123,7 +123,7 @@ TEST_CASE("a backup is read in pieces of bounded size, and says what it contains
   std::size_t records = 0;
   std::size_t pieces = 0;
   for (std::string piece = host.read(id); !piece.empty(); piece = host.read(id)) {
-    CHECK(piece.size() < Backups::kPieceSizeBytes + 60'000);
+    CHECK(piece.size() < Backups::kChunkSizeBytes + 60'000);
     ++pieces;
     backup::Record record;
     for (std::string_view rest = piece; !rest.empty(); ++records) {
@@ -151,7 +151,7 @@ TEST_CASE("a large collection is backed up in several records", "[backup]") {
   keys.put("other", "value", std::nullopt);
   batch.put(kDataStateKey, codec::encode(state));
 
-  FrozenRecords frozen(std::make_shared<tests::ScannedMap>(rows));
+  BackupRecordReader frozen(std::make_shared<tests::ScannedMap>(rows));
   REQUIRE(frozen.read_info());
   std::uint64_t found = 0;
   std::size_t records = 0;
@@ -182,7 +182,7 @@ TEST_CASE("a backup begins with the functions", "[backup]") {
   REQUIRE(functions.save());
   batch.put(kDataStateKey, codec::encode(MachineState{}));
   rows.set("key", "value");
-  FrozenRecords records(std::make_shared<tests::ScannedMap>(rows));
+  BackupRecordReader records(std::make_shared<tests::ScannedMap>(rows));
   REQUIRE(records.read_info());
   std::vector<std::string> values;
   for (;;) {

@@ -17,23 +17,23 @@ using Time = Batching::Clock::time_point;
 
 // A leader's log, and the time, in microseconds.
 struct Leader {
-  explicit Leader(bool short_of_cpu = true) { gathering.allow(short_of_cpu); }
+  explicit Leader(bool short_of_cpu = true) { gathering.set_enabled(short_of_cpu); }
 
   void propose(std::uint64_t count) { log.last += count; }
-  void commit() { log.committed = log.handed_out; }
+  void commit() { log.committed = log.last_dispatched; }
   // The end of a turn. True: the waiting entries keep waiting.
-  bool waits() {
-    const bool waits = gathering.waits(log, now);
-    if (!waits) log.handed_out = log.last;
-    return waits;
+  bool should_wait() {
+    const bool should_wait = gathering.should_wait(log, now);
+    if (!should_wait) log.last_dispatched = log.last;
+    return should_wait;
   }
   // So many clients write, and all are answered after `took`.
   void round(std::uint64_t clients, std::chrono::microseconds took) {
     propose(clients);
-    CHECK_FALSE(waits());
+    CHECK_FALSE(should_wait());
     now += took;
     commit();
-    CHECK_FALSE(waits());
+    CHECK_FALSE(should_wait());
   }
   void rounds(std::uint64_t clients, std::chrono::microseconds took) {
     for (int i = 0; i < 64; ++i) round(clients, took);
@@ -50,8 +50,8 @@ TEST_CASE("where cores are free nothing waits", "[batching]") {
   Leader leader(false);
   leader.rounds(50, 500us);
   leader.propose(1);
-  CHECK_FALSE(leader.waits());
-  CHECK_FALSE(leader.gathering.until());
+  CHECK_FALSE(leader.should_wait());
+  CHECK_FALSE(leader.gathering.deadline());
   CHECK(leader.gathering.rounds() == 0);
 }
 
@@ -61,13 +61,13 @@ TEST_CASE("where they are short, what the first ones ask waits until nearly all 
   leader.rounds(50, 500us);
   CHECK(leader.gathering.rounds() == 0);
   leader.propose(20);
-  CHECK(leader.waits());
+  CHECK(leader.should_wait());
   leader.propose(26);
-  CHECK(leader.waits());
-  CHECK(leader.gathering.until());
+  CHECK(leader.should_wait());
+  CHECK(leader.gathering.deadline());
   leader.propose(1);
-  CHECK_FALSE(leader.waits());
-  CHECK_FALSE(leader.gathering.until());
+  CHECK_FALSE(leader.should_wait());
+  CHECK_FALSE(leader.gathering.deadline());
   CHECK(leader.gathering.rounds() == 1);
 }
 
@@ -77,16 +77,16 @@ TEST_CASE("it waits for two rounds' time, and for 5 ms, at most", "[batching]") 
   Leader leader;
   leader.rounds(50, took);
   leader.propose(20);
-  CHECK(leader.waits());
+  CHECK(leader.should_wait());
   // Smoothed, and so not quite.
-  const auto until = *leader.gathering.until() - leader.now;
-  CHECK(until <= wait);
-  CHECK(until > wait - wait / 50);
-  leader.now += until - 1us;
+  const auto deadline = *leader.gathering.deadline() - leader.now;
+  CHECK(deadline <= wait);
+  CHECK(deadline > wait - wait / 50);
+  leader.now += deadline - 1us;
   leader.propose(1);
-  CHECK(leader.waits());
+  CHECK(leader.should_wait());
   leader.now += 1us;
-  CHECK_FALSE(leader.waits());
+  CHECK_FALSE(leader.should_wait());
 }
 
 TEST_CASE("two crowds that ask by turns become one", "[batching]") {
@@ -94,27 +94,27 @@ TEST_CASE("two crowds that ask by turns become one", "[batching]") {
   leader.rounds(25, 500us);
   // The others' writes are under way when the first ones ask again.
   leader.propose(25);
-  CHECK_FALSE(leader.waits());
+  CHECK_FALSE(leader.should_wait());
   leader.now += 100us;
   leader.propose(25);
-  CHECK(leader.waits());
+  CHECK(leader.should_wait());
   leader.now += 400us;
-  leader.log.committed = leader.log.handed_out;
-  CHECK(leader.waits());
+  leader.log.committed = leader.log.last_dispatched;
+  CHECK(leader.should_wait());
   leader.now += 50us;
   leader.propose(25);
-  CHECK_FALSE(leader.waits());
+  CHECK_FALSE(leader.should_wait());
 }
 
 TEST_CASE("a few clients are not made to wait for each other", "[batching]") {
   Leader leader;
   leader.rounds(3, 500us);
   leader.propose(1);
-  CHECK_FALSE(leader.waits());
+  CHECK_FALSE(leader.should_wait());
   leader.commit();
   leader.rounds(4, 500us);
   leader.propose(1);
-  CHECK(leader.waits());
+  CHECK(leader.should_wait());
 }
 
 TEST_CASE("clients that went away are soon not waited for", "[batching]") {
@@ -123,10 +123,10 @@ TEST_CASE("clients that went away are soon not waited for", "[batching]") {
   int waited = 0;
   for (int i = 0; i < 100; ++i) {
     leader.propose(8);
-    if (leader.waits()) {
+    if (leader.should_wait()) {
       ++waited;
-      leader.now = *leader.gathering.until();
-      CHECK_FALSE(leader.waits());
+      leader.now = *leader.gathering.deadline();
+      CHECK_FALSE(leader.should_wait());
     }
     leader.now += 500us;
     leader.commit();
@@ -139,20 +139,20 @@ TEST_CASE("once cores are free again, what waits leaves", "[batching]") {
   Leader leader;
   leader.rounds(50, 500us);
   leader.propose(20);
-  CHECK(leader.waits());
-  leader.gathering.allow(false);
-  CHECK_FALSE(leader.waits());
+  CHECK(leader.should_wait());
+  leader.gathering.set_enabled(false);
+  CHECK_FALSE(leader.should_wait());
 }
 
 TEST_CASE("of a log that is led elsewhere nothing is kept", "[batching]") {
   Leader leader;
   leader.rounds(50, 500us);
   leader.propose(20);
-  CHECK(leader.waits());
+  CHECK(leader.should_wait());
   leader.gathering.reset();
-  CHECK_FALSE(leader.gathering.until());
+  CHECK_FALSE(leader.gathering.deadline());
   leader.log = {1000, 1000, 1001};
-  CHECK_FALSE(leader.waits());
+  CHECK_FALSE(leader.should_wait());
 }
 
 TEST_CASE("a later term's first entry leaves at once, behind whatever is not committed yet",
@@ -161,9 +161,9 @@ TEST_CASE("a later term's first entry leaves at once, behind whatever is not com
   leader.rounds(50, 500us);
   leader.gathering.reset();
   leader.log.last += 30;  // of an earlier term
-  leader.log.handed_out = leader.log.last;
+  leader.log.last_dispatched = leader.log.last;
   leader.propose(1);
-  CHECK_FALSE(leader.waits());
+  CHECK_FALSE(leader.should_wait());
 }
 
 }  // namespace seshat::batching_test

@@ -42,7 +42,7 @@ struct Moving : MoveHost {
   [[nodiscard]] ClientActivity client_activity() const override { return {}; }
   [[nodiscard]] std::uint64_t mb_per_sec() const override { return 0; }
   [[nodiscard]] bool has_cluster_leader() const override { return true; }
-  [[nodiscard]] std::uint64_t room_bytes(GroupId) const override { return room; }
+  [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId) const override { return room; }
   [[nodiscard]] std::uint64_t estimate_bytes(GroupId, const KeySet&) const override {
     return 10'000;
   }
@@ -151,8 +151,8 @@ TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decis
 TEST_CASE_METHOD(Moving, "an abandoned source that returns deletes its keys", "[shards]") {
   run_until([&] { return state() == State::kComplete; });
   store.abandon({2});
-  std::make_shared<MoveReleaser>(MoveTask::Environment{store, *this, waiters, 100}, GroupId{2},
-                                 *store.guard_of(2).ownership, nullptr)
+  std::make_shared<OldRowsReleaser>(MoveTask::Environment{store, *this, waiters, 100}, GroupId{2},
+                                    *store.guard_of(2).ownership, nullptr)
       ->run();
   store.commit_all();
   CHECK_FALSE(store.guard_of(2).ownership->awaits_decision());

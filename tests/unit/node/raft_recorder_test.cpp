@@ -102,7 +102,7 @@ TEST_CASE("a leader records when each step of an entry happened first", "[traces
   leader.at(70, Kind::kApplied, 0, 9);
   const EntryTimes times = leader.recorder.times_of(kGroup, Index{7}, 0);
   CHECK(times.proposed_us == 10);
-  CHECK(times.writing_us == 21);
+  CHECK(times.write_started_us == 21);
   CHECK(times.synced_us == 40);
   CHECK(times.committed_us == 51);
   CHECK(times.applied_us == 60);
@@ -148,9 +148,9 @@ TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat"
   REQUIRE(times.steps.size() == 2);
   REQUIRE(times.steps[0].peers.size() == 2);
   CHECK((times.steps[0].peers[0].sent_us == 20 && times.steps[0].peers[0].answered_us == 30));
-  CHECK_FALSE(times.all_answered());
+  CHECK_FALSE(times.have_all_peers_replied());
   leader.receive(50, heard(3, 8));
-  CHECK(leader.recorder.times_of(1, get).all_answered());
+  CHECK(leader.recorder.times_of(1, get).have_all_peers_replied());
   leader.recorder.forget(1);
   CHECK(leader.recorder.times_of(1, get).steps.empty());
 }
@@ -160,7 +160,7 @@ TEST_CASE("a leader reports the steps of a forwarded write, if the write was slo
   Node leader;
   const auto serve = [&](std::uint64_t index, std::uint32_t min_us) {
     leader.time.us = 1000;
-    const Traced traced = leader.recorder.begin_forwarded(min_us);
+    const TraceHandle traced = leader.recorder.begin_forwarded(min_us);
     leader.at(1010, Kind::kProposed, index, index);
     leader.at(1020, Kind::kWriting, index, index, index);
     leader.at(1070, Kind::kSynced, 0, 0, index);

@@ -19,7 +19,7 @@ struct Lookup {
   Lookup() {
     book->succeeded(kAddr, "10.0.0.1");
     CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1"});
-    CHECK(book->problem(kAddr) == "the DNS lookup of kv-2 has no answer yet");
+    CHECK(book->lookup_error(kAddr) == "the DNS lookup of kv-2 has no answer yet");
   }
 
   std::promise<Result<IpAddresses>> answer;
@@ -31,14 +31,14 @@ struct Lookup {
 
 TEST_CASE_METHOD(Lookup, "the last good address outlives the name server", "[peer]") {
   answer.set_value(Error{"timeout"});
-  REQUIRE(tests::eventually([&] { return book->problem(kAddr).ends_with("fails: timeout"); }));
+  REQUIRE(tests::eventually([&] { return book->lookup_error(kAddr).ends_with("fails: timeout"); }));
   book->failed(kAddr);
   CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1"});
 }
 
 TEST_CASE_METHOD(Lookup, "a new address from DNS goes first when the old one fails", "[peer]") {
   answer.set_value(IpAddresses{"10.0.0.2"});
-  REQUIRE(tests::eventually([&] { return book->is_listed(kAddr, "10.0.0.2"); }));
+  REQUIRE(tests::eventually([&] { return book->resolves_to(kAddr, "10.0.0.2"); }));
   CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1", "10.0.0.2"});
   book->failed(kAddr);
   CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.2", "10.0.0.1"});
@@ -49,7 +49,7 @@ TEST_CASE_METHOD(Lookup, "a new address from DNS goes first when the old one fai
 TEST_CASE_METHOD(Lookup, "a failure does not count against an address that came later", "[peer]") {
   book->failed(kAddr);
   answer.set_value(IpAddresses{"10.0.0.2"});
-  REQUIRE(tests::eventually([&] { return book->is_listed(kAddr, "10.0.0.2"); }));
+  REQUIRE(tests::eventually([&] { return book->resolves_to(kAddr, "10.0.0.2"); }));
   book->failed(kAddr);
   CHECK(book->candidates(kAddr).front() == "10.0.0.2");
 }

@@ -19,7 +19,7 @@ PeerSecurity with_secret(const std::string& secret) {
 
 // What a call that says `secret` hears.
 std::string refusal(const std::string& secret, const PeerSecurity& of) {
-  const Metadata metadata = {{"user-agent", "grpc"}, {kSecretName, secret}};
+  const Metadata metadata = {{"user-agent", "grpc"}, {kSecretMetadataKey, secret}};
   return why_rejected(metadata, of).value_or("");
 }
 
@@ -53,19 +53,19 @@ TEST_CASE("why nodes do not come together is said in words that somebody can act
   tls.certificate = "PEM";
   const auto starts = [](const std::string& words) { return StartsWith(words); };
   CHECK_THAT(
-      with_explanation(
+      with_tls_advice(
           "Ssl handshake failed: error:0A000086:SSL routines::certificate verify failed", tls),
       starts("the other node's certificate is not accepted: "));
-  CHECK_THAT(with_explanation(
+  CHECK_THAT(with_tls_advice(
                  "SSL_ERROR_SSL: error:1000007d:OPENSSL_internal:CERTIFICATE_VERIFY_FAILED", tls),
              starts("the other node's certificate is not accepted: "));
-  CHECK_THAT(with_explanation("Peer name 10.0.0.1 is not in peer certificate", tls),
+  CHECK_THAT(with_tls_advice("Peer name 10.0.0.1 is not in peer certificate", tls),
              starts("the other node's certificate does not contain the host that was dialed"));
-  CHECK_THAT(with_explanation("SSL routines::wrong version number", tls),
+  CHECK_THAT(with_tls_advice("SSL routines::wrong version number", tls),
              starts("the other node does not speak TLS"));
-  CHECK_THAT(with_explanation("Socket closed", tls), EndsWith("(see its log)"));
-  CHECK_THAT(with_explanation("Socket closed", {}), EndsWith("then this node needs peer_tls too"));
-  CHECK(with_explanation("no answer within 5000 ms", tls) == "no answer within 5000 ms");
+  CHECK_THAT(with_tls_advice("Socket closed", tls), EndsWith("(see its log)"));
+  CHECK_THAT(with_tls_advice("Socket closed", {}), EndsWith("then this node needs peer_tls too"));
+  CHECK(with_tls_advice("no answer within 5000 ms", tls) == "no answer within 5000 ms");
 }
 
 TEST_CASE("what gRPC logs of a handshake says who it was, and the same each time", "[peer]") {
@@ -73,12 +73,12 @@ TEST_CASE("what gRPC logs of a handshake says who it was, and the same each time
     return "Handshaking failed: UNKNOWN:Handshake read failed {created_time:\"" + time +
            "\", children:[INTERNAL:Socket closed {target_address:\"ipv4:10.0.0.1:" + port + "\"}]}";
   };
-  const GrpcLogLine first = handshake_line(line("1", "1000"));
-  const GrpcLogLine second = handshake_line(line("2", "2000"));
+  const GrpcLogLine first = parse_handshake_failure(line("1", "1000"));
+  const GrpcLogLine second = parse_handshake_failure(line("2", "2000"));
   CHECK(first.text == second.text);
   CHECK(first.from == "ipv4:10.0.0.1:1000");
   const GrpcLogLine other =
-      handshake_line("Handshaking failed: UNKNOWN:something new {created_time:3}");
+      parse_handshake_failure("Handshaking failed: UNKNOWN:something new {created_time:3}");
   CHECK(other.text ==
         "refused a node: the TLS handshake failed: Handshaking failed: "
         "UNKNOWN:something new");

@@ -30,7 +30,7 @@ std::string through_queue(const std::vector<PeerMessage>& messages, std::size_t 
     queue.push({each, peer_detail::message_size_bytes(each.message)});
   std::string sent;
   while (!queue.empty()) {
-    queue.fit_front(max_size_bytes);
+    queue.split_front_to_fit(max_size_bytes);
     const PeerMessage next = queue.pop();
     const auto& append = std::get<raft::AppendEntries>(next.message.body);
     Index expected = append.prev_log_index;
@@ -93,23 +93,23 @@ TEST_CASE("split entries let other groups pass, and keep their order", "[peer]")
 TEST_CASE("only a link with load copies its newest heartbeat", "[peer]") {
   PeerLink link({}, 1);
   link.up(0);
-  link.open_window();
+  link.enable_send_window();
   link.push(heartbeat(1));
-  CHECK_FALSE(link.take_copies(0));
+  CHECK_FALSE(link.take_urgent_copies(0));
 
   std::size_t size_bytes = 0;
   link.push(entry({1}, 1));
   REQUIRE(link.take(size_bytes));
   link.push(heartbeat(2));
   link.push(heartbeat(3));
-  const Frame copies = link.take_copies(0).value();
+  const Frame copies = link.take_urgent_copies(0).value();
   REQUIRE(copies.messages.size() == 1);
   CHECK(std::get<raft::AppendEntries>(copies.messages[0].message.body).round == 3);
 
   link.tick(0);
   link.tick(60'000);
   link.push(heartbeat(4));
-  CHECK_FALSE(link.take_copies(60'000));
+  CHECK_FALSE(link.take_urgent_copies(60'000));
 }
 
 }  // namespace seshat::peer_flow_test

@@ -497,7 +497,7 @@ TEST_CASE("a slow writer is waited for, and no more than a window is read ahead 
   REQUIRE(writer->gate.wait_until_blocked());
   // Longer than the liveness timeout: the receiver says that it is there.
   CHECK_FALSE(nodes.ends.wait(1, 1500ms));
-  CHECK(reader->calls == seshat::peer_detail::kWindow);
+  CHECK(reader->calls == seshat::peer_detail::kMaxReadsInFlight);
   CHECK(transfer->progress().connections == 1);
   writer->gate.open();
   REQUIRE(nodes.ends.wait());
@@ -510,7 +510,7 @@ TEST_CASE("a slow reader keeps its connection", "[waits]") {
   // So that the receiver's patience is the liveness timeout, and little more.
   nodes.to.peers.reset();
   PeerOptions options = options_of(2, free_port(), {});
-  options.limits.usual_message_size_bytes = 1 << 20;
+  options.limits.configured_message_size_bytes = 1 << 20;
   nodes.to.start(options);
   const auto reader = std::make_shared<MemoryReader>(rows_of(3000, 1000));
   reader->gate.close();
@@ -692,7 +692,7 @@ TEST_CASE("senders that say nothing are ended in time, and are bounded until the
   Transfers nodes;
   nodes.to.peers.reset();
   PeerOptions options = options_of(2, free_port(), {});
-  options.limits.usual_message_size_bytes = 1 << 20;
+  options.limits.configured_message_size_bytes = 1 << 20;
   nodes.to.start(options);
   std::vector<std::unique_ptr<RawStream>> silent;
   for (std::size_t i = 0; i < seshat::peer_detail::kMaxIncomingSnapshots; ++i) {

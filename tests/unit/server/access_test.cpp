@@ -167,15 +167,15 @@ TEST_CASE("kinds of errors are bounded, and all errors counted", "[access]") {
 
 TEST_CASE("the slow log has commands at or above the threshold; 0 logs all, -1 none", "[access]") {
   SlowLog log;
-  CHECK_FALSE(log.wants(9'999));
-  CHECK(log.wants(10'000));
+  CHECK_FALSE(log.should_record(9'999));
+  CHECK(log.should_record(10'000));
   log.slower_than_us = 0;
-  CHECK(log.wants(0));
+  CHECK(log.should_record(0));
   log.slower_than_us = -1;
-  CHECK_FALSE(log.wants(1'000'000'000));
+  CHECK_FALSE(log.should_record(1'000'000'000));
   log.slower_than_us = 0;
   log.set_max_entries(0);
-  CHECK_FALSE(log.wants(5));
+  CHECK_FALSE(log.should_record(5));
 }
 
 TEST_CASE("the slow log keeps the newest entries, and never reuses an id", "[access]") {
@@ -226,10 +226,10 @@ TEST_CASE("no password stands in the slow log", "[access]") {
 
 TEST_CASE("latency has a sample a second, of 160 seconds, and remembers the longest", "[access]") {
   LatencyMonitor latency;
-  CHECK_FALSE(latency.wants(1'000'000'000));
+  CHECK_FALSE(latency.should_record(1'000'000'000));
   latency.threshold_ms = 10;
-  CHECK_FALSE(latency.wants(9'999));
-  CHECK(latency.wants(10'000));
+  CHECK_FALSE(latency.should_record(9'999));
+  CHECK(latency.should_record(10'000));
   latency.add("command", 1, 20'000);
   latency.add("command", 1, 15'000);
   latency.add("command", 1, 30'999);
@@ -293,11 +293,11 @@ TEST_CASE("reloading a configuration changes only the settings that differ in it
   CHECK(read.live.log.level == LogLevel::kDebug);
   CHECK(read.live.node.threads == at_start.node.threads);
   CHECK(read.changed.size() == 2);
-  REQUIRE(read.need_restart.size() == 1);
-  CHECK(read.need_restart.front()->path == "node.threads");
+  REQUIRE(read.keys_needing_restart.size() == 1);
+  CHECK(read.keys_needing_restart.front()->path == "node.threads");
   const ReloadResult again = merge_reloaded(at_start, now, now, read.live);
   CHECK(again.changed.empty());
-  CHECK(again.need_restart.size() == 1);
+  CHECK(again.keys_needing_restart.size() == 1);
 }
 
 TEST_CASE("CONFIG GET shows settings of the start, with later changes", "[access]") {

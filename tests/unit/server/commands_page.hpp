@@ -112,7 +112,7 @@ A transaction runs at most 256 slow commands about the server, such as `INFO` or
 }
 
 // tests/redis/docs.py checks that no command of Redis 7.4 is forgotten here.
-constexpr std::string_view kOtherCommands = R"(
+constexpr std::string_view kKeylessCommands = R"(
 ## Large keys
 
 The time of a command grows with its keys as Redis documents it, except in these cases. `make bench NAME=cliffs` checks this.
@@ -227,7 +227,7 @@ Options, replies and errors are those of Redis 7.4, with [exceptions](#different
     }
     page += notes_on(group);
   }
-  page += kOtherCommands;
+  page += kKeylessCommands;
   return page;
 }
 

@@ -136,7 +136,7 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
     const bool names_shard_channels = command->keys.access == "not_key";
     const bool touches_keys = command->accesses_keys() || names_shard_channels;
     const bool has_keys =
-        command->keys.first != 0 || command->keys.count_at != 0 || command->keys.streams_at != 0;
+        command->keys.first != 0 || command->keys.numkeys_at != 0 || command->keys.streams_at != 0;
     CHECK(has_keys == (touches_keys && !is_about_all));
     if (command->kind == CommandKind::kAdmin) CHECK(command->has(kAdmin));
     CHECK((command->keys.first == 0) == (command->keys.step == 0 || command->name == "msetex"));
@@ -752,7 +752,7 @@ TEST_CASE("scripts describe their commands as the server does", "[commands]") {
     command_info::describe(command, reply);
     return out;
   };
-  permissions_detail::for_each_command(script_commands::kOtherCommands, [&](const Command& own) {
+  permissions_detail::for_each_command(script_commands::kKeylessCommands, [&](const Command& own) {
     const Command* const of_server = find_full_name(all_commands(), own.name);
     REQUIRE(of_server != nullptr);
     CHECK(described(own) == described(*of_server));

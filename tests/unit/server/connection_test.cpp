@@ -32,7 +32,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
   void schedule_connection(std::uint64_t) override { attention = true; }
-  [[nodiscard]] bool has_memory() const override { return memory_is_there; }
+  [[nodiscard]] bool has_free_memory() const override { return memory_is_there; }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return longest_reply; }
 
   MemoryStore db;
@@ -118,10 +118,10 @@ TEST_CASE("writes that may be slow are pipelined only while they turn out to be 
   const auto answer = [&](bool was_slow) {
     client.db.apply_next({Outcome::Kind::kReply, 0, ":0\r\n", was_slow});
     client.turn();
-    return client.connection.requests_begun() - client.connection.answered();
+    return client.connection.requests_enqueued() - client.connection.answered();
   };
   for (int i = 0; i < 10; ++i) client.send("SUNIONSTORE a b c\r\n");
-  CHECK(client.connection.requests_begun() == 1);
+  CHECK(client.connection.requests_enqueued() == 1);
   CHECK(answer(false) == 2);
   CHECK(answer(false) == 3);
   CHECK(answer(true) == 2);
@@ -579,7 +579,7 @@ TEST_CASE("after a WATCH that failed, EXEC does nothing", "[connection]") {
 TEST_CASE("so many keys can be watched, and no more", "[connection]") {
   Client client;
   std::string watch = "WATCH";
-  for (std::size_t i = 0; i <= TransactionQueue::kMaxWatched; ++i) watch += " k";
+  for (std::size_t i = 0; i <= TransactionQueue::kMaxWatchedKeys; ++i) watch += " k";
   client.send(watch + "\r\nMULTI\r\nSET k v\r\nEXEC\r\n");
   CHECK_THAT(client.got(), StartsWith("-ERR too many watched keys"));
   CHECK(client.db.proposed.empty());
@@ -959,7 +959,7 @@ TEST_CASE("a client that does not read its replies is read from all the same, an
   CHECK(client.input.empty());
   CHECK(client.connection.output_bytes() >= kRepliesBytes);
   CHECK(client.got().size() == kRepliesBytes);
-  client.connection.give_back_memory();
+  client.connection.release_spare_memory();
   CHECK(client.connection.output_bytes() < 100);
 }
 

@@ -23,7 +23,7 @@ constexpr std::uint64_t kTickMs = 1;
 class CountingOwner final : public EventLoop::Owner {
  public:
   [[nodiscard]] std::uint64_t clock_ms() const override { return ++clock; }
-  void take_work() override {
+  void handle_pending_work() override {
     overlapped = overlapped || is_working;
     is_working = true;
     worker = std::this_thread::get_id();

@@ -135,7 +135,7 @@ TEST_CASE("CLIENT TRACKING waits for entries whose changes go unreported", "[tra
   node.send(1, "CLIENT TRACKING ON");
   node.send(1, "GET k");
   CHECK(node.got(1).empty());
-  CHECK(node.server.tracked_keys.awaits_reports);
+  CHECK(node.server.tracked_keys.awaits_key_change_reports);
   node.db.machine.changes().publish(Index{1});
   node.resume(1);
   CHECK(node.got(1) == "+OK _");
@@ -234,7 +234,7 @@ TEST_CASE("a key that has changed while its script ran must not be cached", "[tr
   tracked.forget(changed, [](const auto&, const auto&) {});
   tracked.remember_script_reads(1, std::vector<std::string>{"changed", "same"}, before);
   CHECK(tracked.key_count() == 1);
-  CHECK(tracked.uncacheable.at(0).second == "changed");
+  CHECK(tracked.uncacheable_keys.at(0).second == "changed");
 }
 
 TEST_CASE("FLUSHALL, SWAPDB and a snapshot make clients forget everything", "[tracking]") {

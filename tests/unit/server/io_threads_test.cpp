@@ -64,7 +64,7 @@ class Caller {
     loop(which).read(client);
   }
   void write(const ClientPtr& client, std::string bytes, std::size_t which = 0) {
-    client->sending = std::move(bytes);
+    client->send_buffer = std::move(bytes);
     loop(which).write(client);
   }
 
@@ -361,7 +361,7 @@ TEST_CASE("the memory of a large reply is freed once it is sent", "[io_threads]"
   caller.loop().submit_tasks();
   CHECK(received(peer, kMuch) == std::string(kMuch, 'x'));
   CHECK(caller.next_event().what == What::kWritten);
-  CHECK(client->sending.capacity() < kMuch / 100);
+  CHECK(client->send_buffer.capacity() < kMuch / 100);
 }
 
 }  // namespace seshat::io_threads_test

@@ -59,7 +59,7 @@ TEST_CASE("a key is idle since its last use, or since the first question", "[key
   CHECK(uses.is_recording());
   uses.set_now(112'999);
   CHECK(uses.idle_s(0, "a") == 10);
-  uses.note(0, "a");
+  uses.record_access(0, "a");
   CHECK(uses.idle_s(0, "a") == 0);
   uses.set_now(114'000);  // perhaps only a moment later
   CHECK(uses.idle_s(0, "a") == 0);

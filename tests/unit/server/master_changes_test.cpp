@@ -24,19 +24,19 @@ ClusterNode node(std::uint64_t id, std::uint16_t tls_port) {
   return node;
 }
 
-MasterChanges::Texts lead(MasterChanges& changes, const ClusterNode& leader) {
-  return changes.new_leader(RoutingTable(), kFirstDataGroup, leader);
+SwitchMasterAnnouncer::Texts lead(SwitchMasterAnnouncer& changes, const ClusterNode& leader) {
+  return changes.record_new_leader(RoutingTable(), kFirstDataGroup, leader);
 }
 
 }  // namespace
 
 TEST_CASE("each known name gets a message with the old and the new address", "[sentinel]") {
-  MasterChanges changes;
+  SwitchMasterAnnouncer changes;
   for (const std::string_view name : split("mymaster, orders,", ", ")) changes.add_name(name);
   changes.add_name("orders");
   CHECK(lead(changes, node(1, 0)).plain.empty());  // the first leader replaces none
   CHECK(changes.leader(kFirstDataGroup) == NodeId{1});
-  const MasterChanges::Texts texts = lead(changes, node(2, 6390));
+  const SwitchMasterAnnouncer::Texts texts = lead(changes, node(2, 6390));
   CHECK(texts.plain ==
         Texts{"mymaster 10.0.0.1 6379 10.0.0.2 6379", "orders 10.0.0.1 6379 10.0.0.2 6379"});
   CHECK(texts.tls ==
@@ -44,15 +44,15 @@ TEST_CASE("each known name gets a message with the old and the new address", "[s
 }
 
 TEST_CASE("clients can't make a node remember any number of names", "[sentinel]") {
-  MasterChanges changes;
-  changes.add_name(std::string(MasterChanges::kMaxNameSizeBytes + 1, 'n'));
+  SwitchMasterAnnouncer changes;
+  changes.add_name(std::string(SwitchMasterAnnouncer::kMaxNameSizeBytes + 1, 'n'));
   (void)lead(changes, node(1, 0));
   CHECK(lead(changes, node(2, 0)).plain.empty());
-  for (std::size_t i = 0; i < 2 * MasterChanges::kMaxNames; ++i) {
+  for (std::size_t i = 0; i < 2 * SwitchMasterAnnouncer::kMaxNames; ++i) {
     changes.add_name(std::to_string(i));
   }
   (void)lead(changes, node(1, 0));
-  CHECK(lead(changes, node(2, 0)).plain.size() == MasterChanges::kMaxNames);
+  CHECK(lead(changes, node(2, 0)).plain.size() == SwitchMasterAnnouncer::kMaxNames);
 }
 
 }  // namespace seshat::master_changes_test

@@ -72,7 +72,7 @@ TEST_CASE("messages beyond the bound of the backlog are lost, and counted", "[pu
   (void)server.backlog.deliver({server.slow_channel, "first"});
   const std::string large(MessageBacklog::kMaxBytes / 2, 'x');
   for (int i = 0; i < 3; ++i) (void)server.backlog.deliver({"news", large});
-  CHECK(server.backlog.take_lost() == 1);
+  CHECK(server.backlog.take_lost_count() == 1);
   (void)server.finish();
   CHECK(server.sent.size() == 5 + 2);
 }

@@ -20,9 +20,9 @@ TEST_CASE("sizes for people are those of Redis", "[info]") {
 }
 
 TEST_CASE("kilobytes have two decimal places", "[info]") {
-  CHECK(process_info::kilobytes(0) == "0.00");
-  CHECK(process_info::kilobytes(52) == "0.05");
-  CHECK(process_info::kilobytes(1536) == "1.50");
+  CHECK(process_info::format_kilobytes(0) == "0.00");
+  CHECK(process_info::format_kilobytes(52) == "0.05");
+  CHECK(process_info::format_kilobytes(1536) == "1.50");
 }
 
 TEST_CASE("a rate covers the last one or two seconds, and is 0 without samples", "[info]") {

@@ -26,7 +26,8 @@ struct Node {
   // A request that writes nothing. Returns whether it was traced.
   bool run(std::uint64_t took_us, std::uint64_t asked_id = 0) {
     const std::size_t before = traces.recent().size();
-    const Traced traced = traces.is_on() || asked_id != 0 ? traces.begin(asked_id) : Traced{};
+    const TraceHandle traced =
+        traces.is_on() || asked_id != 0 ? traces.begin(asked_id) : TraceHandle{};
     const std::uint64_t began_us = time.us;
     time.us += took_us;
     if (traced) {
@@ -45,7 +46,7 @@ struct Node {
 std::vector<TraceStep> steps_of_write() {
   EntryTimes times;
   times.proposed_us = 5030;
-  times.writing_us = 5110;
+  times.write_started_us = 5110;
   times.synced_us = 5800;
   times.committed_us = 5700;
   times.applied_us = 5900;
@@ -179,7 +180,7 @@ TEST_CASE("a client that asks gets a trace, with the id that it was given", "[tr
 TEST_CASE("a peer that does not answer delays the trace of a write, but not forever", "[traces]") {
   Node node;
   node.traces.set(1, 0);
-  const Traced traced = node.traces.begin(0);
+  const TraceHandle traced = node.traces.begin(0);
   raft::AppendEntries append;
   append.entries.emplace_back().index = Index{9};
   raft::Message message{NodeId{1}, NodeId{2}, Term{1}, append};
@@ -203,15 +204,15 @@ TEST_CASE("the number of samples in a second is bounded", "[traces]") {
   Node node;
   node.traces.set(1, 0);
   std::uint64_t traced = 0;
-  for (std::uint64_t i = 0; i < 2 * RequestTraces::kMaxPerSecond; ++i) {
-    const Traced wanted = node.traces.begin(0);
+  for (std::uint64_t i = 0; i < 2 * RequestTraces::kMaxTracesPerSecond; ++i) {
+    const TraceHandle wanted = node.traces.begin(0);
     node.traces.end(wanted, {.command = "get", .began_us = node.time.us, .ended_us = node.time.us},
                     node.time.us);
   }
   node.traces.on_complete = [&](const RequestTrace&) { ++traced; };
   node.traces.complete(node.time.us);
-  CHECK(traced == RequestTraces::kMaxPerSecond);
-  CHECK(node.traces.recent().size() <= RequestTraces::kMaxRecent);
+  CHECK(traced == RequestTraces::kMaxTracesPerSecond);
+  CHECK(node.traces.recent().size() <= RequestTraces::kMaxRecentTraces);
 }
 
 TEST_CASE("OTLP: one resource for each node, and spans that name their parents", "[traces]") {

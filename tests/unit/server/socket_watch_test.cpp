@@ -22,8 +22,8 @@
 namespace seshat::socket_watch_test {
 namespace {
 
-using seshat::Awaited;
 using seshat::Readiness;
+using seshat::SocketInterest;
 using seshat::WatchedSocket;
 using Tcp = asio::ip::tcp;
 using SocketPtr = std::shared_ptr<WatchedSocket>;
@@ -51,8 +51,8 @@ class Loop {
 
   // Until it does; what else is told is of no interest.
   void await_bytes(const SocketPtr& socket) {
-    REQUIRE_FALSE(watch.await(*socket, Awaited::kBytes));
-    while (!next()[socket.get()].has_bytes) {
+    REQUIRE_FALSE(watch.await(*socket, SocketInterest::kReadable));
+    while (!next()[socket.get()].is_readable) {
     }
   }
 
@@ -103,11 +103,11 @@ TEMPLATE_TEST_CASE("a closed socket is not reported while a child process has a 
   const SocketPtr closed = loop.accept(peer);
   const SocketPtr other = loop.accept(other_peer);
   const Tcp::socket copy(loop.io, Tcp::v4(), ::dup(closed->socket.native_handle()));
-  REQUIRE_FALSE(loop.watch.await(*closed, Awaited::kBytes));
+  REQUIRE_FALSE(loop.watch.await(*closed, SocketInterest::kReadable));
   loop.watch.forget(*closed);
   closed->socket.close();
   asio::write(other_peer, asio::buffer(std::string_view("x")));
-  REQUIRE_FALSE(loop.watch.await(*other, Awaited::kBytes));
+  REQUIRE_FALSE(loop.watch.await(*other, SocketInterest::kReadable));
   CHECK_FALSE(loop.next().contains(closed.get()));
 }
 
@@ -120,13 +120,13 @@ TEMPLATE_TEST_CASE("of many sockets, only those that are ready are reported", "[
   for (std::size_t i = 0; i < kSockets; ++i) {
     peers.emplace_back(loop.io);
     sockets.push_back(loop.accept(peers.back()));
-    REQUIRE_FALSE(loop.watch.await(*sockets.back(), Awaited::kBytes));
+    REQUIRE_FALSE(loop.watch.await(*sockets.back(), SocketInterest::kReadable));
     if (i % 2 == 0) asio::write(peers.back(), asio::buffer(std::string_view("x")));
   }
   std::map<WatchedSocket*, int> heard;
   while (heard.size() < kSockets / 2) {
     for (const auto& [socket, now] : loop.next()) {
-      if (now.has_bytes) ++heard[socket];
+      if (now.is_readable) ++heard[socket];
     }
   }
   for (std::size_t i = 0; i < kSockets; ++i) CHECK(heard.count(sockets[i].get()) == (i + 1) % 2);
@@ -142,10 +142,10 @@ TEMPLATE_TEST_CASE("the loop is woken when a socket can be written to again", "[
   std::size_t sent = 0;
   while (!error) sent += socket->socket.write_some(asio::buffer(much), error);
   REQUIRE(error == asio::error::would_block);
-  REQUIRE_FALSE(loop.watch.await(*socket, Awaited::kRoom));
+  REQUIRE_FALSE(loop.watch.await(*socket, SocketInterest::kWritable));
   std::string taken(sent, '\0');
   asio::read(peer, asio::buffer(taken));
-  while (!loop.next()[socket.get()].has_room) {
+  while (!loop.next()[socket.get()].is_writable) {
   }
   error.clear();
   CHECK(socket->socket.write_some(asio::buffer(much), error) > 0);
@@ -172,8 +172,8 @@ TEMPLATE_TEST_CASE("nothing is heard of a socket that is closed, and it is let g
   Tcp::socket other(loop.io);
   SocketPtr closed = loop.accept(peer);
   const SocketPtr open = loop.accept(other);
-  REQUIRE_FALSE(loop.watch.await(*closed, Awaited::kBytes));
-  REQUIRE_FALSE(loop.watch.await(*open, Awaited::kBytes));
+  REQUIRE_FALSE(loop.watch.await(*closed, SocketInterest::kReadable));
+  REQUIRE_FALSE(loop.watch.await(*open, SocketInterest::kReadable));
   asio::write(peer, asio::buffer(std::string_view("nobody reads this")));
   asio::write(other, asio::buffer(std::string_view("x")));
   closed->socket.close();
@@ -181,7 +181,7 @@ TEMPLATE_TEST_CASE("nothing is heard of a socket that is closed, and it is let g
   while (!is_heard) {
     auto told = loop.next();
     CHECK(told.count(closed.get()) == 0);
-    is_heard = told[open.get()].has_bytes;
+    is_heard = told[open.get()].is_readable;
   }
   CHECK(closed.use_count() == 1);
 }

@@ -26,12 +26,12 @@ struct SocketPair {
   std::unique_ptr<Socket> outer;
 };
 
-Relay::Check passes_all() {
+Relay::ForwardingChecks passes_all() {
   return {[](std::string_view) { return true; }, nullptr};
 }
 
 struct Relayed {
-  explicit Relayed(asio::io_context& loop, const Relay::Check& replies = passes_all(),
+  explicit Relayed(asio::io_context& loop, const Relay::ForwardingChecks& replies = passes_all(),
                    std::string_view received = {})
       : session([this, &loop, replies, received] {
           Relay(loop, *client.inner, *server.inner, passes_all(), replies).run(received, [this] {
@@ -62,8 +62,8 @@ TEST_CASE("a client that sends everything and closes its half before it reads ge
           "[sql]") {
   sql_server::RelayLoops loops;
   const bool is_quick = GENERATE(true, false);
-  const Relay::Check replies{[=](std::string_view) { return is_quick; },
-                             [](std::string_view&) { return true; }};
+  const Relay::ForwardingChecks replies{[=](std::string_view) { return is_quick; },
+                                        [](std::string_view&) { return true; }};
   const Relayed relayed(loops.next(), replies, "first");
   std::string large;
   for (int i = 0; i < 500'000; ++i) large += std::to_string(i);

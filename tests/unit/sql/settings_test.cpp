@@ -26,8 +26,8 @@ TEST_CASE("sql.settings refuses what would have no effect, and names what has", 
             .text.ends_with("sql.max_replica_delay_ms"));
   CHECK(parse_sql_settings("archive_command = x").error().text.ends_with("sql.archive_dir"));
   CHECK_FALSE(parse_sql_settings("tcp_keepalives_idle = soon"));
-  CHECK(tcp_setting("tcp_keepalives_idle", "2 min") == 120);
-  CHECK(tcp_setting("tcp_user_timeout", "3s") == 3000);
+  CHECK(parse_tcp_setting("tcp_keepalives_idle", "2 min") == 120);
+  CHECK(parse_tcp_setting("tcp_user_timeout", "3s") == 3000);
 }
 
 }  // namespace

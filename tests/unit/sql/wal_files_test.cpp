@@ -11,7 +11,8 @@ TEST_CASE("WAL files have the names that PostgreSQL gives them", "[sql]") {
 }
 
 TEST_CASE("a history file says where each earlier timeline ends", "[sql]") {
-  CHECK(forks_of("1\t0/30000A0\tno recovery target specified\n\n2\t1/28\tanother reason\n") ==
+  CHECK(parse_timeline_history(
+            "1\t0/30000A0\tno recovery target specified\n\n2\t1/28\tanother reason\n") ==
         Forks{{1, 0x30000A0}, {2, 0x1'0000'0028}});
 }
 

@@ -159,7 +159,7 @@ TEST_CASE("clients can't use the space that a running compaction needs", "[store
   rows.disk.set_free_space(1100 * kMb);
   space.measure();
   REQUIRE(space.max_compaction_bytes() == 300 * kMb);
-  space.set_compaction(300 * kMb);
+  space.set_compaction_input(300 * kMb);
   space.add_compaction_output(250 * kMb);
   rows.disk.set_free_space(250 * kMb);
   space.note_written(600 * kMb);
@@ -173,7 +173,7 @@ TEST_CASE("writes slow down while level 0 grows, but never stop", "[store]") {
   const Rows rows;
   const auto delay_ms = [&](std::uint64_t tables) {
     rows.group().level_0_tables = tables;
-    return StoreCompactor::delay_for(rows.group(), 640'000).count() / 1000;
+    return StoreCompactor::apply_delay_for(rows.group(), 640'000).count() / 1000;
   };
   CHECK(delay_ms(31) == 0);
   CHECK(delay_ms(32) == 10);
@@ -247,7 +247,7 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
   for (std::uint64_t number = 0; number < 200; ++number) {
     for (std::uint64_t page = 0; page < (number == 0 ? 5 * kMaxRowsPerSweep : 1); ++page) {
       std::string row = collections::collection_key(collections::kPagePrefix, {7, 0, number});
-      collections::append_page(row, page);
+      collections::append_page_number(row, page);
       rows.put(row, "page");
     }
     const std::string garbage =

@@ -42,7 +42,7 @@ MachineState emptied() {
 
 std::string page_row(std::uint32_t number) {
   std::string row = collections::collection_key(collections::kPagePrefix, {7, number, 1});
-  collections::append_page(row, 1);
+  collections::append_page_number(row, 1);
   return row;
 }
 
@@ -101,7 +101,7 @@ TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   const auto databases = std::make_shared<DeadDatabases>();
   rocksdb::Options options;
   options.create_if_missing = true;
-  options.compaction_filter_factory = store_detail::dead_rows_factory(databases);
+  options.compaction_filter_factory = store_detail::dead_rows_filter_factory(databases);
   std::unique_ptr<rocksdb::DB> db;
   const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, dir / "db", opened); };
   REQUIRE(store_detail::open_into(db, open).ok());

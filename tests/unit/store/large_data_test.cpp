@@ -169,7 +169,7 @@ TEST_CASE("short reads wait for the disk at the same time", "[store]") {
   std::latch seen(1);
   const LargeStore large(machine);
   for (int i = 0; i < 8; ++i) {
-    large.store->read_from_disk(kData, DiskRead::kBrief, [&](const OrderedMap&) {
+    large.store->read_from_disk(kData, DiskRead::kFewLookups, [&](const OrderedMap&) {
       ++waiting;
       seen.wait();
     });

@@ -105,7 +105,7 @@ TEST_CASE("a cut takes what is applied, and no more", "[store][compaction]") {
   const LogStats stats = node->log_stats(kData);
   CHECK(stats.first_index == Index{61});
   CHECK(stats.last_index == Index{100});
-  CHECK(stats.applied_durable == Index{60});
+  CHECK(stats.durable_applied_index == Index{60});
   CHECK(node->log_stats(kSystem).first_index == Index{1});
   CHECK(node->stats().log_cuts == 3);
 }

@@ -27,7 +27,7 @@ class PageMachine final : public StateMachine {
     for (const raft::Entry& entry : entries) {
       for (std::uint32_t page = 1; *entry.data == "make" && page <= kPages; ++page) {
         std::string row = collections::collection_key(collections::kPagePrefix, id);
-        collections::append_page(row, page);
+        collections::append_page_number(row, page);
         batch.put(row, "page");
       }
       if (*entry.data == "drop") {

@@ -62,7 +62,7 @@ MemoryDisk survivor(std::vector<raft::Entry> rest = {}) {
                                          entry(1, 3, set_operation("b", "2"))};
   node.append(kData, write(1, data, raft::HardState{Term{4}, NodeId{2}, {}}));
   node.apply(kData, data);
-  REQUIRE(eventually([&] { return node->log_stats(kData).applied_durable == Index{3}; }));
+  REQUIRE(eventually([&] { return node->log_stats(kData).durable_applied_index == Index{3}; }));
   if (!rest.empty()) node.append(kData, write(2, std::move(rest)));
   return disk.after_kill();
 }

@@ -255,7 +255,7 @@ TEST_CASE("a row cache admits all cheap rows until it is full, and then one in e
   const auto admitted_after = [&](int rows) {
     for (int i = 0; i < rows; ++i) cache.add_read_row(std::to_string(i), "value", cache.version());
     int count = 0;
-    for (int i = 0; i < 8000; ++i) count += cache.admits_cheap_row() ? 1 : 0;
+    for (int i = 0; i < 8000; ++i) count += cache.admits_row_read_from_memory() ? 1 : 0;
     return count;
   };
   CHECK(admitted_after(5'000) == 8000);

@@ -203,7 +203,7 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
   node.append(kData, write(2, more));
   node.apply(kData, more);
   std::uint64_t rows = 0;
-  std::uint64_t checksum = kFnv1aStart;
+  std::uint64_t checksum = kFnv1aOffsetBasis;
   std::string after;
   for (bool last = false; !last;) {
     const auto chunk = (*reader)->read(after, 500);
@@ -407,7 +407,7 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
   gate.open();
   REQUIRE(built.get_future().get());
   REQUIRE(build(*node));  // behind what waited
-  CHECK(node->stats().reclaims == 1);
+  CHECK(node->stats().log_reclaim_passes == 1);
 }
 
 TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[store][snapshot]") {
@@ -495,7 +495,7 @@ TEST_CASE("a snapshot replaces state and log, and applying goes on from it (clas
     const LogStats stats = node->log_stats(kData);
     CHECK(stats.first_index == Index{51});
     CHECK(stats.last_index == Index{50});
-    CHECK(stats.applied_durable == Index{50});
+    CHECK(stats.durable_applied_index == Index{50});
     CHECK(value_in(node->cached(kData), "k10") == "new");
     CHECK(on_disk(*node, "k50") == "new");
     CHECK(node->stats().snapshots_received == 1);

@@ -227,7 +227,7 @@ TEST_CASE("entries that come together share a row, up to 64 KB", "[store]") {
   }
   std::vector<std::string> rows;
   with_database(*disk.env(), [&](rocksdb::DB& db, const auto& handles) {
-    const auto at = store_detail::log_rows(db, *handles[store_detail::kDataLog]);
+    const auto at = store_detail::log_row_iterator(db, *handles[store_detail::kDataLog]);
     for (at->SeekToFirst(); at->Valid(); at->Next()) rows.push_back(at->key().ToString());
   });
   CHECK(rows == std::vector<std::string>{"log:00000000000000000001", "log:00000000000000000501",
@@ -402,7 +402,7 @@ TEST_CASE("nothing waits for a disk that stands still", "[store]") {
   for (std::uint64_t id = 2; id <= 100; ++id) node->append(kData, write(id, entries(1, id, id)));
   node->apply(kData, {entry(1, 2, set_operation("k", "w"))}, {});
   node->fetch(kData, raft::Fetch{NodeId{2}, Index{1}, 100, Index{1}});
-  node->read_from_disk(kData, DiskRead::kLive, [](const OrderedMap&) {});
+  node->read_from_disk(kData, DiskRead::kManyLookups, [](const OrderedMap&) {});
   node->set_cluster_id("0123");
   std::string value;
   CHECK(node->cached(kData).get("nothing", value) == Lookup::kAbsent);
@@ -539,7 +539,7 @@ TEST_CASE("where space is short, files go at once", "[store]") {
   CHECK(files->GetDeleteRateBytesPerSecond() == 0);
   store_detail::adjust_deletion_rate(*files,
                                      DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/0));
-  CHECK(files->GetDeleteRateBytesPerSecond() == store_detail::kDeletedPerSecondBytes);
+  CHECK(files->GetDeleteRateBytesPerSecond() == store_detail::kFileDeletionBytesPerSecond);
 }
 
 TEST_CASE("an entry that can't be applied ends the node", "[store]") {
@@ -682,7 +682,7 @@ TEST_CASE("work for the disk that was queued is done before the store is gone", 
   {
     Node node(disk);
     for (int i = 0; i < 50; ++i)
-      node->read_from_disk(kData, DiskRead::kLive, [&](const OrderedMap&) { ++done; });
+      node->read_from_disk(kData, DiskRead::kManyLookups, [&](const OrderedMap&) { ++done; });
     for (std::uint64_t id = 1; id <= 50; ++id) {
       node->append(kData, write(id, entries(1, id, id)));
     }

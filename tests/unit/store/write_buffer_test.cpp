@@ -170,7 +170,7 @@ TEST_CASE("what is applied is read at once, and reaches the disk with the index 
   node.apply(kData, {set(1, "a", "1"), set(2, "a", "2")});
   CHECK(value_of(node->cached(kData), "a") == "2");
   read_disk(*node, kData, [](const OrderedMap& map) { CHECK(value_of(map, "a") == "2"); });
-  CHECK(node->log_stats(kData).applied_durable == Index{0});
+  CHECK(node->log_stats(kData).durable_applied_index == Index{0});
   CHECK(after_kill(disk, "a") == "(none) at 0 of 3");  // the log has it all
 
   node->cut_log(kData, Index{1});
@@ -210,7 +210,7 @@ TEST_CASE("what waits is written after its time, without a further write", "[sto
   Node node(disk, {.write_behind_ms = 20});
   node.append(kData, write(1, {set(1, "a", "1")}));
   node.apply(kData, {set(1, "a", "1")});
-  CHECK(eventually([&] { return node->log_stats(kData).applied_durable == Index{1}; }));
+  CHECK(eventually([&] { return node->log_stats(kData).durable_applied_index == Index{1}; }));
   CHECK(after_kill(disk, "a") == "1 at 1 of 1");
 }
 
@@ -285,7 +285,7 @@ TEST_CASE(
   constexpr nanoseconds kWall = 1'000'000s;  // a multiple of the interval, and 100 ms
   static_assert(kWall % kInterval == 100ms);
   const auto left = [&](nanoseconds waited, std::uint64_t node) {
-    return StoreWriter::time_left(waited, kInterval, kWall, NodeId{node});
+    return StoreWriter::time_until_write(waited, kInterval, kWall, NodeId{node});
   };
   CHECK(left(0ms, 3) == 800ms);
   CHECK(left(0ms, 1) == 1100ms);  // 200 ms would be too soon
@@ -293,7 +293,7 @@ TEST_CASE(
   CHECK(left(300ms, 1) == 200ms);
   CHECK(left(300ms, 2) == 500ms);
   CHECK(left(900ms, 3) <= 0ms);
-  CHECK(StoreWriter::time_left(5ms, 0ms, kWall, NodeId{1}) == -5ms);
+  CHECK(StoreWriter::time_until_write(5ms, 0ms, kWall, NodeId{1}) == -5ms);
 }
 
 TEST_CASE("a store that stops writes what waits", "[store][buffer]") {

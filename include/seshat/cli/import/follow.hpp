@@ -53,18 +53,18 @@ class ContinuousImport {
     Answer next = begin();
     while (next.code != kRefused) {
       if (next.code == kNotReachable) {
-        report("waiting", next.problem);
+        report_progress("waiting", next.problem);
         std::this_thread::sleep_for(kMaxRetryDelay);
       }
       if (next.code == kInProgress && !next.problem.empty())
         err_ << "seshat: " << next.problem << "; copying all keys again\n";
-      next = next.code == kDone ? follow() : copy();
+      next = next.code == kDone ? follow_writes() : copy_all_keys();
     }
-    if (!target_.take_conflict() && !was_replaced_) return next;
-    if (const auto read = target_.read_marks(); !read) return refusal(read.error().text);
-    if (target_.marked_shard_count() < target_.shards().size()) return {kDone};
+    if (!target_.take_conflict_flag() && !was_import_taken_over_) return next;
+    if (const auto read = target_.read_progress_records(); !read) return refusal(read.error().text);
+    if (target_.importing_shard_count() < target_.shards().size()) return {kDone};
     if (std::ranges::any_of(target_.shards(), [](const auto& shard) {
-          return shard.mark_text.starts_with("failed");
+          return shard.progress_text.starts_with("failed");
         }))
       return refusal("a write has failed; run the command again for a new copy");
     return refusal("another `seshat import --follow` has taken over");
@@ -77,89 +77,92 @@ class ContinuousImport {
   [[nodiscard]] static Answer answer_of(const Result<void>& result) {
     return result ? Answer{kDone} : refusal(result.error().text);
   }
-  [[nodiscard]] bool has_begun() const {
-    return target_.marked_shard_count() == target_.shards().size();
+  [[nodiscard]] bool has_import_begun() const {
+    return target_.importing_shard_count() == target_.shards().size();
   }
-  [[nodiscard]] Result<void> require_empty() {
+  [[nodiscard]] Result<void> require_empty_target() {
     return target_.cluster().require_empty(
         "--follow needs an empty one, because it may have to delete all keys and copy them again. "
         "After a rehearsal, delete its keys. If other programs use the cluster, name an empty "
         "database: --into HOST:PORT/3");
   }
-  [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(positions_); }
+  [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(stream_positions_); }
 
   // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
   // takeover is retried on a conflict, because the last batch of a killed importer may still
   // arrive.
   [[nodiscard]] Answer begin() {
     if (Result<void> opened = target_.open(); !opened) return answer_of(opened);
-    if (Result<void> empty = has_begun() ? Result<void>() : require_empty(); !empty)
+    if (Result<void> empty = has_import_begun() ? Result<void>() : require_empty_target(); !empty)
       return answer_of(empty);
-    if (has_begun() && !options_.force) positions_ = target_.shards().front().mark.positions;
+    if (has_import_begun() && !options_.force)
+      stream_positions_ = target_.shards().front().progress.positions;
     if (const auto found = masters(); !found) return refusal(found.error().text);
-    if (!has_begun()) return {kInProgress};
-    for (Result<void> taken; !(taken = target_.set_marks(std::nullopt));) {
-      if (!target_.take_conflict()) return answer_of(taken);
-      if (const auto read = target_.read_marks(); !read) return refusal(read.error().text);
-      if (!has_begun()) return refusal("the import has just been finished");
+    if (!has_import_begun()) return {kInProgress};
+    for (Result<void> taken; !(taken = target_.set_progress_records(std::nullopt));) {
+      if (!target_.take_conflict_flag()) return answer_of(taken);
+      if (const auto read = target_.read_progress_records(); !read)
+        return refusal(read.error().text);
+      if (!has_import_begun()) return refusal("the import has just been finished");
     }
     if (options_.force) return {kInProgress};
-    positions_ = target_.shards().front().mark.positions;
+    stream_positions_ = target_.shards().front().progress.positions;
     for (const ImportTarget::Shard& shard : target_.shards()) {
-      if (!shard.mark.is_complete || shard.mark.positions.size() != positions_.size())
+      if (!shard.progress.is_copy_complete ||
+          shard.progress.positions.size() != stream_positions_.size())
         return {kInProgress, "the earlier copy is not complete"};
-      for (std::size_t i = 0; i < positions_.size(); ++i)
-        positions_[i] =
-            std::ranges::min(positions_[i], shard.mark.positions[i], {}, &StreamPosition::offset);
+      for (std::size_t i = 0; i < stream_positions_.size(); ++i)
+        stream_positions_[i] = std::ranges::min(stream_positions_[i], shard.progress.positions[i],
+                                                {}, &StreamPosition::offset);
     }
-    links_.resize(positions_.size());
+    replica_links_.resize(stream_positions_.size());
     return {kDone};
   }
 
   // ---- Copying
 
-  [[nodiscard]] Answer copy() {
-    links_.clear();
-    if (Answer own = check_marks(); own.code != kDone) return own;
+  [[nodiscard]] Answer copy_all_keys() {
+    replica_links_.clear();
+    if (Answer ownership = check_import_ownership(); ownership.code != kDone) return ownership;
     Result<std::vector<Master>> found = masters();
     if (!found) return {kNotReachable, found.error().text};
     std::string slots;
     for (const Master& master : *found) slots += master.keyspace_id;
-    if (std::exchange(slots_, slots) != slots && next_copy_at_ != Deadline{})
+    if (std::exchange(slot_fingerprint_, slots) != slots && earliest_full_copy_at_ != Deadline{})
       (void)schedule_copy_after_slot_move();
-    if (SteadyClock::now() < next_copy_at_)
+    if (SteadyClock::now() < earliest_full_copy_at_)
       return {kNotReachable, "slots must stay in place for ten seconds"};
-    has_gaps_ = false;
+    has_skipped_keys_ = false;
     for (Master& master : *found) {
-      advise_on_backlog(master);
+      warn_if_backlog_is_small(master);
       const StreamPosition from{master.keyspace_id};
-      links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
+      replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
     }
-    ImportMark mark;
-    if (Answer received = await_dumps(mark.positions); received.code != kDone) return received;
-    backup::Contents contents;
+    ImportProgress progress;
+    if (Answer received = await_dumps(progress.positions); received.code != kDone) return received;
+    backup::RecordStats contents;
     Result<void> done = read_dumps("checking", [&](const backup::Record& record) {
-      add_to_contents(record, contents);
+      add_to_record_stats(record, contents);
       return Result<void>();
     });
     if (done) done = target_.cluster().prepare(contents);
-    if (done && !has_begun()) done = require_empty();
+    if (done && !has_import_begun()) done = require_empty_target();
     if (!done) return refusal(done.error().text + "; nothing was written");
-    const bool is_recopy = has_begun();
-    done = target_.set_marks(mark);
-    if (done && !is_recopy) done = target_.check_layout();
-    if (done && is_recopy) done = change_functions({"FUNCTION", "FLUSH"});
+    const bool is_recopy = has_import_begun();
+    done = target_.set_progress_records(progress);
+    if (done && !is_recopy) done = target_.check_shard_map_unchanged();
+    if (done && is_recopy) done = run_function_command({"FUNCTION", "FLUSH"});
     if (done) done = write({"FLUSHALL"}, 0);
     if (done)
       done = read_dumps("copying", [this](const backup::Record& record) { return write(record); });
     if (done) done = target_.flush();
-    mark.is_complete = true;
-    mark.has_gaps = has_gaps_;
-    if (done) done = target_.set_marks(mark);
-    for (const auto& link : links_) link->dump() = {};
-    positions_ = mark.positions;
+    progress.is_copy_complete = true;
+    progress.has_skipped_data = has_skipped_keys_;
+    if (done) done = target_.set_progress_records(progress);
+    for (const auto& link : replica_links_) link->dump() = {};
+    stream_positions_ = progress.positions;
     master_offsets_.clear();
-    if (done) report("copied", count_text(contents.key_count) + " keys");
+    if (done) report_progress("copied", count_text(contents.key_count) + " keys");
     return answer_of(done);
   }
 
@@ -167,12 +170,12 @@ class ContinuousImport {
   // cluster. The delay lets the slot migration finish first. Otherwise each moved slot could cause
   // another copy, for which every master must write an RDB file.
   [[nodiscard]] Answer schedule_copy_after_slot_move() {
-    next_copy_at_ = deadline_in_ms(10'000);
+    earliest_full_copy_at_ = deadline_in_ms(10'000);
     return {kInProgress, "slots have moved"};
   }
 
-  void advise_on_backlog(const Master& master) {
-    const std::uint64_t size_bytes = master.number("repl_backlog_size");
+  void warn_if_backlog_is_small(const Master& master) {
+    const std::uint64_t size_bytes = master.info_number("repl_backlog_size");
     if (size_bytes >= 64 << 20) return;
     warn_once(master.name() + " keeps only " + size_text(size_bytes) +
               " of writes, so an interruption may need a new copy. To avoid that: CONFIG SET "
@@ -180,25 +183,26 @@ class ContinuousImport {
   }
 
   [[nodiscard]] Answer await_dumps(std::vector<StreamPosition>& starts) {
-    for (; starts.size() < links_.size(); std::this_thread::sleep_for(kPollInterval)) {
+    for (; starts.size() < replica_links_.size(); std::this_thread::sleep_for(kPollInterval)) {
       starts.clear();
       std::uint64_t size_bytes = 0;
-      for (const auto& link : links_) {
+      for (const auto& link : replica_links_) {
         const ReplicaLink::Status status = link->status();
-        if (status.end && !status.start) return *status.end;
-        if (status.start) starts.push_back(*status.start);
+        if (status.end_reason && !status.stream_start) return *status.end_reason;
+        if (status.stream_start) starts.push_back(*status.stream_start);
         size_bytes += status.dump_bytes;
       }
-      report("receiving", size_bytes == 0 ? "the server prepares its dump" : size_text(size_bytes));
+      report_progress("receiving",
+                      size_bytes == 0 ? "the server prepares its dump" : size_text(size_bytes));
     }
     return {kDone};
   }
 
   [[nodiscard]] Result<void> read_dumps(
       std::string_view state, const std::function<Result<void>(const backup::Record&)>& visit) {
-    for (const auto& link : links_) link->dump().rewind();
+    for (const auto& link : replica_links_) link->dump().rewind();
     std::uint64_t key_count = 0;
-    for (const auto& link : links_) {
+    for (const auto& link : replica_links_) {
       const std::string name =
           "the dump of " + join_address(link->address().host, link->address().port) + ": ";
       auto reader = backup::RdbReader::open(
@@ -211,14 +215,14 @@ class ContinuousImport {
         if (!*more) break;
         if (record.type != backup::Type::kLibrary && !imports_database(record.database)) continue;
         if (is_report_due(state))
-          report(state,
-                 (key_count == 0 ? "0%" : percent_read()) + ", " + count_text(key_count) + " keys");
+          report_progress(state, (key_count == 0 ? "0%" : percent_read()) + ", " +
+                                     count_text(key_count) + " keys");
         if (Result<void> done = visit(record); !done) return done;
         key_count += record.begins_key() ? 1 : 0;
       }
       if (const std::string skipped = (*reader)->unsupported(); !skipped.empty()) {
         warn_once("left out: " + skipped);
-        has_gaps_ = true;
+        has_skipped_keys_ = true;
       }
     }
     return {};
@@ -227,7 +231,7 @@ class ContinuousImport {
   [[nodiscard]] std::string percent_read() const {
     std::uint64_t all_bytes = 1;
     std::uint64_t unread_bytes = 1;
-    for (const auto& link : links_) {
+    for (const auto& link : replica_links_) {
       all_bytes += link->dump().size_bytes();
       unread_bytes += link->dump().unread_bytes();
     }
@@ -236,21 +240,21 @@ class ContinuousImport {
 
   [[nodiscard]] Result<void> write(const backup::Record& record) {
     Result<void> done;
-    commands_for(record, [&](const Words& words) {
+    commands_for_record(record, [&](const Words& words) {
       if (!done || words[0] == "MULTI" || words[0] == "EXEC") return;
-      done = words[0] == "FUNCTION" ? change_functions(words) : write(words, record.database);
+      done = words[0] == "FUNCTION" ? run_function_command(words) : write(words, record.database);
     });
     return done;
   }
   [[nodiscard]] Result<void> write(const Words& words, std::uint32_t database) {
     const Result<void> added = target_.add(*kv::find(words), words, {.database = database});
-    if (!added) return Error{name_of_write(words) + " can't be copied: " + added.error().text};
-    return target_.is_full() ? target_.flush() : added;
+    if (!added) return Error{describe_write(words) + " can't be copied: " + added.error().text};
+    return target_.is_batch_full() ? target_.flush() : added;
   }
   // Runs a FUNCTION command on the target. Ignores "not found" errors, because every master of a
   // Redis Cluster replicates the deletion of the same library.
-  [[nodiscard]] Result<void> change_functions(Words words) {
-    if (options_.into_database) {  // other applications may use the cluster: keep their functions
+  [[nodiscard]] Result<void> run_function_command(Words words) {
+    if (options_.target_database) {  // other applications may use the cluster: keep their functions
       if (equals_ignoring_case(words[1], "flush")) return {};
       if (equals_ignoring_case(words[1], "restore")) words.back() = "REPLACE";
     }
@@ -260,38 +264,39 @@ class ContinuousImport {
 
   // ---- Following
 
-  [[nodiscard]] Answer follow() {
-    for (next_check_at_ = {};;) {
-      if (SteadyClock::now() >= next_check_at_) {
-        if (Answer own = check_marks(); own.code != kDone) return own;
+  [[nodiscard]] Answer follow_writes() {
+    for (next_master_check_at_ = {};;) {
+      if (SteadyClock::now() >= next_master_check_at_) {
+        if (Answer ownership = check_import_ownership(); ownership.code != kDone) return ownership;
         if (Answer checked = check_masters(); checked.code != kDone) return checked;
       }
-      const std::vector<StreamPosition> before = positions_;
-      for (std::size_t i = 0; i < links_.size(); ++i) {
-        if (Answer applied = links_[i] ? apply_writes(i) : Answer{kDone}; applied.code != kDone)
+      const std::vector<StreamPosition> before = stream_positions_;
+      for (std::size_t i = 0; i < replica_links_.size(); ++i) {
+        if (Answer applied = replica_links_[i] ? apply_writes(i) : Answer{kDone};
+            applied.code != kDone)
           return applied;
       }
-      if (positions_ == before) std::this_thread::sleep_for(kPollInterval);
+      if (stream_positions_ == before) std::this_thread::sleep_for(kPollInterval);
     }
   }
 
   // Rereads the shards' import progress records, and fails if another process has changed them.
-  [[nodiscard]] Answer check_marks() {
-    const Result<bool> has_changed = target_.read_marks();
+  [[nodiscard]] Answer check_import_ownership() {
+    const Result<bool> has_changed = target_.read_progress_records();
     if (!has_changed) return refusal(has_changed.error().text);
-    was_replaced_ = *has_changed;
-    return {was_replaced_ ? kRefused : kDone};
+    was_import_taken_over_ = *has_changed;
+    return {was_import_taken_over_ ? kRefused : kDone};
   }
 
   // Connects to each source master that has no replication link, and prints the replication lag.
   [[nodiscard]] Answer check_masters() {
     Result<std::vector<Master>> found = masters();
-    next_check_at_ = deadline_in_ms(found ? 500 : 200);
+    next_master_check_at_ = deadline_in_ms(found ? 500 : 200);
     if (!found) {
-      report("waiting", found.error().text);
+      report_progress("waiting", found.error().text);
       return {kDone};
     }
-    if (!std::ranges::equal(*found, positions_, {}, &Master::keyspace_id,
+    if (!std::ranges::equal(*found, stream_positions_, {}, &Master::keyspace_id,
                             &StreamPosition::keyspace_id))
       return found->front().info_value("cluster_enabled") == "1"
                  ? schedule_copy_after_slot_move()
@@ -299,48 +304,49 @@ class ContinuousImport {
     // The import is in sync if the previous check was recent, and all writes made before that check
     // have been applied.
     const Deadline now = SteadyClock::now();
-    bool is_in_sync =
-        now - std::exchange(last_check_at_, now) < kMaxRetryDelay && !master_offsets_.empty();
-    master_offsets_.resize(links_.size());
+    bool is_in_sync = now - std::exchange(last_master_check_at_, now) < kMaxRetryDelay &&
+                      !master_offsets_.empty();
+    master_offsets_.resize(replica_links_.size());
     std::uint64_t lag_bytes = 0;
-    for (std::size_t i = 0; i < links_.size(); ++i) {
+    for (std::size_t i = 0; i < replica_links_.size(); ++i) {
       Master& master = (*found)[i];
       is_in_sync =
-          std::exchange(master_offsets_[i], master.offset()) <= positions_[i].offset && is_in_sync;
-      lag_bytes += master_offsets_[i] - std::min(master_offsets_[i], positions_[i].offset);
-      if (links_[i] && links_[i]->address() == master.address) continue;
+          std::exchange(master_offsets_[i], master.offset()) <= stream_positions_[i].offset &&
+          is_in_sync;
+      lag_bytes += master_offsets_[i] - std::min(master_offsets_[i], stream_positions_[i].offset);
+      if (replica_links_[i] && replica_links_[i]->address() == master.address) continue;
       is_in_sync = false;
       for (const ImportTarget::Shard& shard : target_.shards()) {
-        if (shard.mark.positions[i].is_continued_by(master)) continue;
+        if (shard.progress.positions[i].can_resume_from(master)) continue;
         return {kInProgress, master.name() +
                                  " can't continue: it has lost writes in a failover, or its "
                                  "repl-backlog-size is too small"};
       }
-      links_[i] = std::make_unique<ReplicaLink>(std::move(master), positions_[i]);
+      replica_links_[i] = std::make_unique<ReplicaLink>(std::move(master), stream_positions_[i]);
     }
     const std::string lag = "lag " + size_text(lag_bytes);
     if (!is_in_sync || lag_bytes >= kMaxLagBytes) {
-      report("catching up", lag, lag_bytes);
+      report_progress("catching up", lag, lag_bytes);
     } else if (is_report_due("in sync")) {
       const std::string danger = source_.why_unsafe_to_pause(found->front());
-      report("in sync",
-             lag + (danger.empty() ? "; safe to switch: pause the writes, and run --finish"
-                                   : "; do not switch yet: " + danger),
-             lag_bytes);
+      report_progress("in sync",
+                      lag + (danger.empty() ? "; safe to switch: pause the writes, and run --finish"
+                                            : "; do not switch yet: " + danger),
+                      lag_bytes);
     }
     return {kDone};
   }
 
   // Applies one batch of the writes that were received from master `i`.
   [[nodiscard]] Answer apply_writes(std::size_t i) {
-    const ReplicaLink::Status status = links_[i]->status();
-    StreamPosition& position = positions_[i];
-    if (status.start) position.id = status.start->id;
-    bool is_drained = !status.start;
+    const ReplicaLink::Status status = replica_links_[i]->status();
+    StreamPosition& position = stream_positions_[i];
+    if (status.stream_start) position.id = status.stream_start->id;
+    bool is_drained = !status.stream_start;
     for (const Deadline end = deadline_in_ms(100);
-         !is_drained && !target_.is_full() && SteadyClock::now() < end;) {
+         !is_drained && !target_.is_batch_full() && SteadyClock::now() < end;) {
       std::uint64_t offset = position.offset;
-      const Result<Args> args = links_[i]->next(offset);
+      const Result<Args> args = replica_links_[i]->next(offset);
       if (!args) return refusal(args.error().text);
       is_drained = args->empty();
       if (Answer taken =
@@ -350,43 +356,43 @@ class ContinuousImport {
       position.offset = offset;
     }
     if (Result<void> flushed = target_.flush(i, &position); !flushed) return answer_of(flushed);
-    if (!is_drained || !status.end) return {kDone};
-    if (status.end->code != kNotReachable) return *status.end;
-    report("waiting", status.end->problem);
-    links_[i].reset();
-    if (status.start) next_check_at_ = {};
+    if (!is_drained || !status.end_reason) return {kDone};
+    if (status.end_reason->code != kNotReachable) return *status.end_reason;
+    report_progress("waiting", status.end_reason->problem);
+    replica_links_[i].reset();
+    if (status.stream_start) next_master_check_at_ = {};
     return {kDone};
   }
 
-  [[nodiscard]] Answer replay_command(Args args, ImportTarget::Origin origin) {
-    using Kind = Replay::Kind;
-    StreamPosition& position = positions_[origin.master];
-    const Replay replay = replay_of(args, target_.limits(), origin.database);
+  [[nodiscard]] Answer replay_command(Args args, ImportTarget::WriteOrigin origin) {
+    using Kind = ReplayAction::Kind;
+    StreamPosition& position = stream_positions_[origin.master];
+    const ReplayAction replay = replay_of(args, target_.limits(), origin.database);
     if (replay.kind == Kind::kSelect)
       position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
     if (replay.kind == Kind::kNothing || replay.kind == Kind::kSelect) return {kDone};
-    if (replay.kind == Kind::kSlotsMove) return schedule_copy_after_slot_move();
+    if (replay.kind == Kind::kSlotMigration) return schedule_copy_after_slot_move();
     if (replay.kind == Kind::kFunctions) {
       const Result<void> flushed = target_.flush(origin.master, &position);
-      return answer_of(flushed ? change_functions(replay.words) : flushed);
+      return answer_of(flushed ? run_function_command(replay.words) : flushed);
     }
     const Reach reach = replay.kind == Kind::kWrite ? replay.command->reach : Reach::kKeys;
-    if (links_.size() > 1 && (reach == Reach::kDatabase || reach == Reach::kEverything))
+    if (replica_links_.size() > 1 && (reach == Reach::kDatabase || reach == Reach::kEverything))
       return {kInProgress, "one master has deleted its keys"};
     const bool uses_two_databases =
         reach == Reach::kTwoDatabases ||
         (reach == Reach::kDatabaseOption && key_scope::has_db_option(args));
     if (uses_two_databases && options_.source.database)
-      return {kInProgress, name_of_write(args) + " uses another database"};
+      return {kInProgress, describe_write(args) + " uses another database"};
     if (!imports_database(origin.database) && reach != Reach::kEverything) return {kDone};
     if (replay.kind == Kind::kWrite) {
       const Result<void> added = target_.add(*replay.command, replay.words, origin);
       return added ? Answer{kDone}
-                   : refusal(name_of_write(args) + " can't be applied: " + added.error().text +
+                   : refusal(describe_write(args) + " can't be applied: " + added.error().text +
                              std::string(kFailedWriteAdvice));
     }
     if (!options_.skips_unsupported) {
-      return refusal("the server has run " + name_of_write(args) +
+      return refusal("the server has run " + describe_write(args) +
                      ", but seshat lacks this command or an option of it. Add --skip-unsupported "
                      "to leave such writes out, or --force to copy all keys again");
     }
@@ -402,23 +408,23 @@ class ContinuousImport {
   // ---- Output
 
   void warn_once(const std::string& text) {
-    if (warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
+    if (printed_warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
   }
   [[nodiscard]] bool is_report_due(std::string_view state) const {
-    return state != state_ || SteadyClock::now() >= next_report_at_;
+    return state != last_reported_state_ || SteadyClock::now() >= next_report_at_;
   }
   // Prints a progress line if the state has changed, or if the last line is five seconds old.
-  void report(std::string_view state, const std::string& text,
-              std::optional<std::uint64_t> lag_bytes = {}) {
+  void report_progress(std::string_view state, const std::string& text,
+                       std::optional<std::uint64_t> lag_bytes = {}) {
     if (!is_report_due(state)) return;
-    state_ = state;
+    last_reported_state_ = state;
     next_report_at_ = deadline_in_ms(5000);
     const resp::Value unknown;
-    out_ << (options_.json ? json_line({{"state", state_},
+    out_ << (options_.json ? json_line({{"state", last_reported_state_},
                                         {"lag_bytes",
                                          lag_bytes ? JsonValue(*lag_bytes) : JsonValue(&unknown)},
                                         {"message", text}})
-                           : state_ + ": " + text + "\n")
+                           : last_reported_state_ + ": " + text + "\n")
          << std::flush;
   }
 
@@ -428,21 +434,21 @@ class ContinuousImport {
   ImportSource source_;
   ImportTarget target_;
   // The next three vectors have one element for each master of the source.
-  std::vector<StreamPosition> positions_;
-  std::vector<std::unique_ptr<ReplicaLink>> links_;  // null: not connected
+  std::vector<StreamPosition> stream_positions_;
+  std::vector<std::unique_ptr<ReplicaLink>> replica_links_;  // null: not connected
   // Each master's replication offset, as last seen by check_masters().
   std::vector<std::uint64_t> master_offsets_;
-  Deadline next_check_at_;
-  Deadline last_check_at_;
+  Deadline next_master_check_at_;
+  Deadline last_master_check_at_;
   // Fingerprint of the source's slot assignment when the last full copy was attempted.
-  std::string slots_;
-  Deadline next_copy_at_;
-  bool has_gaps_ = false;      // whether unsupported keys in the dumps were skipped
+  std::string slot_fingerprint_;
+  Deadline earliest_full_copy_at_;
+  bool has_skipped_keys_ = false;  // whether unsupported keys in the dumps were skipped
   // Whether another process has changed the shards' import progress records.
-  bool was_replaced_ = false;
-  std::string state_;
+  bool was_import_taken_over_ = false;
+  std::string last_reported_state_;
   Deadline next_report_at_;
-  std::set<std::string> warnings_;
+  std::set<std::string> printed_warnings_;
 };
 
 // ---- --finish -----------------------------------------------------------------------------------
@@ -450,7 +456,7 @@ class ContinuousImport {
 // Returns an error unless all masters are paused by CLIENT PAUSE WRITE. Redis does not report a
 // pause, so this sends a harmless PFCOUNT, which blocks during a pause. The connections can't be
 // used afterwards.
-inline Result<void> check_paused(const std::vector<Master>& masters) {
+inline Result<void> check_masters_paused(const std::vector<Master>& masters) {
   for (const Master& master : masters) {
     std::string key;
     for (int i = 0; key.empty() || slot_of(key) != master.first_slot; ++i)
@@ -478,33 +484,36 @@ inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<Master>& masters) {
   const auto is_at_end = [](const StreamPosition& at, const Master& master) {
     return at.keyspace_id == master.keyspace_id && at.offset == master.offset() &&
-           at.is_continued_by(master);
+           at.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
     // Skip shards whose progress record an interrupted --finish has already deleted.
-    if (shard.mark_text.empty()) continue;
-    if (!shard.mark.is_complete) return "the copy is not complete";
-    if (!std::ranges::equal(shard.mark.positions, masters, is_at_end))
+    if (shard.progress_text.empty()) continue;
+    if (!shard.progress.is_copy_complete) return "the copy is not complete";
+    if (!std::ranges::equal(shard.progress.positions, masters, is_at_end))
       return "some writes are missing: --follow must run, and say \"in sync\"";
   }
   return {};
 }
 
-inline constexpr std::string_view kNotFinished = "the import is not finished: ";
+inline constexpr std::string_view kNotFinishedPrefix = "the import is not finished: ";
 
 // Checks that the source masters are paused, and waits until the target has all their writes.
 inline Result<void> await_last_write(const Options& options, ImportTarget& target) {
-  const auto refuse = [](const std::string& why) { return Error{std::string(kNotFinished) + why}; };
+  const auto refuse = [](const std::string& why) {
+    return Error{std::string(kNotFinishedPrefix) + why};
+  };
   ImportSource source(options);
-  Result<std::vector<Master>> masters = source.masters(target.shards().front().mark.positions);
+  Result<std::vector<Master>> masters = source.masters(target.shards().front().progress.positions);
   if (const std::string danger = masters ? source.why_unsafe_to_pause(masters->front()) : "";
       !danger.empty())
     return refuse(danger);
-  if (const Result<void> paused = masters ? check_paused(*masters) : masters.error(); !paused)
+  if (const Result<void> paused = masters ? check_masters_paused(*masters) : masters.error();
+      !paused)
     return refuse(paused.error().text);
   for (const Deadline deadline = deadline_in_ms(options.timeout_ms);;
        std::this_thread::sleep_for(kMinRetryDelay)) {
-    if (const auto read = target.read_marks(); !read) return refuse(read.error().text);
+    if (const auto read = target.read_progress_records(); !read) return refuse(read.error().text);
     masters = source.masters();
     std::string problem = masters ? missing_writes_reason(target, *masters) : masters.error().text;
     // Check for Sentinels again: they may have been reconnecting during the first check.
@@ -521,7 +530,7 @@ inline Answer finish_import(const Options& options, std::ostream& err,
                             const std::function<Answer()>& check) {
   ImportTarget target(options, err);
   if (Result<void> opened = target.open(); !opened) return refusal(opened.error().text);
-  if (target.marked_shard_count() == 0)
+  if (target.importing_shard_count() == 0)
     return refusal(
         "no import is under way: it was finished, or --follow has not copied anything yet");
   const auto await = [&] {
@@ -530,27 +539,28 @@ inline Answer finish_import(const Options& options, std::ostream& err,
   if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   if (options.verify) {
     if (Answer checked = check(); checked.code != kDone)
-      return refusal(std::string(kNotFinished) + checked.problem);
+      return refusal(std::string(kNotFinishedPrefix) + checked.problem);
     if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   }
   std::string text =
       options.force ? "the last writes may be missing" : "the cluster has all writes";
-  bool is_complete = true;
-  bool has_gaps = false;
+  bool is_copy_complete = true;
+  bool has_skipped_data = false;
   for (const ImportTarget::Shard& shard : target.shards()) {
-    is_complete = is_complete && (shard.mark.is_complete || shard.mark_text.empty());
-    has_gaps = has_gaps || shard.mark.has_gaps;
+    is_copy_complete =
+        is_copy_complete && (shard.progress.is_copy_complete || shard.progress_text.empty());
+    has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
-  if (has_gaps) text += ", but --skip-unsupported has left some out";
+  if (has_skipped_data) text += ", but --skip-unsupported has left some out";
   // Delete the shards' import progress records. Retry on a conflict with the running importer: even
   // a paused master sends PINGs, which advance the offsets in those records.
-  for (Result<void> ended; !(ended = target.set_marks(ImportMark{}));) {
-    if (!target.take_conflict() || !target.read_marks())
+  for (Result<void> ended; !(ended = target.set_progress_records(ImportProgress{}));) {
+    if (!target.take_conflict_flag() || !target.read_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};
-    if (target.marked_shard_count() < target.shards().size()) continue;
+    if (target.importing_shard_count() < target.shards().size()) continue;
     if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   }
-  if (!is_complete)
+  if (!is_copy_complete)
     return refusal("the import has ended, but its copy was not complete: keys are missing");
   return {kDone, {}, {.text = text + (options.force ? "" : "; switch the clients now")}};
 }

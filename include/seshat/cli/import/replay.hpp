@@ -22,7 +22,7 @@
 namespace seshat::cli {
 
 // What the importer must do with one command from a Redis master's replication stream.
-struct Replay {
+struct ReplayAction {
   enum class Kind : std::uint8_t {
     kNothing,  // the command is ignored, such as PING
     kSelect,
@@ -30,25 +30,25 @@ struct Replay {
     kFunctions,  // a FUNCTION command that changes libraries; safe to repeat
     // A slot migration, after which all keys must be copied again, because the writes of two
     // masters have no common order.
-    kSlotsMove,
+    kSlotMigration,
     kUnsupported,
   };
   Kind kind = Kind::kNothing;
-  Words words = {};  // the command and its arguments, rewritten for Seshat
+  Words words = {};                  // the command and its arguments, rewritten for Seshat
   const Command* command = nullptr;  // the command to run if `kind` is kWrite
 };
 
 namespace detail {
 
-// Removes the option `name` and the `values` arguments after it from `words`. The search starts at
+// Removes the option `name` and the `value_count` arguments after it from `words`. The search starts at
 // index `from`, and skips each option in `skipped_options` along with its one argument.
-inline void remove_option(Words& words, std::size_t from, std::string_view name, std::size_t values,
-                          const Words& skipped_options) {
-  for (std::size_t i = from; i + values < words.size(); ++i) {
+inline void remove_option(Words& words, std::size_t from, std::string_view name,
+                          std::size_t value_count, const Words& skipped_options) {
+  for (std::size_t i = from; i + value_count < words.size(); ++i) {
     const auto is = [&](std::string_view option) { return equals_ignoring_case(words[i], option); };
     if (is(name)) {
       const auto at = words.begin() + static_cast<std::ptrdiff_t>(i);
-      return (void)words.erase(at, at + static_cast<std::ptrdiff_t>(values + 1));
+      return (void)words.erase(at, at + static_cast<std::ptrdiff_t>(value_count + 1));
     }
     if (std::ranges::any_of(skipped_options, is)) {
       i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
@@ -77,8 +77,8 @@ inline Words xnack_as_xclaim(const Words& words) {
 
 // Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer servers
 // accept the arguments in any order, and Valkey accepts later times than Seshat.
-inline void order_field_options(Words& words) {
-  static const std::string kLatest = std::to_string(collections::kMaxFieldTimeMs);
+inline void normalize_hpexpireat(Words& words) {
+  static const std::string kMaxExpiryText = std::to_string(collections::kMaxFieldTimeMs);
   const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
     return equals_ignoring_case(word, "fields");
   });
@@ -91,14 +91,15 @@ inline void order_field_options(Words& words) {
   std::stable_partition(words.begin() + 2, end, [](std::string_view word) {
     return resp::parse_integer(word).has_value();
   });
-  if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldTimeMs) words[2] = kLatest;
+  if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldTimeMs)
+    words[2] = kMaxExpiryText;
 }
 
 // Rewrites a replicated command into an equivalent that Seshat can run. This is needed if Seshat
 // lacks the command or one of its options, or can't split the command among shards.
-inline void simplify(const std::string& name, Words& words) {
+inline void rewrite_for_seshat(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
-  if (name == "hpexpireat" && words.size() > 5) order_field_options(words);
+  if (name == "hpexpireat" && words.size() > 5) normalize_hpexpireat(words);
   if (name == "xnack") words = xnack_as_xclaim(words);
   if (name == "set" && words.size() > 4) {
     for (const char* digest : {"ifdeq", "ifdne"})
@@ -115,16 +116,17 @@ inline void simplify(const std::string& name, Words& words) {
 }  // namespace detail
 
 // Decides how to replay one replicated command. The words of the result point into `args`.
-[[nodiscard]] inline Replay replay_of(Args args, const kv::Limits& limits, std::uint32_t database) {
-  using Kind = Replay::Kind;
-  constexpr auto kIgnored =
+[[nodiscard]] inline ReplayAction replay_of(Args args, const kv::Limits& limits,
+                                            std::uint32_t database) {
+  using Kind = ReplayAction::Kind;
+  constexpr auto kIgnoredCommands =
       std::to_array<std::string_view>({"ping", "replconf", "multi", "exec", "publish", "spublish",
                                        "script", "pfcount", "xcfgset", "xidmprecord"});
-  constexpr auto kMoves =
+  constexpr auto kSlotMigrationCommands =
       std::to_array<std::string_view>({"restore-asking", "cluster", "trimslots", "sflush"});
   const std::string name = to_lower(args[0]);
-  if (std::ranges::count(kIgnored, name) != 0) return {};
-  if (std::ranges::count(kMoves, name) != 0) return {Kind::kSlotsMove};
+  if (std::ranges::count(kIgnoredCommands, name) != 0) return {};
+  if (std::ranges::count(kSlotMigrationCommands, name) != 0) return {Kind::kSlotMigration};
   Words words(args.begin(), args.end());
   if (name == "select" && args.size() == 2) return {Kind::kSelect, words};
   if (name == "function" && args.size() >= 2) {
@@ -135,7 +137,7 @@ inline void simplify(const std::string& name, Words& words) {
       words = {args[0], args[1], args[2], "REPLACE"};
     return {Kind::kFunctions, words};
   }
-  detail::simplify(name, words);
+  detail::rewrite_for_seshat(name, words);
   const Command* command = kv::find(words);
   const bool is_known = command != nullptr && command->has(kWrite) && !command->has(kScripting) &&
                         arity_fits(*command, words.size()) &&

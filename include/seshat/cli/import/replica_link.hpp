@@ -35,18 +35,19 @@ namespace seshat::cli {
 class ReplicaLink {
  public:
   struct Status {
-    std::optional<StreamPosition> start;  // where the write stream begins; nullopt: not begun yet
+    std::optional<StreamPosition>
+        stream_start;  // where the write stream begins; nullopt: not begun yet
     std::uint64_t dump_bytes = 0;
     // Why the replication link has ended; nullopt while it runs. The exit code kNotReachable means
     // that reconnecting may help. kInProgress means that all keys must be copied again.
-    std::optional<detail::Answer> end;
+    std::optional<detail::Answer> end_reason;
   };
 
   ReplicaLink(Master master, const StreamPosition& from)
       : master_(std::move(master)), thread_([this, from] {
-          detail::Answer end = run(from);
+          detail::Answer end_reason = run(from);
           const std::lock_guard lock(mutex_);
-          status_.end = std::move(end);
+          status_.end_reason = std::move(end_reason);
         }) {}
   ~ReplicaLink() {
     is_stopping_ = true;
@@ -68,8 +69,9 @@ class ReplicaLink {
   // complete command has arrived, and stays valid until next() is called again.
   [[nodiscard]] Result<std::span<const std::string_view>> next(std::uint64_t& offset) {
     for (;;) {
-      const resp::Status parsed = parser_.parse(std::string_view(writes_).substr(parsed_));
-      parsed_ += parser_.consumed();
+      const resp::Status parsed =
+          parser_.parse(std::string_view(stream_buffer_).substr(parsed_bytes_));
+      parsed_bytes_ += parser_.consumed();
       offset += parser_.consumed();
       if (parsed == resp::Status::kComplete) return parser_.args();
       if (parsed == resp::Status::kError)
@@ -79,8 +81,10 @@ class ReplicaLink {
       const std::size_t size =
           spools_.empty() ? 0 : std::min<std::uint64_t>(spools_.front().unread_bytes(), 1 << 20);
       if (size == 0) return std::span<const std::string_view>();
-      writes_.erase(0, std::exchange(parsed_, 0)).append(size, '\0');
-      if (const auto got = spools_.front().read(&writes_[writes_.size() - size], size); !got)
+      stream_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(size, '\0');
+      if (const auto got =
+              spools_.front().read(&stream_buffer_[stream_buffer_.size() - size], size);
+          !got)
         return got.error();
     }
   }
@@ -88,34 +92,36 @@ class ReplicaLink {
  private:
   static constexpr std::uint64_t kIdleTimeoutMs = 60'000;  // a master sends PING every 10 seconds
   static constexpr int kAckIntervalMs = 100;
-  static constexpr std::uint64_t kSpoolBytes = 128 << 20;
+  static constexpr std::uint64_t kMaxSpoolFileBytes = 128 << 20;
 
-  // ---- The receiver thread. A function that returns false stores the error in `problem_`.
+  // ---- The receiver thread. A function that returns false stores the error in `link_error_`.
 
   [[nodiscard]] detail::Answer run(StreamPosition from) {
-    const bool is_new = from.id.empty();
+    const bool needs_full_sync = from.id.empty();
     // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
     // 7 rejects the announcement, so the reply is ignored.
     if (!master_.info_value("valkey_version").empty())
       (void)master_.ask({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
-    if (!send({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line)) return problem_;
-    if (!send({"PSYNC", is_new ? "?" : from.id, is_new ? "-1" : std::to_string(from.offset + 1)}) ||
+    if (!send({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line))
+      return link_error_;
+    if (!send({"PSYNC", needs_full_sync ? "?" : from.id,
+               needs_full_sync ? "-1" : std::to_string(from.offset + 1)}) ||
         !read_line(line))
-      return problem_;
+      return link_error_;
     const std::vector<std::string_view> words = split(line, " ");
-    if (!is_new && !line.starts_with("+CONTINUE"))
+    if (!needs_full_sync && !line.starts_with("+CONTINUE"))
       return {kInProgress, master_.name() + " no longer has all writes"};
     if (words.size() > 1) from.id = words[1];
-    if (is_new) {
+    if (needs_full_sync) {
       const auto offset = words.size() == 3 ? parse_number<std::uint64_t>(words[2]) : std::nullopt;
       if (!offset) return {kRefused, master_.name() + " has answered PSYNC with " + line};
       from.offset = *offset;
-      if (!read_line(line) || !receive_dump(line)) return problem_;
+      if (!read_line(line) || !receive_dump(line)) return link_error_;
     }
     {
       const std::lock_guard lock(mutex_);
-      status_.start = std::move(from);
+      status_.stream_start = std::move(from);
     }
     for (detail::Deadline due; spool_writes() && receive();) {
       if (detail::SteadyClock::now() < due) continue;
@@ -124,59 +130,62 @@ class ReplicaLink {
       // replica for WAIT, and FAILOVER could choose it.
       if (!send({"REPLCONF", "ACK", "0"})) break;
     }
-    return problem_;
+    return link_error_;
   }
 
   // Receives the RDB file into `dump_`. `head` is the line before the file: either "$size", or
   // "$EOF:" and a 40-byte delimiter that marks the end of the file.
   [[nodiscard]] bool receive_dump(const std::string& head) {
-    const std::string mark = head.starts_with("$EOF:") ? head.substr(5) : "";
+    const std::string eof_delimiter = head.starts_with("$EOF:") ? head.substr(5) : "";
     const std::uint64_t size =
         parse_number<std::uint64_t>(std::string_view(head).substr(1)).value_or(0);
     for (;;) {
       const std::size_t count =
-          mark.empty() ? std::min<std::uint64_t>(input_.size(), size - dump_.size_bytes())
-                       : input_.size() - std::min(input_.size(), mark.size());
-      if (!check(dump_.append(std::string_view(input_).substr(0, count)), kRefused)) return false;
+          eof_delimiter.empty() ? std::min<std::uint64_t>(input_.size(), size - dump_.size_bytes())
+                                : input_.size() - std::min(input_.size(), eof_delimiter.size());
+      if (!check_result(dump_.append(std::string_view(input_).substr(0, count)), kRefused))
+        return false;
       input_.erase(0, count);
-      if (mark.empty() ? dump_.size_bytes() == size : input_ == mark) break;
+      if (eof_delimiter.empty() ? dump_.size_bytes() == size : input_ == eof_delimiter) break;
       if (!receive()) return false;
       const std::lock_guard lock(mutex_);
       status_.dump_bytes = dump_.size_bytes();
     }
-    input_.erase(0, mark.size());
+    input_.erase(0, eof_delimiter.size());
     return true;
   }
 
   // Moves the received bytes of the replication stream to a temporary file.
   [[nodiscard]] bool spool_writes() {
     const std::lock_guard lock(mutex_);
-    if (spools_.empty() || spools_.back().size_bytes() >= kSpoolBytes) spools_.emplace_back();
-    return check(spools_.back().append(std::exchange(input_, {})), kRefused);
+    if (spools_.empty() || spools_.back().size_bytes() >= kMaxSpoolFileBytes)
+      spools_.emplace_back();
+    return check_result(spools_.back().append(std::exchange(input_, {})), kRefused);
   }
 
   // Reads one reply line, skipping the empty lines that the master sends while it prepares the RDB
   // file. Returns false after an error reply or a broken connection.
   [[nodiscard]] bool read_line(std::string& line) {
-    constexpr std::size_t kMaxBytes = 4096;
+    constexpr std::size_t kMaxLineBytes = 4096;
     while (input_.erase(0, input_.find_first_not_of("\r\n")).find("\r\n") == std::string::npos &&
-           input_.size() < kMaxBytes) {
+           input_.size() < kMaxLineBytes) {
       if (!receive()) return false;
     }
-    line = input_.substr(0, std::min(input_.find("\r\n"), kMaxBytes));
+    line = input_.substr(0, std::min(input_.find("\r\n"), kMaxLineBytes));
     input_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
     const bool is_final = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
-    return check(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                 is_final ? kRefused : kNotReachable);
+    return check_result(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
+                        is_final ? kRefused : kNotReachable);
   }
 
   [[nodiscard]] bool receive() {
     const std::size_t before = input_.size();
-    if (is_stopping_ || !check(master_.client->receive(input_, kAckIntervalMs))) return false;
+    if (is_stopping_ || !check_result(master_.client->receive(input_, kAckIntervalMs)))
+      return false;
     if (input_.size() > before) idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
     return detail::SteadyClock::now() < idle_deadline_ ||
-           check(Error{"it has sent nothing for a minute"});
+           check_result(Error{"it has sent nothing for a minute"});
   }
 
   [[nodiscard]] bool send(std::initializer_list<std::string_view> words) {
@@ -184,27 +193,27 @@ class ReplicaLink {
     resp::append_command(request, words);
     const auto sent =
         master_.client->send_pipeline(request, 0, detail::deadline_in_ms(kIdleTimeoutMs));
-    return sent || check(sent.error());
+    return sent || check_result(sent.error());
   }
 
-  // Returns whether `result` is a success. Otherwise, stores its error and `code` in `problem_`.
-  [[nodiscard]] bool check(const Result<void>& result, ExitCode code = kNotReachable) {
+  // Returns whether `result` is a success. Otherwise, stores its error and `code` in `link_error_`.
+  [[nodiscard]] bool check_result(const Result<void>& result, ExitCode code = kNotReachable) {
     if (!result)
-      problem_ = {code,
-                  "the replication from " + master_.name() + " has ended: " + result.error().text};
+      link_error_ = {
+          code, "the replication from " + master_.name() + " has ended: " + result.error().text};
     return static_cast<bool>(result);
   }
 
   // State of the receiver thread.
   const Master master_;
   std::string input_;
-  detail::Answer problem_;
+  detail::Answer link_error_;
   detail::Deadline idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
   backup::Spool dump_;
   // State of the thread that calls next().
   resp::RequestParser parser_{resp::Limits::none()};
-  std::string writes_;
-  std::size_t parsed_ = 0;
+  std::string stream_buffer_;
+  std::size_t parsed_bytes_ = 0;
   // State shared by both threads.
   std::atomic<bool> is_stopping_ = false;
   mutable std::mutex mutex_;  // guards `status_` and `spools_`

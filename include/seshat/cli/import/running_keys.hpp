@@ -46,11 +46,11 @@ class RunningServerKeys final : public backup::Source {
     if (!masters) return masters.error();
     masters_ = *std::move(masters);
     for (std::size_t i = 0; i < masters_.size(); ++i) {
-      part_index_ = parts_.size();
-      parts_.push_back({i, options_.source.database.value_or(0)});
-      if (Result<void> begun = begin_server(); !begun) return begun;
+      database_index_ = databases_.size();
+      databases_.push_back({i, options_.source.database.value_or(0)});
+      if (Result<void> begun = read_server_metadata(); !begun) return begun;
     }
-    part_index_ = 0;
+    database_index_ = 0;
     return {};
   }
 
@@ -58,22 +58,22 @@ class RunningServerKeys final : public backup::Source {
   [[nodiscard]] const std::string& run_id() const { return run_id_; }
   // Returns the error with which the server refused FUNCTION LIST. It is empty if the command
   // succeeded or the server does not support functions.
-  [[nodiscard]] const std::string& functions_problem() const { return functions_problem_; }
+  [[nodiscard]] const std::string& function_list_error() const { return function_list_error_; }
 
   // Scans all keys to count them, find the largest sizes and detect unsupported types, and then
   // rewinds. Reads the values of collections, but not those of strings.
-  [[nodiscard]] Result<backup::Contents> scan_contents(Progress& progress, std::ostream& err) {
-    backup::Contents contents;
+  [[nodiscard]] Result<backup::RecordStats> scan_contents(Progress& progress, std::ostream& err) {
+    backup::RecordStats contents;
     for (const std::string& code : libraries_) {
-      add_to_contents({0, backup::Type::kLibrary, {}, code}, contents);
+      add_to_record_stats({0, backup::Type::kLibrary, {}, code}, contents);
     }
     for (;;) {
-      const Result<bool> more = read_page();
+      const Result<bool> more = read_scan_page();
       if (!more) return more.error();
       if (!*more) break;
-      if (!keys_.empty())
+      if (!unfetched_keys_.empty())
         contents.highest_database = std::max(contents.highest_database, database());
-      std::erase_if(keys_, [&](const Key& key) {
+      std::erase_if(unfetched_keys_, [&](const Key& key) {
         if (key.is_collection) return false;
         contents.longest_key_bytes = std::max(contents.longest_key_bytes, key.name.size());
         contents.longest_value_bytes = std::max(contents.longest_value_bytes, key.size_bytes);
@@ -81,70 +81,72 @@ class RunningServerKeys final : public backup::Source {
         return true;
       });
       for (backup::Record record;;) {
-        const Result<bool> found = next_of_page(record);
+        const Result<bool> found = next_record_in_page(record);
         if (!found) return found.error();
         if (!*found) break;
-        add_to_contents(record, contents);
+        add_to_record_stats(record, contents);
       }
       if (progress.is_due()) progress.show(0, 0, contents.key_count, 0);
     }
-    has_begun_ = false;
-    part_index_ = 0;
+    has_scan_begun_ = false;
+    database_index_ = 0;
     if (const Result<bool> ended = end(); !ended)
       return Error{ended.error().text + "; nothing was written"};
-    report_skipped(err);
+    report_skipped_keys(err);
     unsupported_types_ = {};
     return contents;
   }
 
-  void report_skipped(std::ostream& err) {
-    if (!unsupported_types_.empty() && std::exchange(reported_, unsupported()) != unsupported())
-      err << "seshat: left out: " << reported_ << "\n";
+  void report_skipped_keys(std::ostream& err) {
+    if (!unsupported_types_.empty() &&
+        std::exchange(last_skip_report_, unsupported()) != unsupported())
+      err << "seshat: left out: " << last_skip_report_ << "\n";
   }
   [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
   [[nodiscard]] const backup::Info& info() const override { return info_; }
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
     if (!libraries_.empty()) {
-      current_.value = std::move(libraries_.back());
+      current_key_.value = std::move(libraries_.back());
       libraries_.pop_back();
-      record = {0, backup::Type::kLibrary, {}, current_.value};
+      record = {0, backup::Type::kLibrary, {}, current_key_.value};
       return true;
     }
     for (;;) {
-      Result<bool> found = next_of_page(record);
+      Result<bool> found = next_record_in_page(record);
       if (!found || *found) return found;
-      Result<bool> more = read_page();
+      Result<bool> more = read_scan_page();
       if (!more) return more;
-      if (!*more) return check_end();
+      if (!*more) return finish_scan();
     }
   }
 
-  // Returns the scan position from which continue_at() can resume. Call it only after all keys of
+  // Returns the scan position from which resume_scan_at() can resume. Call it only after all keys of
   // the last SCAN reply were read. The result is empty at the end of a database.
   [[nodiscard]] std::string position() const {
-    return cursor_ == "0" ? "" : parts_[part_index_].name() + ":" + cursor_;
+    return cursor_ == "0" ? "" : databases_[database_index_].name() + ":" + cursor_;
   }
   [[nodiscard]] bool is_at_end_of_page() const {
-    return keys_.empty() && values_.empty() && elements_ == nullptr;
+    return unfetched_keys_.empty() && fetched_keys_.empty() && dump_parser_ == nullptr;
   }
 
-  void continue_at(const std::string& position) {
+  void resume_scan_at(const std::string& position) {
     const std::size_t colon = position.find(':');
-    const auto found = std::ranges::find(parts_, position.substr(0, colon), &Part::name);
+    const auto found =
+        std::ranges::find(databases_, position.substr(0, colon), &SourceDatabase::name);
     // If the position is not recognized, the scan starts from the beginning.
-    if (colon == std::string::npos || found == parts_.end()) return;
-    part_index_ = static_cast<std::size_t>(found - parts_.begin());
+    if (colon == std::string::npos || found == databases_.end()) return;
+    database_index_ = static_cast<std::size_t>(found - databases_.begin());
     cursor_ = position.substr(colon + 1);
   }
 
   [[nodiscard]] std::uint32_t highest_database() const {
-    return std::ranges::max(parts_, {}, &Part::database).database;
+    return std::ranges::max(databases_, {}, &SourceDatabase::database).database;
   }
 
  private:
   // One database on one source master. Each is scanned separately.
-  struct Part {
+  struct SourceDatabase {
     std::size_t master = 0;
     std::uint32_t database = 0;
     [[nodiscard]] std::string name() const {
@@ -159,47 +161,47 @@ class RunningServerKeys final : public backup::Source {
     std::string value;  // the string, or a collection's DUMP payload; set by read_values()
   };
   // A parser for the elements in the DUMP payload of a collection.
-  struct Elements {
-    explicit Elements(std::string_view value)
+  struct DumpParser {
+    explicit DumpParser(std::string_view value)
         : input(backup::RdbInput::from_memory(value)),
-          elements(input, input.read_byte(), backup::version_of_payload(value)) {}
+          elements(input, input.read_byte(), backup::dump_payload_version(value)) {}
     backup::RdbInput input;
-    backup::RdbElements elements;
+    backup::RdbElementReader elements;
   };
-  static constexpr std::size_t kMaxValuesBytes = 16 << 20;
+  static constexpr std::size_t kMaxFetchBytes = 16 << 20;
   static constexpr std::int64_t kKeyMissing = -2;  // PTTL's reply for a key that does not exist
 
-  [[nodiscard]] Error read_error(const std::string& why) const {
-    return Error{server().name() + " can't be read: " + why};
+  [[nodiscard]] Error make_read_error(const std::string& why) const {
+    return Error{current_master().name() + " can't be read: " + why};
   }
 
   [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words) {
-    return server().ask(words, timeout_ms_);
+    return current_master().ask(words, timeout_ms_);
   }
 
   // Reads the current master's databases, run id and functions. A Seshat node is first sent
   // READONLY, so that a follower answers, and SESHAT.FORWARD, so that SCAN also covers the shards
   // that the node does not lead.
-  [[nodiscard]] Result<void> begin_server() {
-    if (server().is_seshat()) {
+  [[nodiscard]] Result<void> read_server_metadata() {
+    if (current_master().is_seshat()) {
       for (const char* command : {"READONLY", "SESHAT.FORWARD"}) (void)ask({command});
     }
     const Result<resp::Value> keyspace = ask({"INFO", "keyspace"});
     if (!keyspace) return keyspace.error();
-    for (const detail::DatabaseSize& found : detail::databases_in(keyspace->text)) {
+    for (const detail::DatabaseSize& found : detail::databases_in_info(keyspace->text)) {
       if (options_.source.database && found.database != database()) continue;
       if (found.database != database())
-        parts_.push_back({parts_[part_index_].master, found.database});
+        databases_.push_back({databases_[database_index_].master, found.database});
       info_.key_count += found.key_count;
     }
-    if (const std::string id = server().info_value("run_id"); !id.empty())
-      run_id_ += id + server().keyspace_id;
+    if (const std::string id = current_master().info_value("run_id"); !id.empty())
+      run_id_ += id + current_master().keyspace_id;
     return read_functions();
   }
 
   // Ends the scan, and fails if slots have moved since it began. A key would be missed if it moved
   // to a master that was already scanned.
-  [[nodiscard]] Result<bool> check_end() {
+  [[nodiscard]] Result<bool> finish_scan() {
     const Result<std::vector<Master>> now = source_.masters();
     if (!now) return now.error();
     if (std::ranges::equal(*now, masters_, {}, &Master::keyspace_id, &Master::keyspace_id))
@@ -210,11 +212,11 @@ class RunningServerKeys final : public backup::Source {
   // Reads the server's function libraries (Redis 7 and later). An error reply is only recorded,
   // because the ACL user may be allowed to read keys but not functions.
   [[nodiscard]] Result<void> read_functions() {
-    const Result<resp::Value> reply =
-        server().client->ask({"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_in_ms(timeout_ms_));
-    if (!reply) return read_error(reply.error().text);
+    const Result<resp::Value> reply = current_master().client->ask(
+        {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_in_ms(timeout_ms_));
+    if (!reply) return make_read_error(reply.error().text);
     const bool has_functions = !reply->text.starts_with("ERR unknown command");
-    if (reply->kind == resp::Kind::kError && has_functions) functions_problem_ = reply->text;
+    if (reply->kind == resp::Kind::kError && has_functions) function_list_error_ = reply->text;
     for (const resp::Value& library : reply->elements) {
       libraries_.push_back(detail::cell(library, "library_code"));
     }
@@ -226,9 +228,9 @@ class RunningServerKeys final : public backup::Source {
       const std::vector<std::string>& keys, std::string_view command) {
     std::string requests;
     for (const std::string& key : keys) resp::append_command(requests, {command, key});
-    auto replies = server().client->send_pipeline(std::move(requests), keys.size(),
-                                                  detail::deadline_in_ms(timeout_ms_));
-    return replies ? std::move(replies) : read_error(replies.error().text);
+    auto replies = current_master().client->send_pipeline(std::move(requests), keys.size(),
+                                                          detail::deadline_in_ms(timeout_ms_));
+    return replies ? std::move(replies) : make_read_error(replies.error().text);
   }
 
   // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires, kKeyMissing
@@ -245,30 +247,33 @@ class RunningServerKeys final : public backup::Source {
     if (!replies) return replies.error();
     std::vector<std::int64_t> times;
     for (const resp::Value& reply : *replies) {
-      if (reply.kind == resp::Kind::kError) return read_error("PTTL: " + reply.text);
+      if (reply.kind == resp::Kind::kError) return make_read_error("PTTL: " + reply.text);
       times.push_back(reply.integer < 0 ? reply.integer : reply.integer + since_ms);
     }
     return times;
   }
 
-  [[nodiscard]] std::uint32_t database() const { return parts_[part_index_].database; }
-  [[nodiscard]] const Master& server() const { return masters_[parts_[part_index_].master]; }
+  [[nodiscard]] std::uint32_t database() const { return databases_[database_index_].database; }
+  [[nodiscard]] const Master& current_master() const {
+    return masters_[databases_[database_index_].master];
+  }
 
-  // Sends the next SCAN, and appends the keys that it returns to `keys_`. Returns false when all
+  // Sends the next SCAN, and appends the keys that it returns to `unfetched_keys_`. Returns false when all
   // databases have been scanned.
-  [[nodiscard]] Result<bool> read_page() {
-    if (std::exchange(has_begun_, true) && cursor_ == "0" && ++part_index_ == parts_.size()) {
-      --part_index_;
+  [[nodiscard]] Result<bool> read_scan_page() {
+    if (std::exchange(has_scan_begun_, true) && cursor_ == "0" &&
+        ++database_index_ == databases_.size()) {
+      --database_index_;
       return false;
     }
-    if (selected_[parts_[part_index_].master] != database()) {
+    if (selected_database_by_master_[databases_[database_index_].master] != database()) {
       const Result<resp::Value> selected = ask({"SELECT", std::to_string(database())});
       if (!selected) return selected.error();
-      selected_[parts_[part_index_].master] = database();
+      selected_database_by_master_[databases_[database_index_].master] = database();
     }
     const Result<resp::Value> page = ask({"SCAN", cursor_, "COUNT", "1000"});
     if (!page) return page.error();
-    if (page->elements.size() != 2) return read_error("the reply to SCAN is invalid");
+    if (page->elements.size() != 2) return make_read_error("the reply to SCAN is invalid");
     std::vector<std::string> names;
     for (const resp::Value& name : page->elements[1].elements) names.push_back(name.text);
     const auto sizes = request_for_each_key(names, "STRLEN");
@@ -282,21 +287,21 @@ class RunningServerKeys final : public backup::Source {
       const std::int64_t expires_at_ms = (*times)[i];
       const bool is_string = size.kind != resp::Kind::kError;
       if (!is_string) {
-        if (!size.text.starts_with("WRONGTYPE")) return read_error("STRLEN: " + size.text);
+        if (!size.text.starts_with("WRONGTYPE")) return make_read_error("STRLEN: " + size.text);
         const resp::Value* type = &(*types)[i];
-        if (type->kind == resp::Kind::kError) return read_error("TYPE: " + type->text);
-        constexpr std::array<std::string_view, 5> kCollections = {"hash", "list", "set", "zset",
-                                                                  "stream"};
-        if (std::ranges::find(kCollections, type->text) == kCollections.end()) {
+        if (type->kind == resp::Kind::kError) return make_read_error("TYPE: " + type->text);
+        constexpr std::array<std::string_view, 5> kCollectionTypes = {"hash", "list", "set", "zset",
+                                                                      "stream"};
+        if (std::ranges::find(kCollectionTypes, type->text) == kCollectionTypes.end()) {
           if (type->text != "none") unsupported_types_.add(type->text, names[i]);
           continue;
         }
       }
       if (expires_at_ms != kKeyMissing) {
         const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
-        keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
+        unfetched_keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
         if (expires_at_ms >= 0) {
-          keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
+          unfetched_keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
         }
       }
     }
@@ -307,70 +312,73 @@ class RunningServerKeys final : public backup::Source {
   [[nodiscard]] Result<void> read_values() {
     std::vector<Key> keys;
     std::string requests;
-    for (std::size_t size_bytes = 0; !keys_.empty() && size_bytes < kMaxValuesBytes;) {
-      Key key = std::move(keys_.back());
-      keys_.pop_back();
+    for (std::size_t size_bytes = 0; !unfetched_keys_.empty() && size_bytes < kMaxFetchBytes;) {
+      Key key = std::move(unfetched_keys_.back());
+      unfetched_keys_.pop_back();
       // The size of a collection is unknown until it is read, so it is read alone.
       if (key.is_collection && !keys.empty()) {
-        keys_.push_back(std::move(key));
+        unfetched_keys_.push_back(std::move(key));
         break;
       }
-      size_bytes += key.is_collection ? kMaxValuesBytes : key.size_bytes;
+      size_bytes += key.is_collection ? kMaxFetchBytes : key.size_bytes;
       resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
       keys.push_back(std::move(key));
     }
-    auto values = server().client->send_pipeline(std::move(requests), keys.size(),
-                                                 detail::deadline_in_ms(timeout_ms_));
-    if (!values) return read_error(values.error().text);
+    auto values = current_master().client->send_pipeline(std::move(requests), keys.size(),
+                                                         detail::deadline_in_ms(timeout_ms_));
+    if (!values) return make_read_error(values.error().text);
     for (std::size_t i = 0; i < keys.size(); ++i) {
       resp::Value& value = (*values)[i];
       if (value.kind == resp::Kind::kError) {
-        return read_error("the value of " + keys[i].name + ": " + value.text);
+        return make_read_error("the value of " + keys[i].name + ": " + value.text);
       }
       if (value.kind == resp::Kind::kNull) continue;  // the key has vanished since the SCAN
       keys[i].value = std::move(value.text);
-      values_.push_back(std::move(keys[i]));
+      fetched_keys_.push_back(std::move(keys[i]));
     }
     return {};
   }
 
   // Reads the next record of the current SCAN page. Returns false at the end of the page.
-  [[nodiscard]] Result<bool> next_of_page(backup::Record& record) {
+  [[nodiscard]] Result<bool> next_record_in_page(backup::Record& record) {
     for (;;) {
-      if (elements_ != nullptr) {
-        Result<bool> found = next_elements(record);
+      if (dump_parser_ != nullptr) {
+        Result<bool> found = next_collection_record(record);
         if (!found || *found) return found;
         continue;
       }
-      if (values_.empty()) {
-        if (keys_.empty()) return false;
+      if (fetched_keys_.empty()) {
+        if (unfetched_keys_.empty()) return false;
         if (Result<void> done = read_values(); !done) return done.error();
         continue;
       }
-      current_ = std::move(values_.back());
-      values_.pop_back();
-      if (!current_.is_collection) break;
-      const auto type = static_cast<std::uint8_t>(current_.value.empty() ? 0 : current_.value[0]);
-      if (!backup::RdbElements::type_of(type, backup::version_of_payload(current_.value))) {
-        unsupported_types_.add("encoding " + std::to_string(type), current_.name);
+      current_key_ = std::move(fetched_keys_.back());
+      fetched_keys_.pop_back();
+      if (!current_key_.is_collection) break;
+      const auto type =
+          static_cast<std::uint8_t>(current_key_.value.empty() ? 0 : current_key_.value[0]);
+      if (!backup::RdbElementReader::type_of(type,
+                                             backup::dump_payload_version(current_key_.value))) {
+        unsupported_types_.add("encoding " + std::to_string(type), current_key_.name);
         continue;
       }
-      elements_ = std::make_unique<Elements>(current_.value);
+      dump_parser_ = std::make_unique<DumpParser>(current_key_.value);
     }
-    record = {database(), backup::Type::kString, current_.name, current_.value,
-              current_.expires_at_ms};
+    record = {database(), backup::Type::kString, current_key_.name, current_key_.value,
+              current_key_.expires_at_ms};
     return true;
   }
 
-  [[nodiscard]] Result<bool> next_elements(backup::Record& record) {
-    backup::RdbElements& elements = elements_->elements;
+  [[nodiscard]] Result<bool> next_collection_record(backup::Record& record) {
+    backup::RdbElementReader& elements = dump_parser_->elements;
     const std::uint64_t before = elements.count();
     const bool has_more = elements.next_record(elements_buffer_);
-    if (!elements_->input.is_valid())
-      return read_error("DUMP " + current_.name + ": it is damaged");
+    if (!dump_parser_->input.is_valid())
+      return make_read_error("DUMP " + current_key_.name + ": it is damaged");
     const bool has_any = elements.count() != before;
-    record = {database(), elements.type(), current_.name, elements_buffer_, current_.expires_at_ms};
-    if (!has_more) elements_.reset();
+    record = {database(), elements.type(), current_key_.name, elements_buffer_,
+              current_key_.expires_at_ms};
+    if (!has_more) dump_parser_.reset();
     return has_any;
   }
 
@@ -381,22 +389,23 @@ class RunningServerKeys final : public backup::Source {
   backup::Info info_;
   std::string run_id_;
   std::vector<std::string> libraries_;  // function libraries that next() has not returned yet
-  std::string functions_problem_;
-  std::vector<Part> parts_;                        // the databases to scan; at least one
-  std::size_t part_index_ = 0;  // index in `parts_` of the database that is being scanned
-  std::map<std::size_t, std::uint32_t> selected_;  // master index -> its selected database
+  std::string function_list_error_;
+  std::vector<SourceDatabase> databases_;  // the databases to scan; at least one
+  std::size_t database_index_ = 0;  // index in `databases_` of the database that is being scanned
+  std::map<std::size_t, std::uint32_t>
+      selected_database_by_master_;  // master index -> its selected database
   std::string cursor_ = "0";
-  bool has_begun_ = false;   // whether a SCAN was sent, so that cursor "0" means the end
+  bool has_scan_begun_ = false;  // whether a SCAN was sent, so that cursor "0" means the end
   // Keys from the last SCAN whose values have not been fetched yet, consumed from the back.
-  std::vector<Key> keys_;
+  std::vector<Key> unfetched_keys_;
   // Keys from the last SCAN whose values have been fetched, consumed from the back.
-  std::vector<Key> values_;
-  Key current_;
+  std::vector<Key> fetched_keys_;
+  Key current_key_;
   // The parser for the current key's collection; null if no elements remain.
-  std::unique_ptr<Elements> elements_;
-  std::string elements_buffer_;         // buffer for the elements of the last record returned
+  std::unique_ptr<DumpParser> dump_parser_;
+  std::string elements_buffer_;  // buffer for the elements of the last record returned
   backup::UnsupportedTypes unsupported_types_;
-  std::string reported_;
+  std::string last_skip_report_;
 };
 
 }  // namespace seshat::cli

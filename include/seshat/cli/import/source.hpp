@@ -53,13 +53,13 @@ struct Master {
   [[nodiscard]] std::string info_value(const std::string& field) const {
     return detail::value_in_info(info, field);
   }
-  [[nodiscard]] std::uint64_t number(const std::string& field) const {
+  [[nodiscard]] std::uint64_t info_number(const std::string& field) const {
     return parse_number<std::uint64_t>(info_value(field)).value_or(0);
   }
   // Returns the master's replication offset: the bytes of writes that it has sent to replicas.
-  [[nodiscard]] std::uint64_t offset() const { return number("master_repl_offset"); }
+  [[nodiscard]] std::uint64_t offset() const { return info_number("master_repl_offset"); }
   // Returns whether `id` is the master's current or previous replication id.
-  [[nodiscard]] bool has_history(const std::string& id) const {
+  [[nodiscard]] bool has_replication_id(const std::string& id) const {
     return id == info_value("master_replid") || id == info_value("master_replid2");
   }
   [[nodiscard]] bool is_seshat() const { return !info_value("seshat_version").empty(); }
@@ -83,22 +83,22 @@ struct StreamPosition {
 
   // Returns whether replication from `master` can resume at this position. The master must have the
   // same replication history up to this offset, and the later writes in its backlog.
-  [[nodiscard]] bool is_continued_by(const Master& master) const {
+  [[nodiscard]] bool can_resume_from(const Master& master) const {
     const std::uint64_t end = id == master.info_value("master_replid")
                                   ? master.offset() + 1
-                                  : master.number("second_repl_offset");
-    return master.has_history(id) && offset < end &&
-           offset + 1 >= master.number("repl_backlog_first_byte_offset");
+                                  : master.info_number("second_repl_offset");
+    return master.has_replication_id(id) && offset < end &&
+           offset + 1 >= master.info_number("repl_backlog_first_byte_offset");
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
   // unsafe if the master has a different replication history, or has restarted from an older RDB
   // file. The backlog reveals a restart: unlike a promoted replica, a restarted master has no
   // backlog from before its new replication id.
-  [[nodiscard]] bool may_be_replaced_by(const Master& master) const {
-    const std::uint64_t end = master.number("second_repl_offset");
+  [[nodiscard]] bool is_safe_to_recopy_from(const Master& master) const {
+    const std::uint64_t end = master.info_number("second_repl_offset");
     const bool is_older = id == master.info_value("master_replid2") && offset >= end &&
-                          master.number("repl_backlog_first_byte_offset") >= end;
-    return master.has_history(id) && !is_older;
+                          master.info_number("repl_backlog_first_byte_offset") >= end;
+    return master.has_replication_id(id) && !is_older;
   }
   friend bool operator==(const StreamPosition&, const StreamPosition&) = default;
 };
@@ -107,7 +107,8 @@ class ImportSource {
  public:
   explicit ImportSource(const Options& options)
       : options_(options),
-        timeout_ms_(options.follows ? 3000 : std::max<std::uint64_t>(options.timeout_ms, 1000)),
+        timeout_ms_(options.follows_source ? 3000
+                                           : std::max<std::uint64_t>(options.timeout_ms, 1000)),
         known_addresses_{options.source.address} {}
 
   [[nodiscard]] Result<Master, detail::Answer> connect(const HostPort& address) const {
@@ -115,18 +116,18 @@ class ImportSource {
     Master server{address, std::make_unique<Client>()};
     if (url.has_tls) {
       const Result<void> ready =
-          server.client->use_tls(options_.source_tls, detail::name_to_check(address));
+          server.client->use_tls(options_.source_tls, detail::expected_certificate_host(address));
       if (!ready) return detail::Answer{kBadUsage, ready.error().text};
     }
     const Login login{.password = url.password,
                       .user = url.user.empty() ? "default" : url.user,
-                      .advice = "set REDISCLI_AUTH in the environment"};
+                      .password_hint = "set REDISCLI_AUTH in the environment"};
     const Result<void> reached =
         server.client->connect(address, detail::deadline_in_ms(timeout_ms_), login);
     if (!reached)
       return detail::Answer{kNotReachable, "can't reach " + server.name() + ": " +
                                                reached.error().text +
-                                               hint_for(reached.error().text)};
+                                               connection_error_hint(reached.error().text)};
     const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
     if (!info) return detail::Answer{kRefused, info.error().text};
     server.info = info->text;
@@ -134,13 +135,13 @@ class ImportSource {
         server.info_value("server_mode") == "sentinel")
       return detail::Answer{kRefused, server.name() + " is a Sentinel: name its master instead"};
     const std::string version = server.info_value("redis_version");
-    if (options_.follows &&
+    if (options_.follows_source &&
         parse_number<int>(version.substr(0, version.find('.'))).value_or(0) < 7) {
       return detail::Answer{kRefused, server.name() + " has Redis " + version +
                                           ", which replicates relative expiry times. Upgrade it to "
                                           "7, or import without --follow"};
     }
-    for (const detail::DatabaseSize& found : detail::databases_in(server.info)) {
+    for (const detail::DatabaseSize& found : detail::databases_in_info(server.info)) {
       if (!options_.assumes_one_database || found.database == 0) continue;
       return detail::Answer{
           kRefused, server.name() + " also has keys in database " + std::to_string(found.database) +
@@ -162,7 +163,7 @@ class ImportSource {
           server ? masters_of(*std::move(server)) : Error{server.error().problem};
       const auto is_continued = [&](const StreamPosition& at) {
         return std::ranges::any_of(
-            *found, [&](const Master& master) { return at.may_be_replaced_by(master); });
+            *found, [&](const Master& master) { return at.is_safe_to_recopy_from(master); });
       };
       if (found && std::ranges::all_of(copied, is_continued)) {
         std::swap(known_addresses_.front(), known_addresses_[i]);
@@ -202,10 +203,10 @@ class ImportSource {
   }
 
  private:
-  [[nodiscard]] std::string hint_for(const std::string& problem) const {
+  [[nodiscard]] std::string connection_error_hint(const std::string& problem) const {
     if (problem.find("certificate") != std::string::npos)
       return "; see --tls-ca-file and --tls-cert-file";
-    if (problem.ends_with("in time") && options_.finishes)
+    if (problem.ends_with("in time") && options_.finishes_import)
       return "; CLIENT PAUSE needs the word WRITE";
     return problem.ends_with("reset by peer") && !options_.source.has_tls
                ? "; for TLS, use rediss://"
@@ -215,7 +216,7 @@ class ImportSource {
   [[nodiscard]] Result<std::vector<Master>> masters_of(Master server) {
     if (server.info_value("cluster_enabled") == "1" && !server.is_seshat())
       return masters_of_cluster(server);
-    if (options_.follows || options_.finishes) {
+    if (options_.follows_source || options_.finishes_import) {
       if (server.is_seshat())
         return Error{server.name() + " is a node of Seshat; --follow is for Redis and Valkey"};
       remember_master_and_replicas(server);
@@ -245,9 +246,9 @@ class ImportSource {
     }
   }
   void remember_master_and_replicas(const Master& server) {
-    remember({server.info_value("master_host"),
-              static_cast<std::uint16_t>(server.number("master_port"))});
-    for (const HostPort& replica : replicas_of(server)) remember(replica);
+    remember_address({server.info_value("master_host"),
+                      static_cast<std::uint16_t>(server.info_number("master_port"))});
+    for (const HostPort& replica : replicas_of(server)) remember_address(replica);
   }
 
   [[nodiscard]] Result<std::vector<Master>> masters_of_cluster(const Master& node) {
@@ -260,7 +261,7 @@ class ImportSource {
         const std::vector<resp::Value>& owner = range.elements[i].elements;
         const HostPort address{owner[0].text.empty() ? node.address.host : owner[0].text,
                                static_cast<std::uint16_t>(owner[1].integer)};
-        remember(address);
+        remember_address(address);
         ranges.try_emplace({range.elements[0].integer, range.elements[1].integer}, address);
       }
     }
@@ -271,7 +272,7 @@ class ImportSource {
       last_slot = range.second;
       auto master = std::ranges::find(masters, address, &Master::address);
       if (master == masters.end()) {
-        Result<Master> reached = connect_to_owner(address);
+        Result<Master> reached = connect_to_slot_owner(address);
         if (!reached) return reached.error();
         reached->first_slot = range.first;
         master = masters.insert(master, *std::move(reached));
@@ -285,7 +286,7 @@ class ImportSource {
 
   // Connects to a master of a Redis Cluster. Fails if any of the master's slots are migrating. The
   // check is made here because other nodes do not report that migration.
-  [[nodiscard]] Result<Master> connect_to_owner(const HostPort& address) const {
+  [[nodiscard]] Result<Master> connect_to_slot_owner(const HostPort& address) const {
     auto master = connect(address);
     if (!master) return Error{master.error().problem + "; it is a master of the cluster"};
     if (master->info_value("role") != "master")
@@ -298,7 +299,7 @@ class ImportSource {
     return Error{"slots of " + master->name() + " are being moved: wait until that has ended"};
   }
 
-  void remember(const HostPort& address) {
+  void remember_address(const HostPort& address) {
     if (address.port != 0 && std::ranges::count(known_addresses_, address) == 0)
       known_addresses_.push_back(address);
   }
@@ -306,8 +307,7 @@ class ImportSource {
   const Options& options_;
   const std::uint64_t timeout_ms_;
   // All source server addresses seen so far. The address that worked last comes first.
-  std::vector<HostPort>
-      known_addresses_;
+  std::vector<HostPort> known_addresses_;
 };
 
 }  // namespace seshat::cli

@@ -33,7 +33,7 @@
 namespace seshat::cli {
 
 // Describes a write for error messages: the command name and its first argument, usually the key.
-[[nodiscard]] inline std::string name_of_write(Args args) {
+[[nodiscard]] inline std::string describe_write(Args args) {
   return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
 }
 inline constexpr std::string_view kFailedWriteAdvice =
@@ -42,66 +42,67 @@ inline constexpr std::string_view kFailedWriteAdvice =
 
 // The progress record of an import. Each shard stores one as text, which SESHAT.IMPORT calls the
 // shard's mark.
-struct ImportMark {
+struct ImportProgress {
   // Whether the shard has the initial copy of all keys, and all writes up to `positions`.
-  bool is_complete = false;
+  bool is_copy_complete = false;
   std::vector<StreamPosition> positions;  // the replication position for each source master
-  bool has_gaps = false;  // whether --skip-unsupported has skipped keys or writes
+  bool has_skipped_data = false;          // whether --skip-unsupported has skipped keys or writes
 
   // Serializes this progress record. `batch` is a batch id that makes the text unique.
   [[nodiscard]] std::string text(const std::string& batch) const {
     std::ostringstream out;
-    out << (is_complete ? "following " : "copying ") << batch << (has_gaps ? "+gaps" : "");
+    out << (is_copy_complete ? "following " : "copying ") << batch
+        << (has_skipped_data ? "+gaps" : "");
     for (const auto& [keyspace_id, id, offset, database] : positions)
       out << ' ' << keyspace_id << ' ' << id << ' ' << offset << ' ' << database;
     return out.str();
   }
-  [[nodiscard]] static ImportMark parse(const std::string& text) {
-    ImportMark mark{text.starts_with("following "), {}};
+  [[nodiscard]] static ImportProgress parse(const std::string& text) {
+    ImportProgress progress{text.starts_with("following "), {}};
     std::istringstream in(text);
     std::string word;
     for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
-    mark.has_gaps = word.ends_with("+gaps");
+    progress.has_skipped_data = word.ends_with("+gaps");
     for (StreamPosition at; in >> at.keyspace_id >> at.id >> at.offset >> at.database;)
-      mark.positions.push_back(at);
-    return mark;
+      progress.positions.push_back(at);
+    return progress;
   }
 };
 
 class ImportTarget {
  public:
   struct QueuedCommand {
-    std::string words;  // RESP bulk strings: database, argument count, then the arguments
-    std::size_t count = 0;  // number of bulk strings in `words`
+    std::string words;         // RESP bulk strings: database, argument count, then the arguments
+    std::size_t count = 0;     // number of bulk strings in `words`
     std::uint64_t offset = 0;  // replication offset after the command; 0 during the initial copy
     std::uint32_t database = 0;
   };
   struct Shard {
-    std::string slot;            // any slot of the shard, used to route requests to it
+    std::string slot;  // any slot of the shard, used to route requests to it
     // The shard's serialized progress record; empty: no import is in progress.
-    std::string mark_text = {};
-    ImportMark mark = {};
+    std::string progress_text = {};
+    ImportProgress progress = {};
     std::deque<QueuedCommand> queue = {};
-    std::size_t max_batch_commands = kBatchCommands;
+    std::size_t max_batch_commands = kMaxBatchCommands;
   };
 
   ImportTarget(const Options& options, std::ostream& err)
-      : cluster_(target_options(options), err), database_(options.into_database) {}
+      : cluster_(target_options(options), err), target_database_(options.target_database) {}
 
   [[nodiscard]] RunningCluster& cluster() { return cluster_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
   // Returns the number of shards that store an import progress record.
-  [[nodiscard]] std::size_t marked_shard_count() const {
+  [[nodiscard]] std::size_t importing_shard_count() const {
     return static_cast<std::size_t>(std::ranges::count_if(
-        shards_, [](const Shard& shard) { return !shard.mark_text.empty(); }));
+        shards_, [](const Shard& shard) { return !shard.progress_text.empty(); }));
   }
 
   // Reads the cluster's shards, size limits and import progress. Call it before any other method.
   [[nodiscard]] Result<void> open() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
-    layout_ = layout_of(*shards);
+    shard_map_at_open_ = flatten_shard_map(*shards);
     for (const resp::Value& shard : shards->elements) {
       const resp::Value* slots = detail::field(shard, "slots");
       if (slots == nullptr || slots->elements.empty())
@@ -125,62 +126,63 @@ class ImportTarget {
           .value_or(0);
     };
     limits_ = {limit("key"), limit("value"), limit("request")};
-    const Result<bool> read = read_marks();
-    return read ? check_database() : read.error();
+    const Result<bool> read = read_progress_records();
+    return read ? check_no_other_import() : read.error();
   }
 
   // Fails if an import into a different database is in progress. To find out, it sends the first
   // shard a batch without commands, which the shard refuses in that case.
-  [[nodiscard]] Result<void> check_database() {
+  [[nodiscard]] Result<void> check_no_other_import() {
     const Shard& shard = shards_.front();
-    if (shard.mark_text.empty()) return {};
-    const std::string database = std::to_string(database_.value_or(0));
-    Words words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY", shard.slot, shard.mark_text,
-                shard.mark_text};
-    if (database_) words.emplace_back(database);
+    if (shard.progress_text.empty()) return {};
+    const std::string database = std::to_string(target_database_.value_or(0));
+    Words words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.slot,
+                shard.progress_text, shard.progress_text};
+    if (target_database_) words.emplace_back(database);
     std::string request;
     resp::append_command(request, words);
-    const auto replies = cluster_.call_all(request, 1);
+    const auto replies = cluster_.call_pipelined(request, 1);
     if (!replies) return replies.error();
-    if (detail::code_of(replies->front()) != "OTHERIMPORT") return {};
-    return Error{detail::text_for_users(replies->front().text, {}) +
+    if (detail::error_code_of(replies->front()) != "OTHERIMPORT") return {};
+    return Error{detail::user_error_text(replies->front().text, {}) +
                  "; --finish needs the same --into as its --follow"};
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
   // They can move until every shard stores an import progress record.
-  [[nodiscard]] Result<void> check_layout() {
+  [[nodiscard]] Result<void> check_shard_map_unchanged() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
-    if (layout_of(*shards) == layout_) return {};
-    (void)set_marks(ImportMark{});
+    if (flatten_shard_map(*shards) == shard_map_at_open_) return {};
+    (void)set_progress_records(ImportProgress{});
     return Error{"keys have moved to other shards since this command began; start it again"};
   }
 
   // Reloads each shard's import progress record. Returns whether another process has changed any.
-  [[nodiscard]] Result<bool> read_marks() {
+  [[nodiscard]] Result<bool> read_progress_records() {
     bool has_changed = false;
     for (Shard& shard : shards_) {
-      const Result<resp::Value> mark = cluster_.call({"SESHAT.IMPORT", "MARK", shard.slot});
-      if (!mark) return mark.error();
-      has_changed = std::exchange(shard.mark_text, mark->text) != mark->text || has_changed;
-      shard.mark = ImportMark::parse(shard.mark_text);
+      const Result<resp::Value> progress = cluster_.call({"SESHAT.IMPORT", "MARK", shard.slot});
+      if (!progress) return progress.error();
+      has_changed =
+          std::exchange(shard.progress_text, progress->text) != progress->text || has_changed;
+      shard.progress = ImportProgress::parse(shard.progress_text);
     }
     return has_changed;
   }
 
   // Returns and clears the conflict flag. The flag is set when a shard refuses a batch because
   // another process has changed the shard's import progress record.
-  [[nodiscard]] bool take_conflict() { return std::exchange(has_conflict_, false); }
+  [[nodiscard]] bool take_conflict_flag() { return std::exchange(has_conflict_, false); }
 
-  // Discards the queued commands, and stores the progress record `mark` in all shards. A record
-  // without replication positions ends the import. If `mark` is nullopt, each shard keeps its
+  // Discards the queued commands, and stores the progress record `progress` in all shards. A record
+  // without replication positions ends the import. If `progress` is nullopt, each shard keeps its
   // positions, but from now on refuses delayed batches of an earlier importer.
-  [[nodiscard]] Result<void> set_marks(const std::optional<ImportMark>& mark) {
+  [[nodiscard]] Result<void> set_progress_records(const std::optional<ImportProgress>& progress) {
     std::vector<Batch> batches;
     for (Shard& shard : shards_) {
       shard.queue.clear();
-      batches.push_back({&shard, mark.value_or(shard.mark)});
+      batches.push_back({&shard, progress.value_or(shard.progress)});
     }
     return send(std::move(batches));
   }
@@ -189,22 +191,22 @@ class ImportTarget {
 
   // The source of a write. `offset` is the master's replication offset after the write, or 0 if the
   // write belongs to the initial copy of all keys.
-  struct Origin {
+  struct WriteOrigin {
     std::size_t master = 0;
     std::uint64_t offset = 0;
     std::uint32_t database = 0;
   };
 
-  [[nodiscard]] Result<void> add(const Command& command, Args args, const Origin& origin) {
+  [[nodiscard]] Result<void> add(const Command& command, Args args, const WriteOrigin& origin) {
     if (const auto excess = kv::too_large(command, args, limits_);
         excess != kv::TooLarge::kNothing) {
       return Error{kv::too_large_text(excess, limits_).substr(4)};
     }
-    if (database_ && command.reach == Reach::kEverything) {
+    if (target_database_ && command.reach == Reach::kEverything) {
       const Words flush = {"FLUSHDB"};
       return add(*kv::find(flush), flush, origin);
     }
-    const std::uint32_t database = database_.value_or(origin.database);
+    const std::uint32_t database = target_database_.value_or(origin.database);
     const auto database_shard = shard_by_database_.find(database);
     if (database != 0 && database_shard == shard_by_database_.end()) {
       return Error{"the cluster has no database " + std::to_string(database) +
@@ -219,14 +221,14 @@ class ImportTarget {
     const std::string_view problem = key_scope::shard_scope_error(command, args, database != 0);
     if (!problem.empty()) return Error{std::string(problem.substr(4))};
     return database != 0 ? queue(database_shard->second, args, origin)
-                         : add_by_slots(command, args, origin);
+                         : queue_by_key_slots(command, args, origin);
   }
 
   void note_skipped_write() {
-    for (Shard& shard : shards_) shard.mark.has_gaps = true;
+    for (Shard& shard : shards_) shard.progress.has_skipped_data = true;
   }
-  [[nodiscard]] bool is_full() const {
-    return queued_bytes_ >= kBatchBytes || queued_commands_ >= kBatchCommands;
+  [[nodiscard]] bool is_batch_full() const {
+    return queued_bytes_ >= kBatchBytes || queued_commands_ >= kMaxBatchCommands;
   }
 
   // Sends the queued commands to the shards. Each shard advances its replication position for
@@ -238,7 +240,7 @@ class ImportTarget {
       std::vector<Batch> batches;
       for (Shard& shard : shards_) {
         Batch batch = next_batch(shard, master, reached);
-        if (batch.count != 0 || batch.mark.positions != shard.mark.positions)
+        if (batch.count != 0 || batch.progress.positions != shard.progress.positions)
           batches.push_back(std::move(batch));
       }
       if (batches.empty()) return {};
@@ -248,7 +250,7 @@ class ImportTarget {
 
  private:
   // Flattens the slots and databases in a reply of SESHAT.SHARDS into one list, for comparison.
-  [[nodiscard]] static std::vector<std::int64_t> layout_of(const resp::Value& shards) {
+  [[nodiscard]] static std::vector<std::int64_t> flatten_shard_map(const resp::Value& shards) {
     std::vector<std::int64_t> numbers;
     for (const resp::Value& shard : shards.elements) {
       for (const char* name : {"slots", "databases"}) {
@@ -262,27 +264,28 @@ class ImportTarget {
   }
 
   static constexpr std::size_t kBatchBytes = 1 << 20;
-  static constexpr std::size_t kBatchCommands = 2048;
+  static constexpr std::size_t kMaxBatchCommands = 2048;
 
   struct Batch {
     Shard* shard;
-    ImportMark mark;
+    ImportProgress progress;
     std::size_t count = 0;  // number of commands, taken from the front of the shard's queue
-    std::string text = {};  // the progress record `mark`, serialized
+    std::string text = {};  // the progress record `progress`, serialized
   };
 
   // Returns the options for the target cluster, with `force` set. With --follow, requests are
   // retried for a day, so that the import survives an outage of the cluster.
   [[nodiscard]] static Options target_options(Options options) {
-    if (options.follows) options.timeout_ms = 86'400'000;
+    if (options.follows_source) options.timeout_ms = 86'400'000;
     options.force = true;
     return options;
   }
 
   // Queues a command for the shard that owns its keys. A command such as MSET is split if its keys
   // belong to several shards.
-  [[nodiscard]] Result<void> add_by_slots(const Command& command, Args args, const Origin& origin) {
-    const bool has_counted_pairs = command.keys.counted_step() == 2;  // true for MSETEX
+  [[nodiscard]] Result<void> queue_by_key_slots(const Command& command, Args args,
+                                                const WriteOrigin& origin) {
+    const bool has_counted_pairs = command.keys.numkeys_step() == 2;  // true for MSETEX
     const bool is_divisible = command.reach == Reach::kEachKey || has_counted_pairs;
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
@@ -302,7 +305,7 @@ class ImportTarget {
     for (auto& [shard, part] : parts) {
       const std::string count = std::to_string(part.size() / 2);
       if (has_counted_pairs) {
-        const Args options = args.subspan(counted_keys(command.keys, args).second);
+        const Args options = args.subspan(movable_key_range(command.keys, args).second);
         part.insert(part.begin() + 1, count);
         part.insert(part.end(), options.begin(), options.end());
       }
@@ -311,20 +314,20 @@ class ImportTarget {
     return {};
   }
 
-  [[nodiscard]] Result<void> queue(std::size_t index, Args args, const Origin& origin) {
+  [[nodiscard]] Result<void> queue(std::size_t index, Args args, const WriteOrigin& origin) {
     Shard& shard = shards_[index];
-    if (origin.offset != 0 && origin.offset <= shard.mark.positions[origin.master].offset)
+    if (origin.offset != 0 && origin.offset <= shard.progress.positions[origin.master].offset)
       return {};
     QueuedCommand queued{{}, args.size() + 2, origin.offset, origin.database};
     resp::Writer out(queued.words, resp::Protocol::kResp2);
-    out.bulk(std::to_string(database_.value_or(origin.database)));
+    out.bulk(std::to_string(target_database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
-    const std::size_t needed_bytes = queued.words.size() + 3 * shard.mark_text.size();
+    const std::size_t needed_bytes = queued.words.size() + 3 * shard.progress_text.size();
     if (needed_bytes > limits_.max_request_size_bytes)
       return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
                    " or more"};
-    if (queued.count + kHeadWords >
+    if (queued.count + kRequestHeaderWords >
         resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
       return Error{"it has too many arguments for limits.max_request_size_bytes"};
     ++queued_commands_;
@@ -335,7 +338,7 @@ class ImportTarget {
 
   [[nodiscard]] Batch next_batch(Shard& shard, std::size_t master,
                                  const StreamPosition* reached) const {
-    Batch batch{&shard, shard.mark};
+    Batch batch{&shard, shard.progress};
     const std::size_t max_bytes = std::min(2 * kBatchBytes, limits_.max_request_size_bytes / 2);
     for (std::size_t bytes = 0;
          batch.count < std::min(shard.max_batch_commands, shard.queue.size()); ++batch.count) {
@@ -343,7 +346,7 @@ class ImportTarget {
       if (bytes > max_bytes && batch.count != 0) break;
     }
     if (reached == nullptr) return batch;
-    StreamPosition& position = batch.mark.positions[master];
+    StreamPosition& position = batch.progress.positions[master];
     if (batch.count < shard.queue.size()) {
       const QueuedCommand& last = shard.queue[batch.count - 1];
       position = {reached->keyspace_id, reached->id, last.offset, last.database};
@@ -358,10 +361,10 @@ class ImportTarget {
   [[nodiscard]] Result<void> send(std::vector<Batch> batches) {
     std::string requests;
     for (Batch& batch : batches) append_request(batch, requests);
-    const auto replies = cluster_.call_all(requests, batches.size());
+    const auto replies = cluster_.call_pipelined(requests, batches.size());
     if (!replies) return replies.error();
     for (std::size_t i = 0; i < batches.size(); ++i) {
-      auto& [shard, mark, count, text] = batches[i];
+      auto& [shard, progress, count, text] = batches[i];
       const resp::Value& reply = (*replies)[i];
       has_conflict_ = reply.text.starts_with("CONFLICT");
       if (reply.text.starts_with("ERR command too large") && count > 1) {
@@ -369,49 +372,50 @@ class ImportTarget {
         continue;
       }
       if (reply.kind == resp::Kind::kError) return batch_error(reply.text, *shard);
-      shard->max_batch_commands =
-          std::min(kBatchCommands, shard->max_batch_commands + shard->max_batch_commands / 8 + 1);
+      shard->max_batch_commands = std::min(
+          kMaxBatchCommands, shard->max_batch_commands + shard->max_batch_commands / 8 + 1);
       shard->queue.erase(shard->queue.begin(),
                          shard->queue.begin() + static_cast<std::ptrdiff_t>(count));
-      shard->mark = std::move(mark);
-      shard->mark_text = std::move(text);
+      shard->progress = std::move(progress);
+      shard->progress_text = std::move(text);
     }
     return {};
   }
 
   [[nodiscard]] static Error batch_error(const std::string& error, const Shard& shard) {
-    std::string text = detail::text_for_users(error, {});
+    std::string text = detail::user_error_text(error, {});
     if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
     if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
     const QueuedCommand& queued = shard.queue.front();
     const std::string request = "*" + std::to_string(queued.count) + "\r\n" + queued.words;
     resp::RequestParser parser(resp::Limits::none());
     (void)parser.parse(request);
-    return {name_of_write(parser.args().subspan(2)) + " can't be applied: " + text +
+    return {describe_write(parser.args().subspan(2)) + " can't be applied: " + text +
             std::string(kFailedWriteAdvice)};
   }
 
   // The number of words in a SESHAT.IMPORT APPLYDB request that precede the batched commands.
-  static constexpr std::size_t kHeadWords = 6;
+  static constexpr std::size_t kRequestHeaderWords = 6;
   void append_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;
-    if (!batch.mark.positions.empty()) batch.text = batch.mark.text(hex_16(++batch_id_));
-    std::size_t count = kHeadWords - (database_ ? 0 : 1);
+    if (!batch.progress.positions.empty()) batch.text = batch.progress.text(hex_16(++batch_id_));
+    std::size_t count = kRequestHeaderWords - (target_database_ ? 0 : 1);
     for (std::size_t i = 0; i < batch.count; ++i) count += shard.queue[i].count;
     resp::Writer out(requests, resp::Protocol::kResp2);
     out.array(count);
-    for (const std::string_view word : Words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY",
-                                             shard.slot, shard.mark_text, batch.text})
+    for (const std::string_view word :
+         Words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.slot,
+               shard.progress_text, batch.text})
       out.bulk(word);
-    if (database_) out.bulk(std::to_string(*database_));
+    if (target_database_) out.bulk(std::to_string(*target_database_));
     for (std::size_t i = 0; i < batch.count; ++i) out.raw(shard.queue[i].words);
   }
 
   RunningCluster cluster_;
   // The target database for all keys. With nullopt, each key keeps its database number.
-  const std::optional<std::uint32_t> database_;
+  const std::optional<std::uint32_t> target_database_;
   kv::Limits limits_;
-  std::vector<std::int64_t> layout_;
+  std::vector<std::int64_t> shard_map_at_open_;
   std::vector<Shard> shards_;
   std::map<std::uint64_t, std::size_t> shard_by_last_slot_;
   std::map<std::int64_t, std::size_t> shard_by_database_;

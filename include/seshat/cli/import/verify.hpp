@@ -47,13 +47,14 @@ class Comparison {
   [[nodiscard]] Result<std::uint64_t> read(backup::Source& source, Side side,
                                            std::optional<std::uint16_t> database,
                                            Progress& progress) {
-    side_ = side;
+    current_side_ = side;
     if (side == kSource) source_database_ = database;
     std::uint64_t count = 0;
     for (backup::Record record; spool_result_;) {
       const Result<bool> more = source.next(record);
       if (!more) return more.error();
-      if (key_ && (!*more || !record.continues())) store(*std::exchange(key_, std::nullopt));
+      if (current_key_ && (!*more || !record.continues()))
+        store(*std::exchange(current_key_, std::nullopt));
       if (!*more) return count;
       if (record.type == backup::Type::kLibrary || (database && record.database != *database))
         continue;
@@ -68,7 +69,7 @@ class Comparison {
   // Compares the keys of source and target, and returns the differences. Ignores keys and hash
   // fields that have expired by `now_ms`.
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
-    constexpr std::size_t kExamples = 10;
+    constexpr std::size_t kMaxExamples = 10;
     if (!spool_result_) return spool_result_.error();
     Differences found;
     for (auto& [spool, buffered] : buckets_) {
@@ -85,7 +86,7 @@ class Comparison {
       for (const auto& [name, sides] : items) {
         const auto& [source, target] = sides;
         if (source == target || std::max(source.first, target.first) <= now_ms ||
-            ++found.count > kExamples)
+            ++found.count > kMaxExamples)
           continue;
         const char* what = target.first == 0                ? " is missing in the cluster"
                            : source.first == 0              ? " is only in the cluster"
@@ -98,7 +99,7 @@ class Comparison {
   }
 
  private:
-  static constexpr std::uint64_t kNever = ~std::uint64_t{0};
+  static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
 
   // The unit of comparison: a key, or a hash field that has its own expiry time.
   struct Item {
@@ -109,7 +110,7 @@ class Comparison {
 
   [[nodiscard]] static Item item_of(const backup::Record& record) {
     Item item{"database " + std::to_string(record.database) + ": ",
-              record.expires_at_ms.value_or(kNever)};
+              record.expires_at_ms.value_or(kNeverExpires)};
     append_c_string(item.name, record.key);
     return item;
   }
@@ -119,9 +120,9 @@ class Comparison {
   void add(const backup::Record& record) {
     const backup::Type type = is_hash(record.type) ? backup::Type::kHash : record.type;
     const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
-      if (!key_) key_ = item_of(record);
+      if (!current_key_) current_key_ = item_of(record);
       std::uint64_t state = fnv1a(bytes) ^ (position << 8 | static_cast<std::uint64_t>(type));
-      key_->digest += splitmix64(state);
+      current_key_->digest += splitmix64(state);
     };
     if (type == backup::Type::kString) {
       const bool is_hyperloglog = record.value.starts_with("HYLL") && record.value.size() > 16;
@@ -135,16 +136,16 @@ class Comparison {
         append_c_string(field.name += " field ", element.name);
         store({field.name, std::min(field.expires_at_ms, element.expires_at_ms),
                fnv1a(element.value) ^ field.expires_at_ms ^ element.expires_at_ms});
-      } else if (const std::string bytes = compared_bytes(type, element); !bytes.empty()) {
+      } else if (const std::string bytes = bytes_to_compare(type, element); !bytes.empty()) {
         add_bytes(bytes, type == backup::Type::kList ? position : 0);
       }
     }
   }
 
-  [[nodiscard]] static std::string compared_bytes(backup::Type type, backup::Element element) {
+  [[nodiscard]] static std::string bytes_to_compare(backup::Type type, backup::Element element) {
     std::string bytes;
     element.score += 0.0;  // normalizes a score of -0 to 0
-    auto part = element.is_part ? backup::read_part(element.name) : std::nullopt;
+    auto part = element.is_stream_part ? backup::parse_stream_part(element.name) : std::nullopt;
     if (!part) {
       append_element(type, element, bytes);
       return bytes;
@@ -152,22 +153,23 @@ class Comparison {
     if (part->front() == "XGROUP" && (*part)[1] == "CREATECONSUMER") return {};
     // Ignore the arguments after the stream entry id: Redis does not always replicate them.
     if (part->front() == "XGROUP" || part->front() == "XCLAIM") part->resize(5);
-    return backup::write_part(*part);
+    return backup::serialize_stream_part(*part);
   }
 
   void store(const Item& item) {
     auto& [spool, bytes] = buckets_[(fnv1a(item.name) >> 32) % buckets_.size()];
-    backup::append_sized(item.name, bytes);
-    for (const std::uint64_t number : {std::uint64_t{side_}, item.expires_at_ms, item.digest})
+    backup::append_length_prefixed(item.name, bytes);
+    for (const std::uint64_t number :
+         {std::uint64_t{current_side_}, item.expires_at_ms, item.digest})
       backup::append_varint(number, bytes);
     if (bytes.size() >= 64 << 10 && spool_result_)
       spool_result_ = spool.append(std::exchange(bytes, {}));
   }
 
-  Side side_ = kSource;
+  Side current_side_ = kSource;
   // If set, the keys of source and target are compared and reported under this database number.
   std::optional<std::uint16_t> source_database_;
-  std::optional<Item> key_;  // the key whose records are being read
+  std::optional<Item> current_key_;  // the key whose records are being read
   // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.
   std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
   Result<void> spool_result_;  // the first error in writing a temporary file, if any

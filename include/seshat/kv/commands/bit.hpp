@@ -47,7 +47,7 @@ inline void set_bit(std::string& data, std::uint64_t bit, bool value) {
 }
 
 // The half-open range of bit positions [first, end).
-struct Bits {
+struct BitRange {
   std::uint64_t first = 0;
   std::uint64_t end = 0;
 };
@@ -60,7 +60,7 @@ inline std::uint64_t word_at(std::string_view data, std::uint64_t bit) {
   return word;
 }
 
-inline std::int64_t count_ones(std::string_view data, Bits range) {
+inline std::int64_t count_ones(std::string_view data, BitRange range) {
   constexpr std::uint64_t kWordBits = 64;
   std::int64_t count = 0;
   std::uint64_t bit = range.first;
@@ -71,7 +71,7 @@ inline std::int64_t count_ones(std::string_view data, Bits range) {
 }
 
 // Returns the position of the first bit in `range` that equals `value`, or nullopt if none does.
-inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, bool value) {
+inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange range, bool value) {
   constexpr std::uint64_t kWordBits = 64;
   const std::uint64_t word_without_match = value ? 0 : ~std::uint64_t{0};
   for (std::uint64_t bit = range.first; bit < range.end;) {
@@ -90,13 +90,13 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, 
 // Reads `range` of the string in chunks, and calls visit(data, bits, base) for each chunk until
 // `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to it.
 template <class Visit>
-void visit_bits(String& text, Bits range, Visit visit) {
+void visit_bits(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kPartBits = 4 * String::kPageBytes * 8;
   for (std::uint64_t first = range.first; first < range.end;) {
     const std::uint64_t base = first / 8 * 8;
     const std::uint64_t end = std::min(range.end, (first / kPartBits + 1) * kPartBits);
     const std::string_view data = text.read(base / 8, (end - base + 7) / 8);
-    if (text.problem() != Lookup::kFound || !visit(data, Bits{first - base, end - base}, base))
+    if (text.problem() != Lookup::kFound || !visit(data, BitRange{first - base, end - base}, base))
       return;
     first = end;
   }
@@ -127,7 +127,7 @@ struct RangeArguments {
   std::optional<std::int64_t> end = {};
   bool in_bits = false;
 
-  [[nodiscard]] Bits of(const String& text) const {
+  [[nodiscard]] BitRange of(const String& text) const {
     const auto size = static_cast<std::int64_t>(in_bits ? 8 * text.size() : text.size());
     const auto position = [&](std::int64_t given) {
       return given < 0 ? std::max<std::int64_t>(0, given + size) : given;
@@ -246,20 +246,20 @@ inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, re
 }
 
 // An integer that can hold any signed or unsigned 64-bit number, and the sum of two.
-__extension__ using Wide = __int128;
+__extension__ using Int128 = __int128;
 
-inline Wide read_field(String& text, const FieldOperation& field) {
+inline Int128 read_field(String& text, const FieldOperation& field) {
   const std::string_view data = field.bytes_in(text);
   std::uint64_t bits = 0;
   for (unsigned bit = 0; bit < field.width; ++bit) {
     bits = bits << 1 | (bit_at(data, field.offset % 8 + bit) ? 1U : 0U);
   }
   const bool is_negative = field.is_signed && (bits >> (field.width - 1) & 1U) != 0;
-  return Wide{bits} - (is_negative ? Wide{1} << field.width : 0);
+  return Int128{bits} - (is_negative ? Int128{1} << field.width : 0);
 }
 
 // Writes `value` to the bit field. The string must already be long enough.
-inline void write_field(String& text, const FieldOperation& field, Wide value) {
+inline void write_field(String& text, const FieldOperation& field, Int128 value) {
   std::string data(field.bytes_in(text));
   if (text.problem() != Lookup::kFound) return;
   for (unsigned bit = field.width; bit-- > 0; value >>= 1) {
@@ -270,27 +270,28 @@ inline void write_field(String& text, const FieldOperation& field, Wide value) {
 
 // Returns `value`, wrapped or saturated if it does not fit in the field. With OVERFLOW FAIL,
 // returns nullopt in that case.
-inline std::optional<Wide> apply_overflow(const FieldOperation& field, Wide value) {
-  const Wide count = Wide{1} << field.width;
-  const Wide min_value = field.is_signed ? -count / 2 : 0;
-  const Wide max_value = min_value + count - 1;
+inline std::optional<Int128> apply_overflow(const FieldOperation& field, Int128 value) {
+  const Int128 count = Int128{1} << field.width;
+  const Int128 min_value = field.is_signed ? -count / 2 : 0;
+  const Int128 max_value = min_value + count - 1;
   if (value >= min_value && value <= max_value) return value;
   if (field.overflow == Overflow::kFail) return std::nullopt;
   if (field.overflow == Overflow::kSaturate) return value < min_value ? min_value : max_value;
-  const Wide wrapped = value & (count - 1);
+  const Int128 wrapped = value & (count - 1);
   return wrapped > max_value ? wrapped - count : wrapped;
 }
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
 // SET. Returns nullopt if OVERFLOW FAIL prevented the write.
-inline std::optional<Wide> run(const FieldOperation& field, String& text) {
-  const Wide before = read_field(text, field);
+inline std::optional<Int128> run_field_operation(const FieldOperation& field, String& text) {
+  const Int128 before = read_field(text, field);
   if (field.kind == FieldOperation::Kind::kGet) return before;
   // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
-  Wide next = field.is_signed ? Wide{field.value} : Wide{static_cast<std::uint64_t>(field.value)};
+  Int128 next =
+      field.is_signed ? Int128{field.value} : Int128{static_cast<std::uint64_t>(field.value)};
   const bool increments = field.kind == FieldOperation::Kind::kIncrement;
   if (increments) next = before + field.value;
-  const std::optional<Wide> stored = apply_overflow(field, next);
+  const std::optional<Int128> stored = apply_overflow(field, next);
   if (stored && *stored != before) write_field(text, field, *stored);
   return increments || !stored ? stored : before;
 }
@@ -332,7 +333,7 @@ inline void add_source(BitOperation operation, std::string_view data, std::strin
   combine(operation >= BitOperation::kDiff ? others : result, data, std::bit_or<>());
 }
 
-inline void finish(BitOperation operation, std::string& result, std::string& others) {
+inline void finish_bitop(BitOperation operation, std::string& result, std::string& others) {
   if (operation == BitOperation::kNot) {
     for (char& byte : result) byte = static_cast<char>(~byte);
   }
@@ -370,7 +371,7 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   return answer_from_string(call, reply, [&](String* text) {
     if (text == nullptr || is_backwards) return reply.integer(0);
     std::int64_t count = 0;
-    visit_bits(*text, range->of(*text), [&](std::string_view data, Bits bits, std::uint64_t) {
+    visit_bits(*text, range->of(*text), [&](std::string_view data, BitRange bits, std::uint64_t) {
       count += count_ones(data, bits);
       return true;
     });
@@ -387,10 +388,10 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   if (!range) return Lookup::kFound;
   return answer_from_string(call, reply, [&](String* text) {
     if (text == nullptr) return reply.integer(*wanted == 1 ? -1 : 0);
-    const Bits all = range->of(*text);
+    const BitRange all = range->of(*text);
     const bool may_be_after = *wanted == 0 && !range->end && all.first < all.end;
     std::int64_t position = may_be_after ? static_cast<std::int64_t>(all.end) : -1;
-    visit_bits(*text, all, [&](std::string_view data, Bits bits, std::uint64_t base) {
+    visit_bits(*text, all, [&](std::string_view data, BitRange bits, std::uint64_t base) {
       const auto found = find_bit(data, bits, *wanted == 1);
       if (found) position = static_cast<std::int64_t>(base + *found);
       return !found;
@@ -454,7 +455,7 @@ inline void bitfield(WriteCall& call) {
   text->grow(size_bytes);
   call.reply.array(operations->size());
   for (const FieldOperation& operation : *operations) {
-    const auto result = run(operation, *text);
+    const auto result = run_field_operation(operation, *text);
     result ? call.reply.integer(static_cast<std::int64_t>(*result)) : call.reply.null();
   }
   if (text->is_changed()) text.save();
@@ -484,7 +485,7 @@ inline void bitop(WriteCall& call) {
       return;
     i == 0 ? (void)result.assign(data) : add_source(*operation, data, result, others);
   }
-  finish(*operation, result, others);
+  finish_bitop(*operation, result, others);
   if (!fits(call, result.size())) return;
   if (result.empty()) {
     (void)call.keys->erase(call.args[2]);

@@ -48,7 +48,7 @@ inline bool check_timeout(WriteCall& call, std::string_view text) {
   return false;
 }
 
-inline void pop_from_first_list(WriteCall& call, list_commands::End end) {
+inline void pop_from_first_list(WriteCall& call, list_commands::ListEnd end) {
   if (!check_timeout(call, call.args.back()) || call.checking()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
     if (call.skips_wrong_type(key, ValueType::kList)) continue;
@@ -96,29 +96,29 @@ inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
   return timeout_ms(args[1], ignored);
 }
 
-inline void blpop(WriteCall& call) { pop_from_first_list(call, list_commands::End::kLeft); }
-inline void brpop(WriteCall& call) { pop_from_first_list(call, list_commands::End::kRight); }
+inline void blpop(WriteCall& call) { pop_from_first_list(call, list_commands::ListEnd::kLeft); }
+inline void brpop(WriteCall& call) { pop_from_first_list(call, list_commands::ListEnd::kRight); }
 inline void bzpopmin(WriteCall& call) { pop_from_first_sorted_set(call, true); }
 inline void bzpopmax(WriteCall& call) { pop_from_first_sorted_set(call, false); }
 
 inline void blmove(WriteCall& call) {
-  const auto from = list_commands::end_of(call.args[3]);
-  const auto to = list_commands::end_of(call.args[4]);
+  const auto from = list_commands::parse_list_end(call.args[3]);
+  const auto to = list_commands::parse_list_end(call.args[4]);
   if (!from || !to) return call.reply.error(arguments::kSyntaxError);
   if (check_timeout(call, call.args[5])) list_commands::move(call, *from, *to);
 }
 
 inline void brpoplpush(WriteCall& call) {
-  using list_commands::End;
+  using list_commands::ListEnd;
   if (check_timeout(call, call.args[3])) {
-    list_commands::move(call, End::kRight, End::kLeft);
+    list_commands::move(call, ListEnd::kRight, ListEnd::kLeft);
   }
 }
 
 // Executes BLMPOP. As in Redis, the timeout is validated after the other arguments.
 inline void blmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
-  const bool is_valid = pop_arguments(args, "left", "right", call.reply).has_value();
+  const bool is_valid = parse_pop_arguments(args, "left", "right", call.reply).has_value();
   if (is_valid && check_timeout(call, call.args[1])) {
     list_commands::pop_first_non_empty(call, args);
   }
@@ -126,7 +126,7 @@ inline void blmpop(WriteCall& call) {
 
 inline void bzmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
-  const bool is_valid = pop_arguments(args, "min", "max", call.reply).has_value();
+  const bool is_valid = parse_pop_arguments(args, "min", "max", call.reply).has_value();
   if (is_valid && check_timeout(call, call.args[1])) {
     sorted_set_commands::pop_first_non_empty(call, args);
   }
@@ -141,29 +141,29 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .since = "6.2.0", .complexity = "O(1)",
      .summary = "Moves an element from one list to another; waits until there is one",
      .arguments = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) "
-         "timeout=double", .waits = &timeout_from_last_arg},
+         "timeout=double", .block_timeout = &timeout_from_last_arg},
     {.name = "blmpop", .write = &blmpop, .arity = -5, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RW access delete", 2}, .since = "7.0.0",
      .complexity = "O(N+M) where N is the number of keys and M the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them; waits until "
          "there is one",
      .arguments = "timeout=double numkeys key ... (where: LEFT | RIGHT) [COUNT count]",
-     .waits = &timeout_from_first_arg},
+     .block_timeout = &timeout_from_first_arg},
     {.name = "blpop", .write = &blpop, .arity = -3, .flags = kWrite | kReturnsValues,
      .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the first element of a list and returns it; waits until there is one",
-     .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
+     .arguments = "key ... timeout=double", .block_timeout = &timeout_from_last_arg},
     {.name = "brpop", .write = &brpop, .arity = -3, .flags = kWrite | kReturnsValues,
      .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the last element of a list and returns it; waits until there is one",
-     .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
+     .arguments = "key ... timeout=double", .block_timeout = &timeout_from_last_arg},
     {.name = "brpoplpush", .write = &brpoplpush, .arity = 4,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "2.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one; waits until "
-         "there is one", .arguments = "source destination timeout=double", .waits = &timeout_from_last_arg},
+         "there is one", .arguments = "source destination timeout=double", .block_timeout = &timeout_from_last_arg},
     {.name = "bzmpop", .write = &bzmpop, .arity = -5, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RW access delete", 2}, .group = "sorted-set", .since = "7.0.0",
      .complexity = "O(K) + O(M log N) where K is the number of keys, N the size of the set and M "
@@ -171,19 +171,19 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .summary = "Removes the members with the lowest or highest scores from a sorted set, and "
          "returns them; waits until there is one",
      .arguments = "timeout=double numkeys key ... (where: MIN | MAX) [COUNT count]",
-     .waits = &timeout_from_first_arg},
+     .block_timeout = &timeout_from_first_arg},
     {.name = "bzpopmax", .write = &bzpopmax, .arity = -3,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the highest score and returns it; waits until there is "
-         "one", .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
+         "one", .arguments = "key ... timeout=double", .block_timeout = &timeout_from_last_arg},
     {.name = "bzpopmin", .write = &bzpopmin, .arity = -3,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the lowest score and returns it; waits until there is one",
-     .arguments = "key ... timeout=double", .waits = &timeout_from_last_arg},
+     .arguments = "key ... timeout=double", .block_timeout = &timeout_from_last_arg},
 }));
 // clang-format on
 

@@ -60,11 +60,11 @@ inline Collection& collection_of(collections::Stream& contents) { return content
 
 // Returns whether the collection's key should exist. Empty collections are deleted, except streams.
 template <class Contents>
-bool is_stored(const Contents& contents) {
+bool should_keep_key(const Contents& contents) {
   return !contents.empty();
 }
 
-inline bool is_stored(const collections::Stream& /*contents*/) { return true; }
+inline bool should_keep_key(const collections::Stream& /*contents*/) { return true; }
 
 }  // namespace collection_calls_detail
 
@@ -75,14 +75,14 @@ using Contents = std::conditional_t<
                        std::conditional_t<kType == ValueType::kHash, Hash, Collection>>>;
 
 // The memory overhead that is charged for each element that a command keeps in memory.
-inline constexpr std::uint64_t kElementBytes = 64;
+inline constexpr std::uint64_t kElementOverheadBytes = 64;
 
 // ---- Reading ------------------------------------------------------------------------------------
 
 class CollectionReader {
  public:
   CollectionReader(const ReadCall& call, const resp::Writer& reply)
-      : call_(call), reply_(reply), begin_(reply.size()) {}
+      : call_(call), reply_(reply), reply_start_(reply.size()) {}
 
   // Opens the collection at `key`. The result lives as long as the reader. Returns null if the key
   // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
@@ -92,43 +92,45 @@ class CollectionReader {
   // Returns the type of `key`, or nullopt if it is absent or can't be read.
   [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
     StoredValue value;
-    const Lookup lookup = problem_ == Lookup::kFound ? call_.get(key, value) : problem_;
-    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) problem_ = lookup;
+    const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     return lookup == Lookup::kFound ? std::optional(value.type) : std::nullopt;
   }
   // Returns the string at `key`, or nullopt if the key holds no string or can't be read.
   [[nodiscard]] std::optional<std::string> text(std::string_view key) {
     StoredValue value;
-    const Lookup lookup = problem_ == Lookup::kFound ? call_.get(key, value) : problem_;
-    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) problem_ = lookup;
-    if (problem_ != Lookup::kFound) return std::nullopt;
+    const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
+    if (read_status_ != Lookup::kFound) return std::nullopt;
     const bool is_found = lookup == Lookup::kFound;
-    opened_.push_back({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
+    opened_keys_.push_back(
+        {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     if (!is_found || !is_string(value.type)) return std::nullopt;
     if (value.type == ValueType::kPagedString)
-      problem_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
-    return problem_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
+      read_status_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
+    return read_status_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
   // Returns whether the reply and the elements that the command holds are within the memory limit.
   // If not, the reply is discarded, and the command should end.
   [[nodiscard]] bool has_room() const {
     const std::uint64_t max_bytes = call_.budget.memory_bytes;
-    return kept_bytes_ <= max_bytes && reply_.size() - begin_ <= max_bytes;
+    return kept_bytes_ <= max_bytes && reply_.size() - reply_start_ <= max_bytes;
   }
   // Charges the memory for holding one element outside the reply, and the work for sorting it.
   // Returns false if a limit is exceeded.
-  [[nodiscard]] bool keep(std::size_t size_bytes) {
-    kept_bytes_ += size_bytes + kElementBytes;
+  [[nodiscard]] bool charge_element(std::size_t size_bytes) {
+    kept_bytes_ += size_bytes + kElementOverheadBytes;
     return charge_work(collections::kSortCostBytes) && has_room();
   }
   // Charges the work of storing, comparing or looking up one element. Returns false if the work
   // limit is exceeded: the reply is then discarded, and the command should end.
-  [[nodiscard]] bool compare() { return charge_work(kLookupCostBytes); }
+  [[nodiscard]] bool charge_lookup() { return charge_work(kLookupCostBytes); }
 
   // Returns whether the command may take longer than about a millisecond on this thread. If not,
   // the command should end: its reply is discarded, and it runs again on another thread.
   [[nodiscard]] bool begin_long_work() {
-    if (call_.budget.is_urgent && problem_ == Lookup::kFound) problem_ = Lookup::kNotInMemory;
+    if (call_.budget.is_urgent && read_status_ == Lookup::kFound)
+      read_status_ = Lookup::kNotInMemory;
     return !call_.budget.is_urgent;
   }
 
@@ -148,10 +150,10 @@ class CollectionReader {
  private:
   [[nodiscard]] bool charge_work(std::uint64_t work_bytes) {
     const bool may_continue = call_.map.count_work(work_bytes);
-    if (!may_continue && problem_ == Lookup::kFound) problem_ = Lookup::kNotInMemory;
+    if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }
-  struct Opened {
+  struct OpenedKey {
     std::string key;
     Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
     std::shared_ptr<void> contents;
@@ -160,10 +162,10 @@ class CollectionReader {
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
   // Opens a hash whose fields can expire. The key is read before the clock, and may change in
-  // between. So the expiry times get their own item in `opened_`, which makes finish() recheck the
+  // between. So the expiry times get their own item in `opened_keys_`, which makes finish() recheck the
   // key.
-  [[nodiscard]] std::shared_ptr<Hash> open_expiring(std::string_view key,
-                                                    const StoredValue& value) {
+  [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiry(std::string_view key,
+                                                            const StoredValue& value) {
     const ReadTimes times = call_.times();
     // Use the hash's own timestamp if it is newer than `times`. During an import, both clocks in
     // `times` are 0, and nothing expires.
@@ -172,15 +174,16 @@ class CollectionReader {
                                      : std::max(times.state_ms, value.created_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
     if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_live_field_search();
-    const bool may_be_due = !times.is_fresh && field_times(value).first_ms <= times.now_ms;
-    if (may_be_due && hash->has_field_expiring_by(times.now_ms)) problem_ = Lookup::kDue;
-    opened_.push_back({std::string(key), value.mod_index, hash, hash->times()});
+    const bool may_be_due = !times.is_fresh && field_times(value).first_expiry_ms <= times.now_ms;
+    if (may_be_due && hash->has_field_expiring_by(times.now_ms))
+      read_status_ = Lookup::kExpiryPending;
+    opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->times()});
     return hash;
   }
   // Reads all opened keys again. Returns kFound if none has changed, kAbsent if one has, or else
   // why the lookup failed.
   [[nodiscard]] Lookup check_keys_unchanged() const {
-    for (const Opened& opened : opened_) {
+    for (const OpenedKey& opened : opened_keys_) {
       StoredValue value;
       const Lookup lookup = call_.get(opened.key, value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -192,9 +195,9 @@ class CollectionReader {
 
   const ReadCall& call_;
   const resp::Writer& reply_;
-  const std::size_t begin_;
-  std::vector<Opened> opened_;
-  Lookup problem_ = Lookup::kFound;
+  const std::size_t reply_start_;
+  std::vector<OpenedKey> opened_keys_;
+  Lookup read_status_ = Lookup::kFound;
   std::uint64_t kept_bytes_ = 0;
   bool has_wrong_type_ = false;
 };
@@ -215,7 +218,7 @@ template <ValueType kType>
 
 // Replies whether a collection contains an element, for HEXISTS and SISMEMBER.
 template <ValueType kType>
-[[nodiscard]] Lookup reply_whether_found(const ReadCall& call, resp::Writer& reply) {
+[[nodiscard]] Lookup reply_contains_element(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     auto* contents = in.open<kType>(call.args[1]);
     reply.integer(contents != nullptr && contents->find(call.args[2]).found ? 1 : 0);
@@ -242,7 +245,7 @@ class ChangedValue {
     open({});
   }
   // Fails the log entry if a page of the collection was unreadable, even if nothing was changed.
-  ~ChangedValue() { check(); }
+  ~ChangedValue() { check_page_reads(); }
   ChangedValue(const ChangedValue&) = delete;
   ChangedValue& operator=(const ChangedValue&) = delete;
 
@@ -266,9 +269,9 @@ class ChangedValue {
     } else {
       data = collection.encoded();
     }
-    if (!check()) return;
-    call_.keys->count_copied(collection.read_bytes() + collection.written_bytes());
-    if (collection_calls_detail::is_stored(*contents_)) {
+    if (!check_page_reads()) return;
+    call_.keys->count_copied_bytes(collection.read_bytes() + collection.written_bytes());
+    if (collection_calls_detail::should_keep_key(*contents_)) {
       call_.keys->put(key_, data, expires_at_ms_, kType);
     } else {
       (void)call_.keys->erase(key_);
@@ -282,15 +285,15 @@ class ChangedValue {
     if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
       contents_ = std::make_unique<Contents<kType>>(rows, data, new_id);
     } else if constexpr (kType == ValueType::kHash) {
-      contents_ = std::make_unique<Hash>(rows, data, call_.keys->expired_by_ms(), new_id);
+      contents_ = std::make_unique<Hash>(rows, data, call_.keys->expiry_cutoff_ms(), new_id);
     } else {
       contents_ = std::make_unique<Collection>(rows, data, collections::order_of(kType), new_id);
     }
     if constexpr (kType == ValueType::kSortedSet) {
-      if (call_.keys->cluster_version() >= ClusterVersion::k1_1) contents_->limit_memory();
+      if (call_.keys->cluster_version() >= ClusterVersion::k1_1) contents_->limit_erase_memory();
     }
   }
-  bool check() {
+  bool check_page_reads() {
     if (contents_ == nullptr) return true;
     const bool failed = contents_->failed();
     if (failed) call_.keys->fail();
@@ -373,30 +376,30 @@ Contents<kType>* CollectionReader::add(std::string_view key, const StoredValue& 
   if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
     contents = std::make_shared<Contents<kType>>(call_.map, value.data);
   } else if constexpr (kType == ValueType::kHash) {
-    contents = has_field_times(value) ? open_expiring(key, value)
+    contents = has_field_times(value) ? open_hash_with_expiry(key, value)
                                       : std::make_shared<Hash>(call_.map, value.data, 0);
   } else {
     contents = std::make_shared<Collection>(call_.map, value.data, collections::order_of(kType));
   }
   Collection* collection = &collection_calls_detail::collection_of(*contents);
-  opened_.push_back({std::string(key), value.mod_index, contents, collection});
+  opened_keys_.push_back({std::string(key), value.mod_index, contents, collection});
   // Charge the memory of small collections too, because one command can open a million of them.
-  if (opened_.size() > 1 && collection->is_packed()) {
-    (void)keep(value.data.size() + collection->size() * kElementBytes);
+  if (opened_keys_.size() > 1 && collection->is_packed()) {
+    (void)charge_element(value.data.size() + collection->size() * kElementOverheadBytes);
   }
   return contents.get();
 }
 
 template <ValueType kType>
 Contents<kType>* CollectionReader::open(std::string_view key) {
-  if (problem_ != Lookup::kFound) return nullptr;
+  if (read_status_ != Lookup::kFound) return nullptr;
   StoredValue value;
   const Lookup lookup = call_.get(key, value);
   if (lookup == Lookup::kAbsent) {
-    opened_.push_back({std::string(key), {}, nullptr, nullptr});
+    opened_keys_.push_back({std::string(key), {}, nullptr, nullptr});
     return nullptr;
   }
-  if (lookup != Lookup::kFound) problem_ = lookup;
+  if (lookup != Lookup::kFound) read_status_ = lookup;
   has_wrong_type_ = has_wrong_type_ || (lookup == Lookup::kFound && value.type != kType);
   if (lookup != Lookup::kFound || value.type != kType) return nullptr;
   return add<kType>(key, value);
@@ -404,22 +407,22 @@ Contents<kType>* CollectionReader::open(std::string_view key) {
 
 inline Lookup CollectionReader::finish() {
   bool has_pages = false;
-  for (const Opened& opened : opened_) {
+  for (const OpenedKey& opened : opened_keys_) {
     if (opened.collection == nullptr) continue;
     has_pages = has_pages || !opened.collection->is_packed();
     call_.scratch.read_bytes += opened.collection->read_bytes();
-    if (problem_ == Lookup::kFound) problem_ = opened.collection->problem();
+    if (read_status_ == Lookup::kFound) read_status_ = opened.collection->problem();
   }
   // Check that no key has changed, unless only one row was read, which is atomic. Failed reads are
   // checked too, because pages that changed during the read can look damaged.
-  if (problem_ != Lookup::kFound && problem_ != Lookup::kFailed) return problem_;
-  if (!has_pages && opened_.size() < 2) return problem_;
+  if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
+  if (!has_pages && opened_keys_.size() < 2) return read_status_;
   const std::uint64_t hits = call_.scratch.hits;
   const std::uint64_t misses = call_.scratch.misses;
   const Lookup lookup = check_keys_unchanged();
   call_.scratch.hits = hits;
   call_.scratch.misses = misses;
-  return lookup == Lookup::kFound ? problem_ : lookup;
+  return lookup == Lookup::kFound ? read_status_ : lookup;
 }
 
 template <class Answer>
@@ -442,7 +445,7 @@ Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
     }
     return Lookup::kFound;
   }
-  return Lookup::kNotInMemory;  // the caller retries on a snapshot (DiskRead::kFrozen)
+  return Lookup::kNotInMemory;  // the caller retries on a snapshot (DiskRead::kSnapshotScan)
 }
 
 // ---- Writing
@@ -450,7 +453,7 @@ Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
 template <class Read>
 bool read_during_write(WriteCall& call, Read read) {
   ReadScratch scratch;
-  const ReadTimes times{call.keys->expired_by_ms(), call.keys->expired_by_ms()};
+  const ReadTimes times{call.keys->expiry_cutoff_ms(), call.keys->expiry_cutoff_ms()};
   ReadCall reading{call.keys->batch(), call.args, 0, scratch, times};
   reading.first_key = kNoKey;
   reading.cluster_version = call.keys->cluster_version();
@@ -461,7 +464,7 @@ bool read_during_write(WriteCall& call, Read read) {
   const std::size_t begin = call.reply.size();
   read(in);
   const Lookup lookup = in.finish();
-  call.keys->count_copied(scratch.read_bytes);
+  call.keys->count_copied_bytes(scratch.read_bytes);
   if (!in.has_room()) call.keys->rows().mark_exceeded();
   if (lookup != Lookup::kFound || !in.has_room()) {
     call.keys->fail();
@@ -490,7 +493,7 @@ ChangedValue<kType>::ChangedValue(WriteCall& call, std::string_view key) : call_
 inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
                                 std::string_view option) {
   if (call.args.size() < 3) return true;
-  count = arguments::signed_count(reply, call.args[2]);
+  count = arguments::parse_signed_count(reply, call.args[2]);
   if (!count) return false;
   with_values =
       call.args.size() == 4 && !option.empty() && equals_ignoring_case(call.args[3], option);
@@ -527,7 +530,7 @@ void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionR
   const auto wanted = static_cast<std::uint64_t>(repeats ? -*count : *count);
   const std::uint64_t reply_count = repeats ? wanted : std::min(wanted, size);
   const bool returns_all = !repeats && reply_count == size;
-  if (!repeats && !returns_all && !in.keep(reply_count * kElementBytes)) return;
+  if (!repeats && !returns_all && !in.charge_element(reply_count * kElementOverheadBytes)) return;
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
   if (repeats) {
@@ -552,13 +555,14 @@ Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
     std::uint64_t next_cursor = 0;
     if (contents != nullptr) {
       arguments::ElementScan scan{*cursor};
-      if (!arguments::scan_options(reply, call.args.subspan(3), scan, kType == ValueType::kHash))
+      if (!arguments::parse_scan_options(reply, call.args.subspan(3), scan,
+                                         kType == ValueType::kHash))
         return;
       scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kEventLoopSteps);
       next_cursor = next(*contents, scan, found);
       if (!in.count_work(2 * scan.glob.steps())) return;
       if (scan.glob.is_exhausted()) {
-        if (in.begin_long_work()) reply.error(kPatternTooSlow);
+        if (in.begin_long_work()) reply.error(kPatternTooSlowError);
         return;
       }
     }

@@ -185,7 +185,7 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
   dump_payloads::Input input(*records, kMaxBytes);
   input->limit_work(max_work_bytes);
   bool are_libraries = true;
-  for (std::size_t size_bytes = 0; !input->find_end() && size_bytes <= kMaxBytes;) {
+  for (std::size_t size_bytes = 0; !input->reached_end() && size_bytes <= kMaxBytes;) {
     are_libraries = input->read_byte() == backup::kRdbLibrary;
     if (!are_libraries) break;
     input->read_string(codes.emplace_back());
@@ -193,7 +193,7 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
   }
   (void)call.count_work_since(ClusterVersion::k1_1, input->work_bytes());
   if (input->work_bytes() > max_work_bytes) return std::nullopt;
-  if (are_libraries && input->is_valid() && input->find_end()) return codes;
+  if (are_libraries && input->is_valid() && input->reached_end()) return codes;
   call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
 }
@@ -271,7 +271,7 @@ inline void restore(WriteCall& call) {
 // ---- Reads --------------------------------------------------------------------------------------
 
 // Reads the list of all libraries. Returns kFound even if there are none.
-inline Lookup read_all(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
+inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
   const Lookup lookup = read_libraries(call.map, libraries);
   return ReadCall::answered(lookup);
 }
@@ -279,8 +279,8 @@ inline Lookup read_all(const ReadCall& call, std::vector<FunctionLibrary>& libra
 // Calls visit(code) for each library until `visit` returns false. Returns kNotInMemory, which makes
 // the command run again, if a library was replaced after the list was read.
 template <class Visit>
-Lookup read_codes(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
-                  Visit visit) {
+Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
+                             Visit visit) {
   std::string code;
   for (const FunctionLibrary& library : libraries) {
     const Lookup lookup = read_library_code(call.map, library.sha1, code);
@@ -304,7 +304,7 @@ struct ListOptions {
 };
 
 // Parses the options of FUNCTION LIST. On failure, writes an error reply and returns nullopt.
-inline std::optional<ListOptions> parse_list(Args args, resp::Writer& reply) {
+inline std::optional<ListOptions> parse_list_options(Args args, resp::Writer& reply) {
   ListOptions options;
   for (std::size_t i = 2; i < args.size(); ++i) {
     if (!options.with_code && equals_ignoring_case(args[i], "withcode")) {
@@ -339,10 +339,10 @@ inline void reply_function(const script::LibraryFunction& function, resp::Writer
 
 // Answers FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE].
 inline Lookup list(const ReadCall& call, resp::Writer& reply) {
-  const auto options = parse_list(call.args, reply);
+  const auto options = parse_list_options(call.args, reply);
   if (!options) return Lookup::kFound;
   std::vector<FunctionLibrary> libraries;
-  Lookup lookup = read_all(call, libraries);
+  Lookup lookup = read_all_libraries(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
   if (options->pattern) {
     GlobMatcher glob(GlobMatcher::kEventLoopSteps);
@@ -350,12 +350,12 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
       return !glob.matches(*options->pattern, library.name, Case::kInsensitive);
     });
     if (!call.map.count_work(glob.steps())) return Lookup::kNotInMemory;
-    if (glob.is_exhausted()) return script_commands::refuse(reply, kPatternTooSlow);
+    if (glob.is_exhausted()) return script_commands::refuse(reply, kPatternTooSlowError);
   }
   std::vector<std::string> codes;
   std::size_t size_bytes = 0;
   if (options->with_code) {
-    lookup = read_codes(call, libraries, [&](std::string_view code) {
+    lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
       codes.emplace_back(code);
       size_bytes += code.size();
       return size_bytes <= call.budget.memory_bytes;
@@ -383,7 +383,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   std::vector<FunctionLibrary> libraries;
-  const Lookup lookup = read_all(call, libraries);
+  const Lookup lookup = read_all_libraries(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
   std::size_t functions = 0;
   for (const FunctionLibrary& library : libraries) functions += library.functions.size();
@@ -403,10 +403,10 @@ inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
 // libraries.
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
   std::vector<FunctionLibrary> libraries;
-  Lookup lookup = read_all(call, libraries);
+  Lookup lookup = read_all_libraries(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
   std::string payload;
-  lookup = read_codes(call, libraries, [&](std::string_view code) {
+  lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
     backup::append_rdb_library(code, payload);
     return payload.size() <= call.budget.memory_bytes;
   });
@@ -431,7 +431,8 @@ inline std::string_view key_count_error(Args args) {
 }
 
 // Returns the error text if FCALL_RO calls a function that may write, and otherwise "".
-inline std::string_view refusal_of(std::string_view command, const FoundFunction& function) {
+inline std::string_view read_only_call_error(std::string_view command,
+                                             const FoundFunction& function) {
   return !function.is_read_only() && script_commands::is_read_only_variant(command)
              ? "ERR Can not execute a script with write flag using *_ro command."
              : "";
@@ -455,7 +456,7 @@ inline void apply(WriteCall& call) {
     return call.keys->fail();
   }
   std::string_view refusal = key_count_error(call.args);
-  if (refusal.empty()) refusal = refusal_of(call.name, function);
+  if (refusal.empty()) refusal = read_only_call_error(call.name, function);
   if (!refusal.empty()) return call.reply.error(refusal);
   script_commands::run_script(*call.entry, script_of(call.args, function, code), function.flags);
 }
@@ -469,7 +470,7 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   if (lookup == Lookup::kAbsent) return refuse(reply, kNotFound);
   if (lookup != Lookup::kFound) return lookup;
   std::string_view refusal = key_count_error(call.args);
-  if (refusal.empty()) refusal = refusal_of(call.args[0], function);
+  if (refusal.empty()) refusal = read_only_call_error(call.args[0], function);
   if (!refusal.empty()) return refuse(reply, refusal);
   std::string code;
   // If the code is missing, the library was replaced after the lookup above, and the read is
@@ -509,7 +510,7 @@ inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Co
     {.name = "function|delete", .write = &remove, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .arguments = "library-name",
-     .reach = Reach::kEverything, .merge = Merge::kOneSucceeded},
+     .reach = Reach::kEverything, .merge = ReplyMerge::kOneSucceeded},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},

@@ -28,7 +28,7 @@
 
 namespace seshat::geo_commands {
 
-inline std::string text_with_decimals(double number, int decimals) {
+inline std::string format_fixed_point(double number, int decimals) {
   std::array<char, 400> bytes;  // large enough for any double
   char* const end = bytes.data() + bytes.size();
   return {bytes.data(),
@@ -37,28 +37,29 @@ inline std::string text_with_decimals(double number, int decimals) {
 
 // Formats a longitude or latitude for a reply: 17 decimals, without trailing zeros.
 inline std::string coordinate_text(double degrees) {
-  std::string text = text_with_decimals(degrees, 17);
+  std::string text = format_fixed_point(degrees, 17);
   text.erase(text.find_last_not_of('0') + 1);
   if (text.ends_with('.')) text.pop_back();
   return text == "-0" ? "0" : text;
 }
 
 using geohash::Place;
-using sorted_set_commands::Scored;
+using sorted_set_commands::ScoredMember;
 
 // ---- Arguments
 
-enum class Order : std::uint8_t { kNone, kNearestFirst, kFarthestFirst };
+enum class DistanceOrder : std::uint8_t { kNone, kNearestFirst, kFarthestFirst };
 
 struct GeoQuery {
   geohash::Area area;
-  std::optional<std::string_view> member = {};  // if set, the search is centered on this member
-  double unit_m = 1;  // size of the query's distance unit, such as 1000 for km
-  Order order = Order::kNone;
+  std::optional<std::string_view> center_member =
+      {};                      // if set, the search is centered on this member
+  double meters_per_unit = 1;  // size of the query's distance unit, such as 1000 for km
+  DistanceOrder order = DistanceOrder::kNone;
   std::uint64_t count = 0;   // maximum number of results; 0: no limit
   bool accepts_any = false;  // ANY: return the first matches found, not the nearest
   bool with_distance = false;
-  bool with_score = false;  // WITHHASH: also return each member's geohash score
+  bool with_hash = false;  // WITHHASH: also return each member's geohash score
   bool with_coordinates = false;
   std::optional<std::string_view> store = {};  // key in which to store the results
   bool stores_distance = false;  // STOREDIST: store distances as scores, instead of geohashes
@@ -108,10 +109,10 @@ inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
     reply.error(radius ? "ERR radius cannot be negative" : "ERR need numeric radius");
     return false;
   }
-  const auto unit_m = parse_unit(texts[1], reply);
-  if (!unit_m) return false;
-  query.unit_m = *unit_m;
-  query.area.radius_m = *radius * *unit_m;
+  const auto meters_per_unit = parse_unit(texts[1], reply);
+  if (!meters_per_unit) return false;
+  query.meters_per_unit = *meters_per_unit;
+  query.area.radius_m = *radius * *meters_per_unit;
   return true;
 }
 
@@ -128,11 +129,11 @@ inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
     reply.error("ERR height or width cannot be negative");
     return false;
   }
-  const auto unit_m = parse_unit(texts[2], reply);
-  if (!unit_m) return false;
-  query.unit_m = *unit_m;
-  query.area.width_m = *width * *unit_m;
-  query.area.height_m = *height * *unit_m;
+  const auto meters_per_unit = parse_unit(texts[2], reply);
+  if (!meters_per_unit) return false;
+  query.meters_per_unit = *meters_per_unit;
+  query.area.width_m = *width * *meters_per_unit;
+  query.area.height_m = *height * *meters_per_unit;
   return true;
 }
 
@@ -145,28 +146,28 @@ struct SeenSearchOptions {
 
 // Parses one FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX option. Returns the number of arguments
 // consumed, or 0 if it does not recognize the option or has written an error reply.
-inline std::size_t parse_search_option(Args options, SeenSearchOptions& found, GeoQuery& query,
-                                       resp::Writer& reply) {
+inline std::size_t parse_search_option(Args options, SeenSearchOptions& seen_options,
+                                       GeoQuery& query, resp::Writer& reply) {
   const std::string_view name = options[0];
   const std::size_t values = options.size() - 1;
   if (equals_ignoring_case(name, "frommember") && values >= 1 &&
-      (!found.has_center || query.member)) {
-    query.member = options[1];
-    found.has_center = true;
+      (!seen_options.has_center || query.center_member)) {
+    query.center_member = options[1];
+    seen_options.has_center = true;
     return 2;
   }
-  if (equals_ignoring_case(name, "fromlonlat") && values >= 2 && !query.member) {
+  if (equals_ignoring_case(name, "fromlonlat") && values >= 2 && !query.center_member) {
     const auto place = parse_place(options.subspan(1), reply);
     query.area.center = place.value_or(Place{});
-    found.has_center = true;
+    seen_options.has_center = true;
     return place ? 3 : 0;
   }
-  if (equals_ignoring_case(name, "byradius") && values >= 2 && !found.has_box) {
-    found.has_radius = true;
+  if (equals_ignoring_case(name, "byradius") && values >= 2 && !seen_options.has_box) {
+    seen_options.has_radius = true;
     return parse_radius(options.subspan(1), query, reply) ? 3 : 0;
   }
-  if (equals_ignoring_case(name, "bybox") && values >= 3 && !found.has_radius) {
-    found.has_box = true;
+  if (equals_ignoring_case(name, "bybox") && values >= 3 && !seen_options.has_radius) {
+    seen_options.has_box = true;
     return parse_box(options.subspan(1), query, reply) ? 4 : 0;
   }
   return 0;
@@ -174,7 +175,7 @@ inline std::size_t parse_search_option(Args options, SeenSearchOptions& found, G
 
 // Parses one option that shapes the result, such as WITHDIST, COUNT or STORE. Returns the number of
 // arguments consumed, or 0 if it does not recognize the option or has written an error reply.
-inline std::size_t parse_common_option(Args options, SearchVariant form, GeoQuery& query,
+inline std::size_t parse_common_option(Args options, SearchVariant variant, GeoQuery& query,
                                        resp::Writer& reply) {
   const auto is_option = [&](std::string_view name) {
     return equals_ignoring_case(options[0], name);
@@ -184,14 +185,14 @@ inline std::size_t parse_common_option(Args options, SearchVariant form, GeoQuer
     return 1;
   };
   if (is_option("withdist")) return set(query.with_distance);
-  if (is_option("withhash")) return set(query.with_score);
+  if (is_option("withhash")) return set(query.with_hash);
   if (is_option("withcoord")) return set(query.with_coordinates);
   if (is_option("any")) return set(query.accepts_any);
   if (is_option("asc") || is_option("desc")) {
-    query.order = is_option("asc") ? Order::kNearestFirst : Order::kFarthestFirst;
+    query.order = is_option("asc") ? DistanceOrder::kNearestFirst : DistanceOrder::kFarthestFirst;
     return 1;
   }
-  if (is_option("storedist") && form == SearchVariant::kSearchStore)
+  if (is_option("storedist") && variant == SearchVariant::kSearchStore)
     return set(query.stores_distance);
   if (options.size() < 2) return 0;
   if (is_option("count")) {
@@ -201,7 +202,7 @@ inline std::size_t parse_common_option(Args options, SearchVariant form, GeoQuer
     query.count = static_cast<std::uint64_t>(*count);
     return 2;
   }
-  if (form == SearchVariant::kRadius && (is_option("store") || is_option("storedist"))) {
+  if (variant == SearchVariant::kRadius && (is_option("store") || is_option("storedist"))) {
     query.store = options[1];
     query.stores_distance = is_option("storedist");
     return 2;
@@ -210,18 +211,19 @@ inline std::size_t parse_common_option(Args options, SearchVariant form, GeoQuer
 }
 
 // Returns the error message for conflicting or missing options, or "" if the options are valid.
-inline std::string options_error(const GeoQuery& query, SearchVariant form,
-                                 const SeenSearchOptions& found, std::string_view command) {
-  const bool is_search = form == SearchVariant::kSearch || form == SearchVariant::kSearchStore;
-  if (query.store && (query.with_distance || query.with_score || query.with_coordinates)) {
+inline std::string options_error(const GeoQuery& query, SearchVariant variant,
+                                 const SeenSearchOptions& seen_options, std::string_view command) {
+  const bool is_search =
+      variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
+  if (query.store && (query.with_distance || query.with_hash || query.with_coordinates)) {
     return std::string("ERR ") + (is_search ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
            " is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
   }
   const std::string end = " can be specified for " + std::string(command);
-  if (is_search && !found.has_center) {
+  if (is_search && !seen_options.has_center) {
     return "ERR exactly one of FROMMEMBER or FROMLONLAT" + end;
   }
-  if (is_search && !found.has_box && !found.has_radius) {
+  if (is_search && !seen_options.has_box && !seen_options.has_radius) {
     return "ERR exactly one of BYRADIUS and BYBOX" + end;
   }
   return query.accepts_any && query.count == 0 ? "ERR the ANY argument requires COUNT argument"
@@ -229,15 +231,16 @@ inline std::string options_error(const GeoQuery& query, SearchVariant form,
 }
 
 // Parses all options of a search into `query`. On failure, writes an error reply and returns false.
-inline bool parse_options(Args options, SearchVariant form, std::string_view command,
+inline bool parse_options(Args options, SearchVariant variant, std::string_view command,
                           GeoQuery& query, resp::Writer& reply) {
-  const bool is_search = form == SearchVariant::kSearch || form == SearchVariant::kSearchStore;
+  const bool is_search =
+      variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
   const std::size_t begin = reply.size();
-  SeenSearchOptions found;
+  SeenSearchOptions seen_options;
   while (!options.empty()) {
-    std::size_t used = parse_common_option(options, form, query, reply);
+    std::size_t used = parse_common_option(options, variant, query, reply);
     if (used == 0 && is_search && reply.size() == begin) {
-      used = parse_search_option(options, found, query, reply);
+      used = parse_search_option(options, seen_options, query, reply);
     }
     if (used == 0) {
       if (reply.size() == begin) reply.error(arguments::kSyntaxError);
@@ -245,30 +248,31 @@ inline bool parse_options(Args options, SearchVariant form, std::string_view com
     }
     options = options.subspan(used);
   }
-  const std::string problem = options_error(query, form, found, command);
+  const std::string problem = options_error(query, variant, seen_options, command);
   if (!problem.empty()) reply.error(problem);
   // COUNT without ANY returns the nearest places, so they must be sorted.
-  if (query.count > 0 && !query.accepts_any && query.order == Order::kNone) {
-    query.order = Order::kNearestFirst;
+  if (query.count > 0 && !query.accepts_any && query.order == DistanceOrder::kNone) {
+    query.order = DistanceOrder::kNearestFirst;
   }
   return problem.empty();
 }
 
 // Parses `GEORADIUS key longitude latitude radius unit ...`.
-inline bool parse_georadius(Args args, SearchVariant form, GeoQuery& query, resp::Writer& reply) {
+inline bool parse_georadius(Args args, SearchVariant variant, GeoQuery& query,
+                            resp::Writer& reply) {
   const auto place = parse_place(args.subspan(2), reply);
   if (!place) return false;
   query.area.center = *place;
   return parse_radius(args.subspan(4), query, reply) &&
-         parse_options(args.subspan(6), form, args[0], query, reply);
+         parse_options(args.subspan(6), variant, args[0], query, reply);
 }
 
 // Parses `GEORADIUSBYMEMBER key member radius unit ...`.
-inline bool parse_georadiusbymember(Args args, SearchVariant form, GeoQuery& query,
+inline bool parse_georadiusbymember(Args args, SearchVariant variant, GeoQuery& query,
                                     resp::Writer& reply) {
-  query.member = args[2];
+  query.center_member = args[2];
   return parse_radius(args.subspan(3), query, reply) &&
-         parse_options(args.subspan(5), form, args[0], query, reply);
+         parse_options(args.subspan(5), variant, args[0], query, reply);
 }
 
 // ---- Searching
@@ -281,8 +285,8 @@ struct GeoMatch {
 };
 
 inline void sort_and_limit(std::vector<GeoMatch>& found, const GeoQuery& query) {
-  if (query.order != Order::kNone) {
-    const bool nearest_first = query.order == Order::kNearestFirst;
+  if (query.order != DistanceOrder::kNone) {
+    const bool nearest_first = query.order == DistanceOrder::kNearestFirst;
     std::ranges::stable_sort(found, [&](const GeoMatch& a, const GeoMatch& b) {
       return nearest_first ? a.distance_m < b.distance_m : b.distance_m < a.distance_m;
     });
@@ -293,7 +297,8 @@ inline void sort_and_limit(std::vector<GeoMatch>& found, const GeoQuery& query) 
 // Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
 // With ANY, the search ends after COUNT matches. With COUNT but without ANY, it saves memory by
 // periodically sorting the matches and keeping only the first COUNT.
-inline std::vector<GeoMatch> search(CollectionReader& in, SortedSet& set, const GeoQuery& query) {
+inline std::vector<GeoMatch> find_matches(CollectionReader& in, SortedSet& set,
+                                          const GeoQuery& query) {
   // Maximum number of members to check on a thread that must not be delayed. Checking one member
   // takes 1 to 2 microseconds.
   constexpr std::uint64_t kMaxQuickCandidates = 2000;
@@ -320,7 +325,7 @@ inline std::vector<GeoMatch> search(CollectionReader& in, SortedSet& set, const 
         sort_and_limit(found, query);
       const bool is_new_peak = found.size() > peak_matches;
       peak_matches = std::max(peak_matches, found.size());
-      return (!is_new_peak || in.keep(member.size() + sizeof(GeoMatch))) &&
+      return (!is_new_peak || in.charge_element(member.size() + sizeof(GeoMatch))) &&
              found.size() < max_matches;
     });
   }
@@ -334,15 +339,15 @@ inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std:
   std::vector<GeoMatch> found;
   SortedSet* set = in.open<ValueType::kSortedSet>(key);
   if (set == nullptr) return found;
-  if (query.member) {
-    const auto score = set->score(*query.member);
+  if (query.center_member) {
+    const auto score = set->score(*query.center_member);
     if (!score) {
       reply.error("ERR could not decode requested zset member");
       return std::nullopt;
     }
     query.area.center = geohash::place_of(*score);
   }
-  found = search(in, *set, query);
+  found = find_matches(in, *set, query);
   sort_and_limit(found, query);
   return found;
 }
@@ -362,29 +367,31 @@ inline void reply_place(resp::Writer& reply, const Place& place) {
 }
 
 inline void reply_distance(resp::Writer& reply, double distance) {
-  reply.bulk(text_with_decimals(distance, 4));
+  reply.bulk(format_fixed_point(distance, 4));
 }
 
 inline void reply_match(resp::Writer& reply, const GeoMatch& match, const GeoQuery& query) {
-  const std::size_t details = (query.with_distance ? 1U : 0U) + (query.with_score ? 1U : 0U) +
+  const std::size_t details = (query.with_distance ? 1U : 0U) + (query.with_hash ? 1U : 0U) +
                               (query.with_coordinates ? 1U : 0U);
   if (details > 0) reply.array(1 + details);
   reply.bulk(match.member);
-  if (query.with_distance) reply_distance(reply, match.distance_m / query.unit_m);
-  if (query.with_score) reply.integer(static_cast<std::int64_t>(geohash::bits_of(match.score)));
+  if (query.with_distance) reply_distance(reply, match.distance_m / query.meters_per_unit);
+  if (query.with_hash)
+    reply.integer(static_cast<std::int64_t>(geohash::score_to_bits(match.score)));
   if (query.with_coordinates) reply_place(reply, match.place);
 }
 
-using Parse = bool (*)(Args args, SearchVariant form, GeoQuery& query, resp::Writer& reply);
+using QueryParser = bool (*)(Args args, SearchVariant variant, GeoQuery& query,
+                             resp::Writer& reply);
 
 // Implements GEOSEARCH and the read-only forms of GEORADIUS.
 // As in Redis, WRONGTYPE takes precedence over an invalid option.
-inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVariant form,
-                           Parse parse) {
+inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVariant variant,
+                           QueryParser parse) {
   GeoQuery query;
   std::string problem;
   resp::Writer error_writer(problem, reply.protocol());
-  (void)parse(call.args, form, query, error_writer);
+  (void)parse(call.args, variant, query, error_writer);
   return answer_from(call, reply, [&](CollectionReader& in) {
     if (!problem.empty()) {
       (void)in.open<ValueType::kSortedSet>(call.args[1]);
@@ -402,10 +409,10 @@ inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVari
 
 // Implements GEOSEARCHSTORE, GEORADIUS and GEORADIUSBYMEMBER. Stores the matches if the command
 // names a destination key, and otherwise replies with them.
-inline void search_and_store(WriteCall& call, SearchVariant form, Parse parse) {
+inline void search_and_store(WriteCall& call, SearchVariant variant, QueryParser parse) {
   GeoQuery query;
-  if (!parse(call.args, form, query, call.reply) || call.checking()) return;
-  const std::string_view source = call.args[form == SearchVariant::kSearchStore ? 2 : 1];
+  if (!parse(call.args, variant, query, call.reply) || call.checking()) return;
+  const std::string_view source = call.args[variant == SearchVariant::kSearchStore ? 2 : 1];
   std::optional<std::vector<GeoMatch>> found;
   const bool read_ok = read_during_write(
       call, [&](CollectionReader& in) { found = run_query(in, source, query, call.reply); });
@@ -415,19 +422,21 @@ inline void search_and_store(WriteCall& call, SearchVariant form, Parse parse) {
     for (const GeoMatch& match : *found) reply_match(call.reply, match, query);
     return;
   }
-  std::vector<Scored> members;
+  std::vector<ScoredMember> members;
   members.reserve(found->size());
   for (GeoMatch& match : *found) {
-    const double score = query.stores_distance ? match.distance_m / query.unit_m : match.score;
+    const double score =
+        query.stores_distance ? match.distance_m / query.meters_per_unit : match.score;
     members.push_back({std::move(match.member), score});
   }
   sorted_set_commands::store(call, *query.store, members);
 }
 
-inline bool parse_search(Args args, SearchVariant form, GeoQuery& query, resp::Writer& reply) {
-  const bool is_stored = form == SearchVariant::kSearchStore;
-  if (is_stored) query.store = args[1];
-  return parse_options(args.subspan(is_stored ? 3 : 2), form, args[0], query, reply);
+inline bool parse_geosearch(Args args, SearchVariant variant, GeoQuery& query,
+                            resp::Writer& reply) {
+  const bool stores_result = variant == SearchVariant::kSearchStore;
+  if (stores_result) query.store = args[1];
+  return parse_options(args.subspan(stores_result ? 3 : 2), variant, args[0], query, reply);
 }
 
 // Replies with an array that has one element for each requested member. visit(place) writes the
@@ -452,22 +461,22 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
     reply.error(arguments::kSyntaxError);
     return Lookup::kFound;
   }
-  std::optional<double> unit_m = 1;
-  if (call.args.size() == 5) unit_m = parse_unit(call.args[4], reply);
-  if (!unit_m) return Lookup::kFound;
+  std::optional<double> meters_per_unit = 1;
+  if (call.args.size() == 5) meters_per_unit = parse_unit(call.args[4], reply);
+  if (!meters_per_unit) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     const auto from = set != nullptr ? set->score(call.args[2]) : std::nullopt;
     const auto to = from ? set->score(call.args[3]) : std::nullopt;
     if (!to) return reply.null();
     const double distance_m = geohash::distance_m(geohash::place_of(*from), geohash::place_of(*to));
-    reply_distance(reply, distance_m / *unit_m);
+    reply_distance(reply, distance_m / *meters_per_unit);
   });
 }
 
 inline Lookup geohash(const ReadCall& call, resp::Writer& reply) {
   return reply_places(call, reply, [&](const geohash::Place* place) {
-    place != nullptr ? reply.bulk(geohash::text_of(*place)) : reply.null();
+    place != nullptr ? reply.bulk(geohash::geohash_string(*place)) : reply.null();
   });
 }
 
@@ -480,7 +489,7 @@ inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void geoadd(WriteCall& call) {
-  sorted_set_commands::AddOptions options;
+  sorted_set_commands::ZaddOptions options;
   const Args places =
       call.args.subspan(sorted_set_commands::parse_add_options(call.args, options, true));
   if (places.empty() || places.size() % 3 != 0 || (options.nx && options.xx)) {
@@ -496,7 +505,7 @@ inline void geoadd(WriteCall& call) {
     scores.push_back(geohash::score_of(*place));
     pairs.insert(pairs.end(), {places[i], places[i + 2]});
   }
-  if (!call.checking()) sorted_set_commands::add_all(call, pairs, scores, options);
+  if (!call.checking()) sorted_set_commands::add_members_and_reply(call, pairs, scores, options);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
@@ -554,7 +563,7 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
          "the area", .summary = "Finds the members within a distance from another member",
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
-    {.name = "geosearch", .read = &read_with<reply_search, SearchVariant::kSearch, parse_search>,
+    {.name = "geosearch", .read = &read_with<reply_search, SearchVariant::kSearch, parse_geosearch>,
      .arity = -7, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -564,7 +573,7 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
          "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
     {.name = "geosearchstore", .write = &write_with<search_and_store, SearchVariant::kSearchStore,
-     parse_search>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
+     parse_geosearch>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Stores the members within a circle or a box",

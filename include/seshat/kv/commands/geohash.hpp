@@ -63,7 +63,7 @@ struct ScoreRange {
   double end = 0;
 };
 
-inline constexpr int kMaxSteps = 26;  // bits per coordinate in a score
+inline constexpr int kMaxPrecision = 26;  // bits per coordinate in a score
 inline constexpr double kEarthRadiusMeters = 6372797.560856;
 inline constexpr double kRadiansPerDegree = 3.14159265358979323846 / 180.0;
 
@@ -86,35 +86,35 @@ inline std::uint32_t gather_even_bits(std::uint64_t bits) {
   return static_cast<std::uint32_t>(bits | bits >> 16);
 }
 
-struct Range {
+struct DegreeRange {
   double min = 0;
   double max = 0;
 };
 
-// One cell of a geohash grid, which has 2^`steps` columns and as many rows. A longitude of exactly
+// One cell of a geohash grid, which has 2^`precision` columns and as many rows. A longitude of exactly
 // 180 degrees falls into an extra column after the last one.
 struct Cell {
   std::uint32_t column = 0;
   std::uint32_t row = 0;
-  int steps = 0;  // bits per coordinate
+  int precision = 0;  // bits per coordinate
 
   // Returns the cell's geohash: the bits of its column and row, interleaved.
   [[nodiscard]] std::uint64_t bits() const { return spread_bits(column) << 1 | spread_bits(row); }
   // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
-    const std::uint32_t last = (1U << steps) - 1;
+    const std::uint32_t last = (1U << precision) - 1;
     Cell next = *this;
     if (east != 0) next.column = (column + static_cast<std::uint32_t>(east)) & last;
     if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & last;
     return next;
   }
-  [[nodiscard]] Range longitudes() const { return degree_range(column, kMaxLongitude); }
-  [[nodiscard]] Range latitudes() const { return degree_range(row, kMaxLatitude); }
+  [[nodiscard]] DegreeRange longitudes() const { return degree_range(column, kMaxLongitude); }
+  [[nodiscard]] DegreeRange latitudes() const { return degree_range(row, kMaxLatitude); }
   bool operator==(const Cell&) const = default;
 
  private:
-  [[nodiscard]] Range degree_range(std::uint32_t number, double max_degrees) const {
-    const auto cells = static_cast<double>(1U << steps);
+  [[nodiscard]] DegreeRange degree_range(std::uint32_t number, double max_degrees) const {
+    const auto cells = static_cast<double>(1U << precision);
     const auto at = [&](double edge) {
       return -max_degrees + edge / cells * (max_degrees + max_degrees);
     };
@@ -122,18 +122,18 @@ struct Cell {
   }
 };
 
-inline Cell cell_of(const Place& place, int steps, double max_latitude = kMaxLatitude) {
-  const auto cells = static_cast<double>(1U << steps);
+inline Cell cell_of(const Place& place, int precision, double max_latitude = kMaxLatitude) {
+  const auto cells = static_cast<double>(1U << precision);
   const auto number = [&](double degrees, double max_degrees) {
     return static_cast<std::uint32_t>((degrees + max_degrees) / (max_degrees + max_degrees) *
                                       cells);
   };
-  return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), steps};
+  return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), precision};
 }
 
 // Converts a sorted-set score to its geohash bits. ZADD can store scores that do not fit in a
 // uint64_t. On every machine, those scores are converted as an x86 CPU would convert them.
-inline std::uint64_t bits_of(double score) {
+inline std::uint64_t score_to_bits(double score) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;
   if (score >= 0 && score < 2 * kTwoToThe63) return static_cast<std::uint64_t>(score);
   if (score < 0 && score >= -kTwoToThe63) {
@@ -146,25 +146,25 @@ inline double latitude_distance_m(double from, double to) {
   return kEarthRadiusMeters * std::abs(to * kRadiansPerDegree - from * kRadiansPerDegree);
 }
 
-// Returns the precision (Cell::steps) of a grid whose cells are about as large as the search area.
-inline int steps_for(double radius_m, double latitude) {
+// Returns the precision (Cell::precision) of a grid whose cells are about as large as the search area.
+inline int precision_for(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
-  if (radius_m == 0) return kMaxSteps;
-  int steps = -1;
-  for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++steps;
+  if (radius_m == 0) return kMaxPrecision;
+  int precision = -1;
+  for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++precision;
   // Use a coarser grid near the poles, where cells are narrower.
-  if (std::abs(latitude) > 66) --steps;
-  if (std::abs(latitude) > 80) --steps;
-  return std::clamp(steps, 1, kMaxSteps);
+  if (std::abs(latitude) > 66) --precision;
+  if (std::abs(latitude) > 80) --precision;
+  return std::clamp(precision, 1, kMaxPrecision);
 }
 
 // The smallest and largest coordinates of an area.
-struct Bounds {
-  Range longitudes;
-  Range latitudes;
+struct BoundingBox {
+  DegreeRange longitudes;
+  DegreeRange latitudes;
 };
 
-inline Bounds bounds_of(const Area& area) {
+inline BoundingBox bounding_box_of(const Area& area) {
   const double height_m = area.radius_m.value_or(area.height_m / 2);
   const double width_m = area.radius_m.value_or(area.width_m / 2);
   const Place& center = area.center;
@@ -178,7 +178,7 @@ inline Bounds bounds_of(const Area& area) {
 }
 
 // Returns whether `cell` and its neighbors together cover `bounds`.
-inline bool covers(const Cell& cell, const Bounds& bounds) {
+inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
   return cell.neighbor(0, 1).latitudes().max >= bounds.latitudes.max &&
          cell.neighbor(0, -1).latitudes().min <= bounds.latitudes.min &&
          cell.neighbor(1, 0).longitudes().max >= bounds.longitudes.max &&
@@ -187,25 +187,25 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
 
 // Encodes `place`, which must be valid, as a sorted-set score.
 [[nodiscard]] inline double score_of(const Place& place) {
-  return static_cast<double>(cell_of(place, kMaxSteps).bits());
+  return static_cast<double>(cell_of(place, kMaxPrecision).bits());
 }
 
 // Decodes a score: returns the center of its cell in the finest grid.
 [[nodiscard]] inline Place place_of(double score) {
-  const std::uint64_t bits = bits_of(score);
-  const Cell cell{gather_even_bits(bits >> 1), gather_even_bits(bits), kMaxSteps};
-  const Range longitudes = cell.longitudes();
-  const Range latitudes = cell.latitudes();
+  const std::uint64_t bits = score_to_bits(score);
+  const Cell cell{gather_even_bits(bits >> 1), gather_even_bits(bits), kMaxPrecision};
+  const DegreeRange longitudes = cell.longitudes();
+  const DegreeRange latitudes = cell.latitudes();
   return {std::clamp((longitudes.min + longitudes.max) / 2, -kMaxLongitude, kMaxLongitude),
           std::clamp((latitudes.min + latitudes.max) / 2, -kMaxLatitude, kMaxLatitude)};
 }
 
 // Returns the standard 11-character geohash string of `place`. Each character encodes 5 bits. Only
 // 52 bits are available, so the last character is always 0.
-[[nodiscard]] inline std::string text_of(const Place& place) {
+[[nodiscard]] inline std::string geohash_string(const Place& place) {
   constexpr std::string_view kDigits = "0123456789bcdefghjkmnpqrstuvwxyz";
-  constexpr double kPole = 90;
-  const std::uint64_t bits = cell_of(place, kMaxSteps, kPole).bits();
+  constexpr double kPoleLatitude = 90;
+  const std::uint64_t bits = cell_of(place, kMaxPrecision, kPoleLatitude).bits();
   std::string text;
   for (int shift = 47; shift > 0; shift -= 5) text += kDigits[bits >> shift & 31];
   return text + '0';
@@ -245,39 +245,39 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
 // Returns the score ranges of the cells (at most 9) that cover `area`. The ranges are in Redis's
 // search order, so that unsorted results have the same order as in Redis.
 [[nodiscard]] inline std::vector<ScoreRange> search_cells(const Area& area) {
-  const Bounds bounds = bounds_of(area);
+  const BoundingBox bounds = bounding_box_of(area);
   const double radius_m = area.radius_m.value_or(
       std::sqrt(area.width_m / 2 * (area.width_m / 2) + area.height_m / 2 * (area.height_m / 2)));
-  Cell center = cell_of(area.center, steps_for(radius_m, area.center.latitude));
-  if (center.steps > 1 && !covers(center, bounds)) {
-    center = cell_of(area.center, center.steps - 1);
+  Cell center = cell_of(area.center, precision_for(radius_m, area.center.latitude));
+  if (center.precision > 1 && !neighborhood_covers(center, bounds)) {
+    center = cell_of(area.center, center.precision - 1);
   }
   // Returns whether the search area reaches into the neighboring cell at the given offset.
   const auto is_needed = [&](int east, int north) {
-    if (center.steps < 2) return true;
-    const Range longitudes = center.longitudes();
-    const Range latitudes = center.latitudes();
+    if (center.precision < 2) return true;
+    const DegreeRange longitudes = center.longitudes();
+    const DegreeRange latitudes = center.latitudes();
     return !(north < 0 && latitudes.min < bounds.latitudes.min) &&
            !(north > 0 && latitudes.max > bounds.latitudes.max) &&
            !(east < 0 && longitudes.min < bounds.longitudes.min) &&
            !(east > 0 && longitudes.max > bounds.longitudes.max);
   };
-  struct Step {
+  struct CellOffset {
     int east;
     int north;
   };
-  constexpr std::array<Step, 9> kOrder = {
+  constexpr std::array<CellOffset, 9> kSearchOrder = {
       {{0, 0}, {0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}}};
   std::vector<ScoreRange> found;
   // The previous cell, to skip duplicates: in a coarse grid, two neighbors can be the same cell.
-  std::optional<Cell> last;
-  for (const auto [east, north] : kOrder) {
+  std::optional<Cell> previous_cell;
+  for (const auto [east, north] : kSearchOrder) {
     const Cell cell = center.neighbor(east, north);
-    if (!is_needed(east, north) || cell == last) continue;
-    const int shift = 2 * (kMaxSteps - cell.steps);
+    if (!is_needed(east, north) || cell == previous_cell) continue;
+    const int shift = 2 * (kMaxPrecision - cell.precision);
     found.push_back({static_cast<double>(cell.bits() << shift),
                      static_cast<double>((cell.bits() + 1) << shift)});
-    last = cell;
+    previous_cell = cell;
   }
   return found;
 }

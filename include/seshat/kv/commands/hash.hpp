@@ -28,7 +28,7 @@ using ChangedHash = ChangedValue<ValueType::kHash>;
 enum class ReplyContent : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.
-inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, ReplyContent content) {
+inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply, ReplyContent content) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
@@ -61,8 +61,9 @@ inline std::optional<std::int64_t> set_fields(WriteCall& call) {
   return static_cast<std::int64_t>(added);
 }
 
-inline std::string value_or(Hash& hash, std::string_view field, std::string_view otherwise) {
-  return std::string(hash.find(field).found ? hash.value() : otherwise);
+inline std::string field_value_or(Hash& hash, std::string_view field,
+                                  std::string_view default_value) {
+  return std::string(hash.find(field).found ? hash.value() : default_value);
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -143,7 +144,7 @@ inline void hincrby(WriteCall& call) {
   if (!increment || call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  const auto before = resp::parse_integer(value_or(*hash, call.args[2], "0"));
+  const auto before = resp::parse_integer(field_value_or(*hash, call.args[2], "0"));
   if (!before) return call.reply.error("ERR hash value is not an integer");
   std::int64_t total = 0;
   if (__builtin_add_overflow(*before, *increment, &total)) {
@@ -160,7 +161,7 @@ inline void hincrbyfloat(WriteCall& call) {
   if (call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  const std::string stored = value_or(*hash, call.args[2], "0");
+  const std::string stored = field_value_or(*hash, call.args[2], "0");
   if (!call.count_work_since(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size())) return;
   const auto before = Decimal::parse(stored);
   if (!before) return call.reply.error("ERR hash value is not a float");
@@ -180,13 +181,13 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Removes fields from a hash",
      .arguments = "key field ..."},
-    {.name = "hexists", .read = &reply_whether_found<ValueType::kHash>, .arity = 3,
+    {.name = "hexists", .read = &reply_contains_element<ValueType::kHash>, .arity = 3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Tells whether a hash has a field", .arguments = "key field"},
     {.name = "hget", .read = &hget, .arity = 3, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Gets the value of a field", .arguments = "key field"},
-    {.name = "hgetall", .read = &read_with<reply_all, ReplyContent::kBoth>, .arity = 2,
+    {.name = "hgetall", .read = &read_with<reply_hash_contents, ReplyContent::kBoth>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash",
      .summary = "Gets all fields of a hash and their values", .arguments = "key"},
@@ -197,7 +198,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Adds to the floating-point number in a field",
      .arguments = "key field increment=double"},
-    {.name = "hkeys", .read = &read_with<reply_all, ReplyContent::kFields>, .arity = 2,
+    {.name = "hkeys", .read = &read_with<reply_hash_contents, ReplyContent::kFields>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash", .summary = "Lists the fields of a hash",
      .arguments = "key"},
@@ -232,7 +233,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
     {.name = "hstrlen", .read = &hstrlen, .arity = 3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "3.2.0", .complexity = "O(1)",
      .summary = "Returns the length of the value of a field", .arguments = "key field"},
-    {.name = "hvals", .read = &read_with<reply_all, ReplyContent::kValues>, .arity = 2,
+    {.name = "hvals", .read = &read_with<reply_hash_contents, ReplyContent::kValues>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash", .summary = "Lists the values of a hash",
      .arguments = "key"},

@@ -24,16 +24,16 @@
 namespace seshat::hash_commands {
 
 using key_commands::TimeOrigin;
-using key_commands::Unit;
+using key_commands::TimeUnit;
 
 // Status codes that HEXPIRE, HTTL and related commands return for each field.
 inline constexpr int kNoField = -2;
 inline constexpr int kNoExpiry = -1;
-inline constexpr int kDeleted = 2;
+inline constexpr int kFieldDeleted = 2;
 
 // ---- Arguments ----------------------------------------------------------------------------------
 
-inline constexpr std::string_view kFieldsMissing =
+inline constexpr std::string_view kFieldsMissingError =
     "ERR Mandatory argument FIELDS is missing or not at the right position";
 
 // Parses `FIELDS numfields field ...` and returns the fields.
@@ -42,8 +42,8 @@ inline Args parse_fields(
     Args args, resp::Writer& reply,
     std::string_view count_error = "ERR Number of fields must be a positive integer") {
   if (!equals_ignoring_case(args[0], "fields")) {
-    reply.error(kFieldsMissing);
-  } else if (const auto count = arguments::at_least(reply, args[1], 1, count_error)) {
+    reply.error(kFieldsMissingError);
+  } else if (const auto count = arguments::parse_at_least(reply, args[1], 1, count_error)) {
     if (static_cast<std::size_t>(*count) == args.size() - 2) return args.subspan(2);
     reply.error("ERR The `numfields` parameter must match the number of arguments");
   }
@@ -56,9 +56,9 @@ inline std::optional<std::uint64_t> parse_field_expiry(const WriteCall& call,
                                                        const ExpireTime& time) {
   if (resp::parse_integer(time.text).value_or(0) < 0) {
     call.reply.error("ERR invalid expire time, must be >= 0");
-  } else if (const auto at_ms = signed_expire_time(call, time)) {
-    if (static_cast<std::uint64_t>(*at_ms) <= collections::kMaxFieldTimeMs)
-      return static_cast<std::uint64_t>(*at_ms);
+  } else if (const auto expires_at_ms = signed_expire_time(call, time)) {
+    if (static_cast<std::uint64_t>(*expires_at_ms) <= collections::kMaxFieldTimeMs)
+      return static_cast<std::uint64_t>(*expires_at_ms);
     refuse_expire_time(call);
   }
   return std::nullopt;
@@ -67,17 +67,17 @@ inline std::optional<std::uint64_t> parse_field_expiry(const WriteCall& call,
 // The options of HGETEX and HSETEX.
 struct FieldOptions {
   Args fields;  // field names; for HSETEX, field-value pairs
-  std::optional<std::uint64_t> at_ms;
+  std::optional<std::uint64_t> expires_at_ms;
   bool has_persist_or_keepttl = false;  // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
   // The condition of HSETEX: true for FXX (all fields must exist), false for FNX (none may exist).
-  std::optional<bool> must_exist;
+  std::optional<bool> fields_must_exist;
 };
 
 // Parses the options of HSETEX (if `has_values`) or HGETEX.
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bool has_values) {
   const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
-  const std::size_t step = has_values ? 2 : 1;
+  const std::size_t args_per_field = has_values ? 2 : 1;
   const auto refuse = [&](std::string_view error) {
     call.reply.error(error);
     return std::nullopt;
@@ -89,28 +89,28 @@ inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bo
     const auto kind = has_next ? expire_kind_of(name) : std::nullopt;
     if (name == "FIELDS" && has_next && options.fields.empty()) {
       const auto count =
-          arguments::at_least(call.reply, call.args[++i], 1, "ERR invalid number of fields");
+          arguments::parse_at_least(call.reply, call.args[++i], 1, "ERR invalid number of fields");
       if (!count) return std::nullopt;
-      const std::size_t words = static_cast<std::size_t>(*count) * step;
+      const std::size_t words = static_cast<std::size_t>(*count) * args_per_field;
       if (words >= call.args.size() - i) return refuse("ERR wrong number of arguments");
       options.fields = call.args.subspan(i + 1, words);
       i += words;
     } else if (kind || name == keyword) {
-      if (options.at_ms || options.has_persist_or_keepttl)
+      if (options.expires_at_ms || options.has_persist_or_keepttl)
         return refuse("ERR Only one of EX, PX, EXAT, PXAT or " + keyword +
                       " arguments can be specified");
       options.has_persist_or_keepttl = !kind;
-      if (kind) options.at_ms = parse_field_expiry(call, {*kind, call.args[++i]});
-      if (kind && !options.at_ms) return std::nullopt;
+      if (kind) options.expires_at_ms = parse_field_expiry(call, {*kind, call.args[++i]});
+      if (kind && !options.expires_at_ms) return std::nullopt;
     } else if (has_values && (name == "FNX" || name == "FXX")) {
-      if (options.must_exist)
+      if (options.fields_must_exist)
         return refuse("ERR Only one of FXX or FNX arguments can be specified");
-      options.must_exist = name == "FXX";
+      options.fields_must_exist = name == "FXX";
     } else {
       return refuse("ERR unknown argument: " + std::string(call.args[i].substr(0, 128)));
     }
   }
-  if (options.fields.empty()) return refuse(kFieldsMissing);
+  if (options.fields.empty()) return refuse(kFieldsMissingError);
   return options;
 }
 
@@ -119,7 +119,7 @@ inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bo
 // Implements HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME. Results in seconds are rounded up, whereas
 // TTL rounds to the nearest second.
 inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
-                                   Unit unit) {
+                                   TimeUnit unit) {
   const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
   return answer_from(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
@@ -128,9 +128,9 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
     for (const std::string_view field : fields) {
       if (hash == nullptr || !hash->find(field).found) {
         reply.integer(kNoField);
-      } else if (const auto at_ms = hash->expiry(field)) {
-        const std::uint64_t ms = *at_ms - std::min(*at_ms - 1, from_ms);
-        reply.integer(unit == Unit::kSeconds ? (ms + 999) / 1000 : ms);
+      } else if (const auto expires_at_ms = hash->expiry(field)) {
+        const std::uint64_t ms = *expires_at_ms - std::min(*expires_at_ms - 1, from_ms);
+        reply.integer(unit == TimeUnit::kSeconds ? (ms + 999) / 1000 : ms);
       } else {
         reply.integer(kNoExpiry);
       }
@@ -140,47 +140,51 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Sets the expiry time of hash fields to `at_ms`, or makes the fields persistent if `at_ms` is
+// Sets the expiry time of hash fields to `expires_at_ms`, or makes the fields persistent if `expires_at_ms` is
 // nullopt. A time in the past deletes the fields.
 class ExpiryChange {
  public:
-  ExpiryChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> at_ms)
-      : keys_(*call.keys), hash_(hash), at_ms_(at_ms) {}
+  ExpiryChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> expires_at_ms)
+      : keys_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
-  [[nodiscard]] bool deletes() const { return at_ms_ && *at_ms_ <= keys_.expired_by_ms(); }
+  [[nodiscard]] bool deletes_fields() const {
+    return expires_at_ms_ && *expires_at_ms_ <= keys_.expiry_cutoff_ms();
+  }
   // Returns the name of the keyspace notification for this change.
-  [[nodiscard]] std::string_view event() const {
-    return deletes() ? "hdel" : at_ms_ ? "hexpire" : "hpersist";
+  [[nodiscard]] std::string_view event_name() const {
+    return deletes_fields() ? "hdel" : expires_at_ms_ ? "hexpire" : "hpersist";
   }
   // Changes the expiry time of `field`, which must exist.
   // Returns the field's status code for the reply of HEXPIRE or HPERSIST.
   int apply(std::string_view field) {
-    if (!at_ms_ && !hash_->expiry(field)) return kNoExpiry;
+    if (!expires_at_ms_ && !hash_->expiry(field)) return kNoExpiry;
     has_changed_ = true;
-    deletes() ? (void)hash_->erase_all({&field, 1}) : hash_->set_expiry(field, at_ms_);
-    return deletes() ? kDeleted : 1;
+    deletes_fields() ? (void)hash_->erase_all({&field, 1})
+                     : hash_->set_expiry(field, expires_at_ms_);
+    return deletes_fields() ? kFieldDeleted : 1;
   }
   void save() {
-    keys_.set_event_names(event());
+    keys_.set_event_names(event_name());
     if (has_changed_) hash_.save();
   }
 
  private:
   Keyspace& keys_;
   ChangedHash& hash_;
-  const std::optional<std::uint64_t> at_ms_;
+  const std::optional<std::uint64_t> expires_at_ms_;
   bool has_changed_ = false;
 };
 
 inline void change_expiries(WriteCall& call, ChangedHash& hash, Args fields,
-                            std::optional<std::uint64_t> at_ms,
+                            std::optional<std::uint64_t> expires_at_ms,
                             const key_commands::ExpireFlags& flags = {}) {
   if (fields.empty()) return;
-  ExpiryChange change(call, hash, at_ms);
+  ExpiryChange change(call, hash, expires_at_ms);
   call.reply.array(fields.size());
   for (const std::string_view field : fields) {
     const bool is_allowed =
-        !at_ms || flags_allow(flags, hash->expiry(field), static_cast<std::int64_t>(*at_ms));
+        !expires_at_ms ||
+        flags_allow_expiry(flags, hash->expiry(field), static_cast<std::int64_t>(*expires_at_ms));
     call.reply.integer(!hash->find(field).found ? kNoField : is_allowed ? change.apply(field) : 0);
   }
   change.save();
@@ -192,8 +196,8 @@ inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
   if (call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  const auto at_ms = parse_field_expiry(call, {kind, call.args[2]});
-  if (!at_ms) return;
+  const auto expires_at_ms = parse_field_expiry(call, {kind, call.args[2]});
+  if (!expires_at_ms) return;
   Args remaining = call.args.subspan(3);
   const auto take = [&](std::string_view name) {
     const bool is_next = remaining.size() > 2 && equals_ignoring_case(remaining[0], name);
@@ -207,7 +211,7 @@ inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
   change_expiries(
       call, hash,
       parse_fields(remaining, call.reply, "ERR Parameter `numFields` should be greater than 0"),
-      at_ms, flags);
+      expires_at_ms, flags);
 }
 
 inline void hpersist(WriteCall& call) {
@@ -223,7 +227,7 @@ inline void get_and_change_expiry(WriteCall& call, const FieldOptions& options) 
   if (call.checking() || options.fields.empty()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  ExpiryChange change(call, hash, options.at_ms);
+  ExpiryChange change(call, hash, options.expires_at_ms);
   const std::size_t begin = call.reply.size();
   call.reply.array(options.fields.size());
   for (const std::string_view field : options.fields) {
@@ -231,7 +235,7 @@ inline void get_and_change_expiry(WriteCall& call, const FieldOptions& options) 
     is_found ? call.reply.bulk(hash->value()) : call.reply.null();
     if (call.reply.size() - begin > call.keys->rows().budget().memory_bytes / 2)
       return call.keys->rows().mark_exceeded();
-    if (is_found && (options.at_ms || options.has_persist_or_keepttl)) change.apply(field);
+    if (is_found && (options.expires_at_ms || options.has_persist_or_keepttl)) change.apply(field);
   }
   change.save();
 }
@@ -243,7 +247,7 @@ inline void hgetex(WriteCall& call) {
 inline void hgetdel(WriteCall& call) {
   FieldOptions options;
   options.fields = parse_fields(call.args.subspan(2), call.reply);
-  options.at_ms = 0;
+  options.expires_at_ms = 0;
   get_and_change_expiry(call, options);
 }
 
@@ -253,15 +257,15 @@ inline void hsetex(WriteCall& call) {
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
   const Args pairs = options->fields;
-  for (std::size_t i = 0; options->must_exist && i < pairs.size(); i += 2) {
-    if (hash->find(pairs[i]).found != *options->must_exist) return call.reply.integer(0);
+  for (std::size_t i = 0; options->fields_must_exist && i < pairs.size(); i += 2) {
+    if (hash->find(pairs[i]).found != *options->fields_must_exist) return call.reply.integer(0);
   }
-  ExpiryChange change(call, hash, options->at_ms);
+  ExpiryChange change(call, hash, options->expires_at_ms);
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
-    if (!change.deletes()) hash->put(pairs[i], pairs[i + 1]);
+    if (!change.deletes_fields()) hash->put(pairs[i], pairs[i + 1]);
     if (!options->has_persist_or_keepttl) change.apply(pairs[i]);
   }
-  call.keys->set_event_names("hset", options->at_ms ? change.event() : "");
+  call.keys->set_event_names("hset", options->expires_at_ms ? change.event_name() : "");
   hash.save();
   call.reply.integer(1);
 }
@@ -283,7 +287,7 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .summary = "Sets when fields expire, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, Unit::kSeconds>,
+    {.name = "hexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
@@ -318,12 +322,12 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .summary = "Sets when fields expire, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hpexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, Unit::kMilliseconds>,
+    {.name = "hpexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in milliseconds since 1970",
      .arguments = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hpttl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, Unit::kMilliseconds>,
+    {.name = "hpttl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
@@ -335,7 +339,7 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .arguments = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
          "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
          "numfields (data: field value) ...)"},
-    {.name = "httl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, Unit::kSeconds>, .arity = -5,
+    {.name = "httl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = -5,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in seconds",

@@ -81,17 +81,18 @@ class HyperLogLog {
   [[nodiscard]] const std::string& bytes() const { return bytes_; }
   [[nodiscard]] bool is_sparse() const { return bytes_[kEncodingOffset] != 0; }
 
-  enum class Change : std::uint8_t { kNone, kChanged, kDamaged };
-  [[nodiscard]] Change add(std::string_view element) { return add_all({&element, 1}); }
+  enum class UpdateResult : std::uint8_t { kNone, kChanged, kDamaged };
+  [[nodiscard]] UpdateResult add(std::string_view element) { return add_all({&element, 1}); }
   // Adds all `elements`. The resulting bytes are the same as after one add() for each element.
-  [[nodiscard]] Change add_all(std::span<const std::string_view> elements);
+  [[nodiscard]] UpdateResult add_all(std::span<const std::string_view> elements);
   // Raises each register to at least its value in `registers`. If `dense` is set, converts to the
   // dense encoding first. Returns false if this HyperLogLog is damaged.
-  [[nodiscard]] bool raise_to(const Registers& registers, bool dense) {
+  [[nodiscard]] bool merge_registers(const Registers& registers, bool dense) {
     if (dense && !make_dense()) return false;
     RunCursor start;
     for (std::size_t i = 0; i < kRegisters; ++i) {
-      if (registers[i] != 0 && raise(i, registers[i], start) == Change::kDamaged) return false;
+      if (registers[i] != 0 && raise_register(i, registers[i], start) == UpdateResult::kDamaged)
+        return false;
     }
     invalidate_cached_count();
     return true;
@@ -100,52 +101,51 @@ class HyperLogLog {
   [[nodiscard]] bool make_dense();
   // Marks the cardinality that is cached in the header as out of date.
   void invalidate_cached_count() {
-    bytes_[kCountOffset + 7] = static_cast<char>(bytes_[kCountOffset + 7] | '\x80');
+    bytes_[kCachedCountOffset + 7] = static_cast<char>(bytes_[kCachedCountOffset + 7] | '\x80');
   }
 
  private:
   friend class HyperLogLogView;
   static constexpr std::size_t kEncodingOffset = 4;
-  static constexpr std::size_t kCountOffset = 8;
+  static constexpr std::size_t kCachedCountOffset = 8;
   static constexpr std::size_t kHeaderBytes = 16;
   static constexpr int kRegisterBits = 6;
   static constexpr std::size_t kDenseBytes = kHeaderBytes + kRegisters * kRegisterBits / 8;
   static constexpr std::size_t kMaxSparseBytes = 3000;
   static constexpr std::uint8_t kMaxSparseValue = 32;
   // Maximum length of a run of nonzero registers in the sparse encoding.
-  static constexpr std::size_t kMaxValueRunLength =
-      4;
+  static constexpr std::size_t kMaxValueRunLength = 4;
 
   // A run in the sparse encoding: consecutive registers that have the same value.
   struct Run {
     std::uint8_t value = 0;
     std::size_t length = 0;  // number of registers
-    std::size_t bytes = 1;
+    std::size_t encoded_bytes = 1;
   };
-  // Decodes the sparse run at byte offset `at`. Returns nullopt if a two-byte run is truncated.
-  [[nodiscard]] static std::optional<Run> run_at(std::string_view bytes, std::size_t at) {
-    const unsigned first = static_cast<unsigned char>(bytes[at]);
+  // Decodes the sparse run at byte offset `offset`. Returns nullopt if a two-byte run is truncated.
+  [[nodiscard]] static std::optional<Run> run_at(std::string_view bytes, std::size_t offset) {
+    const unsigned first = static_cast<unsigned char>(bytes[offset]);
     if (first >= 0x80)
       return Run{static_cast<std::uint8_t>((first >> 2 & 31U) + 1), (first & 3U) + 1};
     if (first < 0x40) return Run{0, first + 1};
-    if (at + 1 == bytes.size()) return std::nullopt;
-    return Run{0, (first & 63U) * 256 + static_cast<unsigned char>(bytes[at + 1]) + 1, 2};
+    if (offset + 1 == bytes.size()) return std::nullopt;
+    return Run{0, (first & 63U) * 256 + static_cast<unsigned char>(bytes[offset + 1]) + 1, 2};
   }
   static void append_run(std::uint8_t value, std::size_t length, std::string& out);
 
   // A position in the run-length (sparse) encoding, at which the search for a register begins.
   // Callers that update registers in ascending order reuse one cursor to avoid rescanning.
   struct RunCursor {
-    std::size_t previous = 0;  // byte offset of the previous run; 0: there is none
-    std::size_t at = kHeaderBytes;  // byte offset of the current run
-    std::size_t first = 0;  // index of the first register in the current run
+    std::size_t previous_offset = 0;    // byte offset of the previous run; 0: there is none
+    std::size_t offset = kHeaderBytes;  // byte offset of the current run
+    std::size_t first_register = 0;     // index of the first register in the current run
   };
   // Sets register `index` to `value` if `value` is larger than the register's current value.
-  Change raise(std::size_t index, std::uint8_t value, RunCursor& start) {
+  UpdateResult raise_register(std::size_t index, std::uint8_t value, RunCursor& start) {
     return is_sparse() ? raise_sparse(index, value, start) : raise_dense(index, value);
   }
-  Change raise_sparse(std::size_t index, std::uint8_t value, RunCursor& start);
-  Change raise_dense(std::size_t index, std::uint8_t value);
+  UpdateResult raise_sparse(std::size_t index, std::uint8_t value, RunCursor& start);
+  UpdateResult raise_dense(std::size_t index, std::uint8_t value);
   void join_runs(std::size_t at);
 
   std::string bytes_;
@@ -161,7 +161,8 @@ class HyperLogLogView {
   [[nodiscard]] bool is_sparse() const { return bytes_[HyperLogLog::kEncodingOffset] != 0; }
   // Returns the cardinality that is cached in the header, or nullopt if it is out of date.
   [[nodiscard]] std::optional<std::uint64_t> cached_count() const {
-    const std::uint64_t count = read_little_endian(bytes_.substr(HyperLogLog::kCountOffset, 8));
+    const std::uint64_t count =
+        read_little_endian(bytes_.substr(HyperLogLog::kCachedCountOffset, 8));
     return count >> 63 == 0 ? std::optional(count) : std::nullopt;
   }
   // Merges this HyperLogLog into `maxima` by taking the maximum of each register.
@@ -177,7 +178,7 @@ class HyperLogLogView {
       if (!run || run->length > HyperLogLog::kRegisters - registers) return false;
       visit(run->value, run->length);
       registers += run->length;
-      at += run->bytes;
+      at += run->encoded_bytes;
     }
     return registers == HyperLogLog::kRegisters;
   }
@@ -189,7 +190,7 @@ class HyperLogLogView {
 namespace hyperloglog_detail {
 
 // Hashes `bytes` with Austin Appleby's MurmurHash64A.
-inline std::uint64_t hash_of(std::string_view bytes) {
+inline std::uint64_t murmur_hash64a(std::string_view bytes) {
   constexpr std::uint64_t kSeed = 0xadc83b19;
   constexpr std::uint64_t kFactor = 0xc6a4a7935bd1e995;
   constexpr int kShift = 47;
@@ -212,7 +213,7 @@ struct RegisterUpdate {
 
 inline RegisterUpdate register_update_for(std::string_view element) {
   constexpr int kIndexBits = 14;
-  const std::uint64_t hash = hash_of(element);
+  const std::uint64_t hash = murmur_hash64a(element);
   const std::uint64_t remaining_bits = hash >> kIndexBits | std::uint64_t{1} << (64 - kIndexBits);
   return {static_cast<std::size_t>(hash % HyperLogLog::kRegisters),
           static_cast<std::uint8_t>(std::countr_zero(remaining_bits) + 1)};
@@ -231,28 +232,28 @@ inline std::uint8_t dense_register(std::string_view registers, std::size_t index
 inline double sigma(double x) {
   if (x == 1) return std::numeric_limits<double>::infinity();
   double sum = x;
-  double before = 0;
+  double previous_sum = 0;
   double power = 1;
   do {
     x *= x;
-    before = sum;
+    previous_sum = sum;
     sum += x * power;
     power += power;
-  } while (sum != before);
+  } while (sum != previous_sum);
   return sum;
 }
 
 inline double tau(double x) {
   if (x == 0 || x == 1) return 0;
   double sum = 1 - x;
-  double before = 0;
+  double previous_sum = 0;
   double power = 1;
   do {
     x = std::sqrt(x);
-    before = sum;
+    previous_sum = sum;
     power /= 2;
     sum -= (1 - x) * (1 - x) * power;
-  } while (sum != before);
+  } while (sum != previous_sum);
   return sum / 3;
 }
 
@@ -260,7 +261,7 @@ inline double tau(double x) {
 
 // Estimates the number of distinct elements from the registers.
 [[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
-  constexpr int kMaxRegisterValue = 51;  // a run of 50 zero bits in the hash, plus 1
+  constexpr int kMaxRegisterValue = 51;               // a run of 50 zero bits in the hash, plus 1
   constexpr double kAlpha = 0.721347520444481703680;  // the estimator's constant: 1 / (2 ln 2)
   constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisters);
   std::array<int, 64> histogram{};
@@ -274,8 +275,7 @@ inline double tau(double x) {
   sum += kRegisterCount * hyperloglog_detail::sigma(histogram[0] / kRegisterCount);
   const double count = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
   // An estimate of 2^63 or more can come only from damaged registers, and is reported as 0.
-  constexpr double kTwoToThe63 =
-      9223372036854775808.0;
+  constexpr double kTwoToThe63 = 9223372036854775808.0;
   return count < kTwoToThe63 ? static_cast<std::uint64_t>(count) : 0;
 }
 
@@ -318,22 +318,22 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 // Adds `elements` to the HyperLogLog. In a large batch, most elements change no register. So each
 // element is first checked against a decoded copy of the registers, which is faster than searching
 // the sparse encoding.
-inline HyperLogLog::Change HyperLogLog::add_all(std::span<const std::string_view> elements) {
+inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   constexpr std::size_t kMinElementsForCopy = 100;
   const bool has_copy = elements.size() >= kMinElementsForCopy;
   const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;
-  if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return Change::kDamaged;
-  Change overall_change = Change::kNone;
+  if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return UpdateResult::kDamaged;
+  UpdateResult overall_change = UpdateResult::kNone;
   for (const std::string_view element : elements) {
     const auto [index, value] = hyperloglog_detail::register_update_for(element);
     if (has_copy && (*registers)[index] >= value) continue;
     if (has_copy) (*registers)[index] = value;
     RunCursor start;
-    const Change change = raise(index, value, start);
-    if (change == Change::kDamaged) return change;
-    if (change == Change::kChanged) overall_change = change;
+    const UpdateResult change = raise_register(index, value, start);
+    if (change == UpdateResult::kDamaged) return change;
+    if (change == UpdateResult::kChanged) overall_change = change;
   }
-  if (overall_change == Change::kChanged) invalidate_cached_count();
+  if (overall_change == UpdateResult::kChanged) invalidate_cached_count();
   return overall_change;
 }
 
@@ -350,9 +350,9 @@ inline bool HyperLogLog::make_dense() {
   return true;
 }
 
-inline HyperLogLog::Change HyperLogLog::raise_dense(std::size_t index, std::uint8_t value) {
+inline HyperLogLog::UpdateResult HyperLogLog::raise_dense(std::size_t index, std::uint8_t value) {
   const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
-  if (hyperloglog_detail::dense_register(registers, index) >= value) return Change::kNone;
+  if (hyperloglog_detail::dense_register(registers, index) >= value) return UpdateResult::kNone;
   const std::size_t bit = index * kRegisterBits;
   const std::size_t at = kHeaderBytes + bit / 8;
   const unsigned mask = 63U << bit % 8;
@@ -363,37 +363,38 @@ inline HyperLogLog::Change HyperLogLog::raise_dense(std::size_t index, std::uint
   };
   set(bytes_[at], 0);
   if (mask > 255) set(bytes_[at + 1], 8);
-  return Change::kChanged;
+  return UpdateResult::kChanged;
 }
 
 // Raises register `index` to `value` in the sparse encoding, by splitting the run that contains the
 // register into up to three runs. Converts to the dense encoding if the result does not fit.
-inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
-                                                     RunCursor& start) {
-  RunCursor place = start;  // advances to the run that contains register `index`
+inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
+                                                           RunCursor& start) {
+  RunCursor cursor = start;  // advances to the run that contains register `index`
   std::optional<Run> run;
   for (;;) {
-    run = place.at < bytes_.size() ? run_at(bytes_, place.at) : std::nullopt;
-    if (!run) return Change::kDamaged;
-    if (index < place.first + run->length) break;
-    start = place;
-    place = {place.at, place.at + run->bytes, place.first + run->length};
+    run = cursor.offset < bytes_.size() ? run_at(bytes_, cursor.offset) : std::nullopt;
+    if (!run) return UpdateResult::kDamaged;
+    if (index < cursor.first_register + run->length) break;
+    start = cursor;
+    cursor = {cursor.offset, cursor.offset + run->encoded_bytes,
+              cursor.first_register + run->length};
   }
-  if (run->value >= value) return Change::kNone;
+  if (run->value >= value) return UpdateResult::kNone;
   std::string runs;
-  append_run(run->value, index - place.first, runs);
+  append_run(run->value, index - cursor.first_register, runs);
   if (value <= kMaxSparseValue) append_run(value, 1, runs);
-  append_run(run->value, place.first + run->length - 1 - index, runs);
-  const bool is_too_long =
-      runs.size() > run->bytes && bytes_.size() + runs.size() - run->bytes > kMaxSparseBytes;
+  append_run(run->value, cursor.first_register + run->length - 1 - index, runs);
+  const bool is_too_long = runs.size() > run->encoded_bytes &&
+                           bytes_.size() + runs.size() - run->encoded_bytes > kMaxSparseBytes;
   if (value > kMaxSparseValue || is_too_long) {
-    return make_dense() ? raise_dense(index, value) : Change::kDamaged;
+    return make_dense() ? raise_dense(index, value) : UpdateResult::kDamaged;
   }
-  bytes_.replace(place.at, run->bytes, runs);
-  join_runs(place.previous != 0 ? place.previous : kHeaderBytes);
+  bytes_.replace(cursor.offset, run->encoded_bytes, runs);
+  join_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
   // Reset the cursor `start` if join_runs() may have merged the run that it points to.
-  if (place.at == start.at) start = RunCursor{};
-  return Change::kChanged;
+  if (cursor.offset == start.offset) start = RunCursor{};
+  return UpdateResult::kChanged;
 }
 
 // Merges adjacent sparse runs of equal value, starting at byte offset `at`. Like Redis, it checks
@@ -403,7 +404,7 @@ inline void HyperLogLog::join_runs(std::size_t at) {
   for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
     const auto run = run_at(bytes_, at);
     if (!run) return;
-    const std::size_t next_at = at + run->bytes;
+    const std::size_t next_at = at + run->encoded_bytes;
     const auto next = next_at < bytes_.size() ? run_at(bytes_, next_at) : std::nullopt;
     const bool are_equal = run->value != 0 && next && next->value == run->value &&
                            run->length + next->length <= kMaxValueRunLength;
@@ -432,8 +433,8 @@ inline bool reject_if_not_hll(const StoredValue& value, resp::Writer& reply) {
   return true;
 }
 
-inline void save(const WriteCall& call, std::string_view key, const HyperLogLog& counter,
-                 std::optional<std::uint64_t> expires_at_ms) {
+inline void store_hll(const WriteCall& call, std::string_view key, const HyperLogLog& counter,
+                      std::optional<std::uint64_t> expires_at_ms) {
   call.keys->put(key, counter.bytes(), expires_at_ms);
 }
 
@@ -483,11 +484,11 @@ inline void pfadd(WriteCall& call) {
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   bool is_changed = value == nullptr;
   if (is_changed) counter.invalidate_cached_count();
-  const HyperLogLog::Change change = counter.add_all(call.args.subspan(2));
-  if (change == HyperLogLog::Change::kDamaged) return call.reply.error(kDamaged);
-  is_changed = is_changed || change == HyperLogLog::Change::kChanged;
+  const HyperLogLog::UpdateResult change = counter.add_all(call.args.subspan(2));
+  if (change == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kDamaged);
+  is_changed = is_changed || change == HyperLogLog::UpdateResult::kChanged;
   if (!arguments::fits(call, counter.bytes().size())) return;
-  if (is_changed) save(call, call.args[1], counter, expires_at_ms);
+  if (is_changed) store_hll(call, call.args[1], counter, expires_at_ms);
   call.reply.integer(is_changed ? 1 : 0);
 }
 
@@ -510,9 +511,9 @@ inline void pfmerge(WriteCall& call) {
     merged = HyperLogLog(value->data);
     expires_at_ms = value->expires_at_ms;
   }
-  if (!merged.raise_to(*registers, is_dense)) return call.reply.error(kDamaged);
+  if (!merged.merge_registers(*registers, is_dense)) return call.reply.error(kDamaged);
   if (!arguments::fits(call, merged.bytes().size())) return;
-  save(call, call.args[1], merged, expires_at_ms);
+  store_hll(call, call.args[1], merged, expires_at_ms);
   call.reply.simple_string("OK");
 }
 
@@ -540,7 +541,7 @@ inline void pfdebug(WriteCall& call) {
   const auto expires_at_ms = value->expires_at_ms;
   if (!counter.make_dense()) return call.reply.error(kDamaged);
   if (!arguments::fits(call, counter.bytes().size())) return;
-  if (is_sparse) save(call, call.args[2], counter, expires_at_ms);
+  if (is_sparse) store_hll(call, call.args[2], counter, expires_at_ms);
   if (!wants_registers) return call.reply.integer(is_sparse ? 1 : 0);
   HyperLogLog::Registers registers{};
   (void)HyperLogLogView(counter.bytes()).merge_into(registers);

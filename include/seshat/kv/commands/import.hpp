@@ -29,7 +29,7 @@ namespace seshat::import_commands {
 
 // Implements `SESHAT.IMPORT MARK slot`. Replies with the shard's progress mark, a string that
 // records how far the import has come. The reply is empty if no import is in progress.
-inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
+inline Lookup reply_progress_mark(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.map.get(kImportKey, call.scratch.record);
   if (lookup == Lookup::kFound) reply.bulk(call.scratch.record);
   if (lookup == Lookup::kAbsent) reply.bulk("");
@@ -38,7 +38,7 @@ inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
 
 // Runs the commands of a batch, or only validates them if `call.checking()`.
 // Returns the error of the first command that fails, or "" if none fails.
-inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only_database) {
+inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32_t> only_database) {
   std::string reply;
   for (ArgumentReader in(call.args.subspan(only_database ? 6 : 5)); !in.at_end(); reply.clear()) {
     const std::uint32_t database = in.database();
@@ -80,7 +80,7 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only_
 // gets the prefix "failed ", so that no import resumes from it.
 inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
   if (call.checking()) {
-    if (const std::string problem = apply_all(call, only_database); !problem.empty())
+    if (const std::string problem = run_batch_commands(call, only_database); !problem.empty())
       call.reply.error("ERR " + problem);
     return;
   }
@@ -90,22 +90,23 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
   }
   if (only_database && !call.keys->imported_database() && call.keys->is_read_only())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
-  std::string stored;
-  const Lookup lookup = call.keys->rows().get(kImportKey, stored);
+  std::string stored_mark;
+  const Lookup lookup = call.keys->rows().get(kImportKey, stored_mark);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return call.keys->fail();
-  if (lookup == Lookup::kAbsent) stored.clear();
-  std::string next(call.args[4]);
-  if (stored == next) return call.reply.simple_string("OK");
-  if (stored != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
-  call.keys->begin_import_batch(next.empty(), only_database);
-  const std::string problem = apply_all(call, only_database);
-  if (!problem.empty() && !next.empty()) next.insert(0, "failed ");
-  next.empty() ? call.keys->rows().erase(kImportKey) : call.keys->rows().put(kImportKey, next);
+  if (lookup == Lookup::kAbsent) stored_mark.clear();
+  std::string next_mark(call.args[4]);
+  if (stored_mark == next_mark) return call.reply.simple_string("OK");
+  if (stored_mark != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
+  call.keys->begin_import_batch(next_mark.empty(), only_database);
+  const std::string problem = run_batch_commands(call, only_database);
+  if (!problem.empty() && !next_mark.empty()) next_mark.insert(0, "failed ");
+  next_mark.empty() ? call.keys->rows().erase(kImportKey)
+                    : call.keys->rows().put(kImportKey, next_mark);
   problem.empty() ? call.reply.simple_string("OK")
                   : call.reply.error("ERR a write has failed: " + problem);
 }
 
-inline void apply(WriteCall& call) { apply_batch(call, std::nullopt); }
+inline void apply_to_all_databases(WriteCall& call) { apply_batch(call, std::nullopt); }
 
 // Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database. Its
 // arguments are those of APPLY, with the database number inserted after `next-mark`.
@@ -124,7 +125,7 @@ inline constexpr std::uint32_t kImportFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off
 inline constexpr auto kImportCommands = in_group("server", std::to_array<Command>({
-    {.name = "seshat.import|apply", .write = &apply, .arity = -5,
+    {.name = "seshat.import|apply", .write = &apply_to_all_databases, .arity = -5,
      .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
@@ -136,7 +137,7 @@ inline constexpr auto kImportCommands = in_group("server", std::to_array<Command
      .summary = "Applies such a batch to one database, while clients use the others",
      .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
      .reach = Reach::kSlot, .first_version = ClusterVersion::k1_1},
-    {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kImportFlags, .since = "1.0.0",
+    {.name = "seshat.import|mark", .read = &reply_progress_mark, .arity = 3, .flags = kImportFlags, .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
      .arguments = "slot", .reach = Reach::kSlot},

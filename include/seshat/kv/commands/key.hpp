@@ -26,14 +26,15 @@ namespace seshat::key_commands {
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
 
-enum class Unit : std::uint8_t { kSeconds, kMilliseconds };
+enum class TimeUnit : std::uint8_t { kSeconds, kMilliseconds };
 
 // The point from which a reported expiry time is measured: now (TTL) or 1970 (EXPIRETIME).
 enum class TimeOrigin : std::uint8_t { kNow, kUnixEpoch };
 
 // Implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 // Replies with -2 if the key does not exist, and with -1 if it does not expire.
-inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin from, Unit unit) {
+inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
+                           TimeUnit unit) {
   const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
@@ -43,7 +44,7 @@ inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin
     reply.integer(-1);
   } else {
     const std::uint64_t ms = *value.expires_at_ms - std::min(*value.expires_at_ms, from_ms);
-    reply.integer(static_cast<std::int64_t>(unit == Unit::kSeconds ? (ms + 500) / 1000 : ms));
+    reply.integer(static_cast<std::int64_t>(unit == TimeUnit::kSeconds ? (ms + 500) / 1000 : ms));
   }
   return Lookup::kFound;
 }
@@ -58,7 +59,7 @@ struct ExpireFlags {
 
 // Parses the NX, XX, GT and LT options of EXPIRE.
 // On failure, writes an error reply and returns false.
-inline bool parse_flags(const WriteCall& call, ExpireFlags& flags) {
+inline bool parse_expire_flags(const WriteCall& call, ExpireFlags& flags) {
   for (const std::string_view name : call.args.subspan(3)) {
     if (equals_ignoring_case(name, "nx")) {
       flags.nx = true;
@@ -86,8 +87,9 @@ inline bool parse_flags(const WriteCall& call, ExpireFlags& flags) {
 
 // Returns whether `flags` allow changing an expiry time from `old_expiry_ms` to `new_expiry_ms`.
 // For GT and LT, a missing expiry time counts as infinitely late.
-inline bool flags_allow(const ExpireFlags& flags, const std::optional<std::uint64_t>& old_expiry_ms,
-                        std::int64_t new_expiry_ms) {
+inline bool flags_allow_expiry(const ExpireFlags& flags,
+                               const std::optional<std::uint64_t>& old_expiry_ms,
+                               std::int64_t new_expiry_ms) {
   if (flags.nx && old_expiry_ms) return false;
   if (flags.xx && !old_expiry_ms) return false;
   if (flags.gt && (!old_expiry_ms || new_expiry_ms <= static_cast<std::int64_t>(*old_expiry_ms)))
@@ -97,11 +99,11 @@ inline bool flags_allow(const ExpireFlags& flags, const std::optional<std::uint6
 
 inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
   ExpireFlags flags;
-  if (!parse_flags(call, flags)) return;
+  if (!parse_expire_flags(call, flags)) return;
   const auto at_ms = signed_expire_time(call, ExpireTime{kind, call.args[2]});
   if (!at_ms || call.checking()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
-  if (value == nullptr || !flags_allow(flags, value->expires_at_ms, *at_ms)) {
+  if (value == nullptr || !flags_allow_expiry(flags, value->expires_at_ms, *at_ms)) {
     return call.reply.integer(0);
   }
   call.reply.integer(1);
@@ -136,7 +138,7 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
   }
   const auto new_id = [&] { return keys.new_collection(to); };
   if (type == ValueType::kHash &&
-      collections::copy_time_pages(keys.rows(), data, new_id) != Lookup::kFound)
+      collections::copy_expiry_pages(keys.rows(), data, new_id) != Lookup::kFound)
     keys.fail();
   keys.put(to, data, expires_at_ms, type);
   return true;
@@ -180,7 +182,7 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
     MachineState state;
     const Lookup lookup = read_data_state(call.map, call.scratch.record, state);
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-    count = counts_of(state, call.database).key_count;
+    count = database_state_of(state, call.database).key_count;
   }
   reply.integer(static_cast<std::int64_t>(count));
   return Lookup::kFound;
@@ -192,8 +194,9 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
 inline Lookup read_failure_of(const Collection& collection, const ReadCall& call,
                               std::string_view key, Index mod_index) {
   if (collection.problem() != Lookup::kFailed) return collection.problem();
-  StoredValue now;
-  const bool is_same = call.get(key, now) == Lookup::kFound && now.mod_index == mod_index;
+  StoredValue current_value;
+  const bool is_same =
+      call.get(key, current_value) == Lookup::kFound && current_value.mod_index == mod_index;
   return is_same ? Lookup::kFailed : Lookup::kNotInMemory;
 }
 
@@ -325,7 +328,7 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
     }
     reply.integer(static_cast<std::int64_t>(token.mod_index.value));
     reply.integer(token.is_present ? 1 : 0);
-    reply.integer(static_cast<std::int64_t>(token.seen_at.value));
+    reply.integer(static_cast<std::int64_t>(token.watch_index.value));
     reply.integer(token.number);
   }
   return Lookup::kFound;
@@ -371,7 +374,7 @@ struct CopyOptions {
 };
 
 // Parses the DB and REPLACE options of COPY. On failure, writes an error reply and returns false.
-inline bool parse_copy(const WriteCall& call, CopyOptions& options) {
+inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
   const auto refuse = [&](std::string_view text) {
     call.reply.error(text);
     return false;
@@ -393,7 +396,7 @@ inline bool parse_copy(const WriteCall& call, CopyOptions& options) {
 
 inline void copy(WriteCall& call) {
   CopyOptions options;
-  if (!parse_copy(call, options)) return;
+  if (!parse_copy_options(call, options)) return;
   const std::uint32_t target = options.database.value_or(call.database);
   if (call.args[1] == call.args[2] && target == call.database) {
     return call.reply.error(kSameObjectError);
@@ -447,7 +450,7 @@ inline void swapdb(WriteCall& call) {
 
 // Validates the arguments of FLUSHDB or FLUSHALL and returns whether to flush now.
 // Returns false after an error reply, or if the call only checks the arguments.
-inline bool may_flush(const WriteCall& call) {
+inline bool should_flush_now(const WriteCall& call) {
   const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
                                                    equals_ignoring_case(call.args[1], "sync"));
   if (call.args.size() > 1 && !is_option) {
@@ -458,13 +461,13 @@ inline bool may_flush(const WriteCall& call) {
 }
 
 inline void flushdb(WriteCall& call) {
-  if (!may_flush(call)) return;
+  if (!should_flush_now(call)) return;
   call.keys->flush();
   call.reply.simple_string("OK");
 }
 
 inline void flushall(WriteCall& call) {
-  if (!may_flush(call)) return;
+  if (!should_flush_now(call)) return;
   call.keys->flush_all();
   call.reply.simple_string("OK");
 }
@@ -506,14 +509,14 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .reach = Reach::kDatabaseOption},
     {.name = "dbsize", .read = &dbsize, .arity = 1, .flags = kAllowedOnFollowers | kReadOnly | kFast, .group = "server",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Counts the keys of the selected database",
-     .reach = Reach::kDatabase, .merge = Merge::kSum},
+     .reach = Reach::kDatabase, .merge = ReplyMerge::kSum},
     {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Deletes keys and returns how many existed", .arguments = "key ...",
-     .plain = OperationType::kDelete, .reach = Reach::kEachKey, .merge = Merge::kSum},
+     .plain_operation = OperationType::kDelete, .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
     {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = Merge::kSum},
+     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
     {.name = "expire", .write = &write_with<set_time_to_live, ExpireTime::Kind::kSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds from now",
@@ -522,7 +525,7 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "expiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, Unit::kSeconds>, .arity = 2,
+    {.name = "expiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.0.0",
      .complexity = "O(1)", .summary = "Returns when a key expires, in seconds since 1970",
      .arguments = "key"},
@@ -554,11 +557,11 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "pexpiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, Unit::kMilliseconds>,
+    {.name = "pexpiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
      .summary = "Returns when a key expires, in milliseconds since 1970", .arguments = "key"},
-    {.name = "pttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, Unit::kMilliseconds>, .arity = 2,
+    {.name = "pttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, TimeUnit::kMilliseconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in milliseconds",
      .arguments = "key"},
@@ -574,8 +577,8 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .reach = Reach::kTwoDatabases},
     {.name = "touch", .read = &exists, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "3.2.1", .complexity = "O(N) where N is the number of keys",
-     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = Merge::kSum},
-    {.name = "ttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, Unit::kSeconds>, .arity = 2,
+     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
+    {.name = "ttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in seconds",
      .arguments = "key"},
@@ -585,10 +588,10 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
     {.name = "unlink", .write = &del, .arity = -2, .flags = kWrite | kFast,
      .keys = {1, -1, 1, "RM delete"}, .since = "4.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
-     .arguments = "key ...", .plain = OperationType::kDelete, .reach = Reach::kEachKey, .merge = Merge::kSum},
+     .arguments = "key ...", .plain_operation = OperationType::kDelete, .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
     {.name = "watch", .read = &watch, .arity = -2,
      .flags = kReadOnly | kNoTouch | kNoScript | kLoading | kStale | kFast | kAllowBusy |
-        kRunsInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",
+        kNotQueuedInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Makes EXEC do nothing if one of these keys changes", .arguments = "key ...",
      .kind = CommandKind::kWatch},

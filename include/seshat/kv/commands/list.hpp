@@ -25,58 +25,59 @@ namespace seshat::list_commands {
 
 // A list that a write command has opened for modification.
 using ChangedList = ChangedValue<ValueType::kList>;
-enum class End : std::uint8_t { kLeft, kRight };
+enum class ListEnd : std::uint8_t { kLeft, kRight };
 
-inline std::optional<End> end_of(std::string_view name) {
-  if (equals_ignoring_case(name, "left")) return End::kLeft;
-  if (equals_ignoring_case(name, "right")) return End::kRight;
+inline std::optional<ListEnd> parse_list_end(std::string_view name) {
+  if (equals_ignoring_case(name, "left")) return ListEnd::kLeft;
+  if (equals_ignoring_case(name, "right")) return ListEnd::kRight;
   return std::nullopt;
 }
 
-inline void push_to(Collection& list, End end, std::string_view value) {
-  list.insert_at(end == End::kLeft ? 0 : list.size(), {}, value);
+inline void push_to(Collection& list, ListEnd end, std::string_view value) {
+  list.insert_at(end == ListEnd::kLeft ? 0 : list.size(), {}, value);
 }
 
 // Removes up to `count` elements from one end of `list` and returns them in the order popped.
-inline std::vector<std::string> pop_from(const WriteCall& call, Collection& list, End end,
+inline std::vector<std::string> pop_from(const WriteCall& call, Collection& list, ListEnd end,
                                          std::uint64_t count) {
   std::vector<std::string> popped;
   count = std::min(count, list.size());
-  const bool is_left = end == End::kLeft;
+  const bool is_left = end == ListEnd::kLeft;
   const std::uint64_t first = is_left ? 0 : list.size() - count;
   list.visit(first, count, is_left ? Direction::kForward : Direction::kBackward,
              [&](const Element& element) {
                popped.emplace_back(element.value);
-               return call.keys->rows().count_memory(element.value.size() + kElementBytes);
+               return call.keys->rows().count_memory(element.value.size() + kElementOverheadBytes);
              });
   list.erase_range(first, count);
   return popped;
 }
 
-inline void reply_all(resp::Writer& reply, const std::vector<std::string>& elements) {
+inline void reply_elements(resp::Writer& reply, const std::vector<std::string>& elements) {
   reply.array(elements.size());
   for (const std::string& element : elements) reply.bulk(element);
 }
 
-enum class IfAbsent : std::uint8_t { kCreate, kIgnore };
+enum class IfKeyMissing : std::uint8_t { kCreate, kIgnore };
 
-inline void push(WriteCall& call, End end, IfAbsent if_absent) {
+inline void push(WriteCall& call, ListEnd end, IfKeyMissing if_absent) {
   if (call.checking()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
-  if (!list.existed() && if_absent == IfAbsent::kIgnore) return call.reply.integer(0);
+  if (!list.existed() && if_absent == IfKeyMissing::kIgnore) return call.reply.integer(0);
   std::vector<std::string_view> values(call.args.begin() + 2, call.args.end());
-  if (end == End::kLeft) std::ranges::reverse(values);
-  list->insert_all_at(end == End::kLeft ? 0 : list->size(), values);
+  if (end == ListEnd::kLeft) std::ranges::reverse(values);
+  list->insert_all_at(end == ListEnd::kLeft ? 0 : list->size(), values);
   list.save();
   call.reply.integer(static_cast<std::int64_t>(list->size()));
 }
 
-inline void pop(WriteCall& call, End end) {
+inline void pop(WriteCall& call, ListEnd end) {
   if (call.args.size() > 3) return call.reply.error(wrong_arity_text(call.name));
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
-  if (has_count) count = arguments::at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (has_count)
+    count = arguments::parse_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
   if (!count || call.checking()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
@@ -84,12 +85,12 @@ inline void pop(WriteCall& call, End end) {
   if (*count == 0) return call.reply.array(0);
   const auto popped = pop_from(call, *list, end, static_cast<std::uint64_t>(*count));
   list.save();
-  if (has_count) return reply_all(call.reply, popped);
+  if (has_count) return reply_elements(call.reply, popped);
   if (!popped.empty()) call.reply.bulk(popped.front());
 }
 
 // Implements LMOVE and RPOPLPUSH: pops an element from one list and pushes it onto another.
-inline void move(WriteCall& call, End from_end, End to_end) {
+inline void move(WriteCall& call, ListEnd from_end, ListEnd to_end) {
   if (call.checking()) return;
   if (call.skips_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
   ChangedList from(call, call.args[1]);
@@ -118,9 +119,9 @@ inline void move(WriteCall& call, End from_end, End to_end) {
 // Implements LMPOP and BLMPOP: pops from the first non-empty list. `args[0]` is ignored; it is the
 // command name for LMPOP and the timeout for BLMPOP.
 inline void pop_first_non_empty(WriteCall& call, Args args) {
-  const auto parsed = pop_arguments(args, "left", "right", call.reply);
+  const auto parsed = parse_pop_arguments(args, "left", "right", call.reply);
   if (!parsed || call.checking()) return;
-  const End end = parsed->is_first ? End::kLeft : End::kRight;
+  const ListEnd end = parsed->is_first ? ListEnd::kLeft : ListEnd::kRight;
   for (const std::string_view key : parsed->keys) {
     if (call.skips_wrong_type(key, ValueType::kList)) continue;
     ChangedList list(call, key);
@@ -130,7 +131,7 @@ inline void pop_first_non_empty(WriteCall& call, Args args) {
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
-    return reply_all(call.reply, popped);
+    return reply_elements(call.reply, popped);
   }
   call.reply.raw(kNullArrayReply);
 }
@@ -140,14 +141,14 @@ inline void pop_first_non_empty(WriteCall& call, Args args) {
 struct LposOptions {
   std::int64_t rank = 1;  // RANK: start at the nth match; negative: search from the tail
   std::optional<std::int64_t> count = {};  // COUNT: number of matches to return; 0: all
-  std::int64_t max_compared = 0;  // MAXLEN: maximum elements to compare; 0: no limit
+  std::int64_t max_comparisons = 0;        // MAXLEN: maximum elements to compare; 0: no limit
 };
 
-inline bool parse_search(const ReadCall& call, resp::Writer& reply, LposOptions& search) {
+inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOptions& search) {
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
     const bool has_next = i + 1 < call.args.size();
     if (has_next && equals_ignoring_case(call.args[i], "rank")) {
-      const auto rank = arguments::signed_count(reply, call.args[i + 1]);
+      const auto rank = arguments::parse_signed_count(reply, call.args[i + 1]);
       if (!rank) return false;
       search.rank = *rank;
       if (*rank == 0) {
@@ -157,13 +158,14 @@ inline bool parse_search(const ReadCall& call, resp::Writer& reply, LposOptions&
         return false;
       }
     } else if (has_next && equals_ignoring_case(call.args[i], "count")) {
-      search.count = arguments::at_least(reply, call.args[i + 1], 0, "ERR COUNT can't be negative");
+      search.count =
+          arguments::parse_at_least(reply, call.args[i + 1], 0, "ERR COUNT can't be negative");
       if (!search.count) return false;
     } else if (has_next && equals_ignoring_case(call.args[i], "maxlen")) {
       const auto max_length =
-          arguments::at_least(reply, call.args[i + 1], 0, "ERR MAXLEN can't be negative");
+          arguments::parse_at_least(reply, call.args[i + 1], 0, "ERR MAXLEN can't be negative");
       if (!max_length) return false;
-      search.max_compared = *max_length;
+      search.max_comparisons = *max_length;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
@@ -187,7 +189,7 @@ inline std::vector<std::uint64_t> find_positions(Collection& list, std::string_v
                }
                const bool is_enough =
                    wanted != 0 && found.size() >= static_cast<std::uint64_t>(wanted);
-               return !is_enough && compared != search.max_compared;
+               return !is_enough && compared != search.max_comparisons;
              });
   return found;
 }
@@ -244,7 +246,7 @@ inline Lookup lrange(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
   LposOptions search;
-  if (!parse_search(call, reply, search)) return Lookup::kFound;
+  if (!parse_lpos_options(call, reply, search)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
     std::vector<std::uint64_t> found;
@@ -258,8 +260,8 @@ inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void lmove(WriteCall& call) {
-  const auto from = end_of(call.args[3]);
-  const auto to = end_of(call.args[4]);
+  const auto from = parse_list_end(call.args[3]);
+  const auto to = parse_list_end(call.args[4]);
   if (!from || !to) return call.reply.error(arguments::kSyntaxError);
   move(call, *from, *to);
 }
@@ -298,7 +300,7 @@ inline void linsert(WriteCall& call) {
 }
 
 inline void lrem(WriteCall& call) {
-  const auto count = arguments::signed_count(call.reply, call.args[2]);
+  const auto count = arguments::parse_signed_count(call.reply, call.args[2]);
   if (!count || call.checking()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
@@ -359,7 +361,7 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them",
      .arguments = "numkeys key ... (where: LEFT | RIGHT) [COUNT count]"},
-    {.name = "lpop", .write = &write_with<pop, End::kLeft>, .arity = -2,
+    {.name = "lpop", .write = &write_with<pop, ListEnd::kLeft>, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the first elements of a list and returns them",
@@ -368,11 +370,11 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .since = "6.0.6", .complexity = "O(N) where N is the size of the list",
      .summary = "Finds the positions of an element",
      .arguments = "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"},
-    {.name = "lpush", .write = &write_with<push, End::kLeft, IfAbsent::kCreate>, .arity = -3,
+    {.name = "lpush", .write = &write_with<push, ListEnd::kLeft, IfKeyMissing::kCreate>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list", .arguments = "key element ..."},
-    {.name = "lpushx", .write = &write_with<push, End::kLeft, IfAbsent::kIgnore>, .arity = -3,
+    {.name = "lpushx", .write = &write_with<push, ListEnd::kLeft, IfKeyMissing::kIgnore>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list that exists",
@@ -392,21 +394,21 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .since = "1.0.0", .complexity = "O(log N) where N is the size of the list",
      .summary = "Removes all elements that are not between two positions",
      .arguments = "key start stop"},
-    {.name = "rpop", .write = &write_with<pop, End::kRight>, .arity = -2,
+    {.name = "rpop", .write = &write_with<pop, ListEnd::kRight>, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the last elements of a list and returns them",
      .arguments = "key [count@6.2.0]"},
-    {.name = "rpoplpush", .write = &write_with<move, End::kRight, End::kLeft>, .arity = 3,
+    {.name = "rpoplpush", .write = &write_with<move, ListEnd::kRight, ListEnd::kLeft>, .arity = 3,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one and returns it",
      .arguments = "source destination"},
-    {.name = "rpush", .write = &write_with<push, End::kRight, IfAbsent::kCreate>, .arity = -3,
+    {.name = "rpush", .write = &write_with<push, ListEnd::kRight, IfKeyMissing::kCreate>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list", .arguments = "key element ..."},
-    {.name = "rpushx", .write = &write_with<push, End::kRight, IfAbsent::kIgnore>, .arity = -3,
+    {.name = "rpushx", .write = &write_with<push, ListEnd::kRight, IfKeyMissing::kIgnore>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list that exists", .arguments = "key element ..."},

@@ -43,22 +43,22 @@ inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 
 // Layout of a SCAN cursor. A cursor stays below 2^53, because many clients keep it in a double:
 //
-//   slot: 14 bits | top of the key's hash: 17 bits | part: 6 bits | kCursorMark: 16 bits
+//   slot: 14 bits | top of the key's hash: 17 bits | part: 6 bits | kCursorMagic: 16 bits
 //
 // The slot and hash bits select a range of keys, called a section.
 // Most sections have at most one key, and SCAN normally returns a whole section in one reply.
 // An oversized section, whose key hashes may all be equal, is divided into parts by a second hash.
-// A cursor without kCursorMark, such as 0, is taken as a key position.
+// A cursor without kCursorMagic, such as 0, is taken as a key position.
 inline constexpr int kHashBits = 48;
 inline constexpr int kSectionHashBits = 17;
 inline constexpr int kPartBits = 6;  // bits that select a part of an oversized section
-inline constexpr int kMarkBits = 16;
-inline constexpr std::uint64_t kCursorMark = 0x5ca7;
+inline constexpr int kCursorMagicBits = 16;
+inline constexpr std::uint64_t kCursorMagic = 0x5ca7;
 inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;  // exclusive upper bound of cursors
 inline constexpr std::uint64_t kPartsPerSection = 1ULL << kPartBits;
 inline constexpr std::uint64_t kSectionCount = std::uint64_t{kSlotCount} << kSectionHashBits;
-inline constexpr std::uint64_t kSectionSize = 1ULL << (kHashBits - kSectionHashBits);
-static_assert(kSectionCount << (kPartBits + kMarkBits) == kCursorEnd);
+inline constexpr std::uint64_t kPositionsPerSection = 1ULL << (kHashBits - kSectionHashBits);
+static_assert(kSectionCount << (kPartBits + kCursorMagicBits) == kCursorEnd);
 // Size limit for returning a section (the keys that share a slot and a hash prefix) in one SCAN
 // reply. A section with more keys is split into parts, and each call returns one part.
 inline constexpr std::uint64_t kMaxSectionRows = 256;
@@ -71,26 +71,26 @@ struct DecodedCursor {
   std::uint64_t part = 0;
 
   // Returns the index of the cursor's section: the keys that share a slot and a hash prefix.
-  [[nodiscard]] std::uint64_t section() const { return position / kSectionSize; }
+  [[nodiscard]] std::uint64_t section() const { return position / kPositionsPerSection; }
 };
 
 // Builds the SCAN cursor for a section (a range of key hashes) and a part (a subset of its keys).
 // Returns 0, which ends the scan, only if `section` is past the last section.
-inline std::uint64_t cursor_of(std::uint64_t section, std::uint64_t part) {
+inline std::uint64_t encode_cursor(std::uint64_t section, std::uint64_t part) {
   if (section >= kSectionCount) return 0;
-  return ((section << kPartBits | part) << kMarkBits) | kCursorMark;
+  return ((section << kPartBits | part) << kCursorMagicBits) | kCursorMagic;
 }
 
 // Returns the cursor that starts a scan at `slot`.
-inline std::uint64_t cursor_at(Slot slot) {
-  return cursor_of(std::uint64_t{slot} << kSectionHashBits, 0);
+inline std::uint64_t cursor_at_slot(Slot slot) {
+  return encode_cursor(std::uint64_t{slot} << kSectionHashBits, 0);
 }
 
-inline DecodedCursor place_of(std::uint64_t cursor) {
-  const bool marked = (cursor & ((1ULL << kMarkBits) - 1)) == kCursorMark;
-  if (cursor < kCursorEnd && marked) {
-    const std::uint64_t place = cursor >> kMarkBits;
-    return {(place >> kPartBits) * kSectionSize, place % kPartsPerSection};
+inline DecodedCursor decode_cursor(std::uint64_t cursor) {
+  const bool has_magic = (cursor & ((1ULL << kCursorMagicBits) - 1)) == kCursorMagic;
+  if (cursor < kCursorEnd && has_magic) {
+    const std::uint64_t place = cursor >> kCursorMagicBits;
+    return {(place >> kPartBits) * kPositionsPerSection, place % kPartsPerSection};
   }
   return {cursor, 0};
 }
@@ -98,7 +98,7 @@ inline DecodedCursor place_of(std::uint64_t cursor) {
 // Returns which part `key` belongs to when a section (a range of key hashes) is too large for one
 // SCAN reply. The part comes from a second hash function, which usually separates keys whose first
 // hashes collide by accident or by attack.
-inline std::uint64_t part_of(std::string_view key) {
+inline std::uint64_t section_part_of(std::string_view key) {
   const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kPartBits);
 }
@@ -106,100 +106,107 @@ inline std::uint64_t part_of(std::string_view key) {
 // Selects the storage rows of one database during a scan. Row keys identify the database by an
 // internal number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
 // first reads the number from the stored MachineState, in the same snapshot as the other rows.
-class DatabaseRows {
+class DatabaseRowFilter {
  public:
-  DatabaseRows(std::uint32_t database, std::uint64_t from, std::uint64_t to)
-      : database_(database), from_(from), to_(to) {}
+  DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
+      : database_(database), first_position_(from), end_position_(to) {}
 
   // Sets the internal number that identifies the database in row keys, for callers that already
   // know the number. Returns the row key at which to start the scan.
-  [[nodiscard]] std::string start_with_number(std::uint32_t number) {
-    number_ = number;
-    return row_at(number, from_);
+  [[nodiscard]] std::string start_with_database_number(std::uint32_t number) {
+    database_number_ = number;
+    return first_row_key_at(number, first_position_);
   }
 
-  enum class Row : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
-  // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills `place`
+  enum class RowKind : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
+  // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills `key_parts`
   // and returns kInRange. If the scan should jump ahead, sets `skip_to` to the next row key to read
   // and returns kSkip.
-  [[nodiscard]] Row classify(std::string_view row, std::string_view record, ValueKeyParts& place,
-                             std::string& skip_to) {
-    if (!number_) return begin(row, record, skip_to);
+  [[nodiscard]] RowKind classify(std::string_view row, std::string_view record,
+                                 ValueKeyParts& key_parts, std::string& skip_to) {
+    if (!database_number_) return handle_first_row(row, record, skip_to);
     const std::optional<ValueKeyParts> found = parse_value_key(row);
-    if (!found) return Row::kDamaged;
-    place = *found;
-    const bool is_numbered = *number_ != 0;
-    if (row.starts_with(kNumberedValuePrefix) != is_numbered) return Row::kEnd;
-    if (place.copy == 0 && place.number == *number_) {
-      return place.position < to_ ? Row::kInRange : Row::kEnd;
+    if (!found) return RowKind::kDamaged;
+    key_parts = *found;
+    const bool is_numbered = *database_number_ != 0;
+    if (row.starts_with(kNumberedValuePrefix) != is_numbered) return RowKind::kEnd;
+    if (key_parts.copy == 0 && key_parts.number == *database_number_) {
+      return key_parts.position < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
     // This row is not one of the database's keys, so seek to where its next keys can be. Within a
     // slot, rows are sorted by database number.
-    const std::uint64_t slot = place.position >> 48;
-    const bool comes_later = place.copy == 0 && place.number < *number_;
+    const std::uint64_t slot = key_parts.position >> 48;
+    const bool comes_later = key_parts.copy == 0 && key_parts.number < *database_number_;
     const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
-    if (next >= to_) return Row::kEnd;
-    skip_to = row_at(*number_, std::max(next, from_));
-    return Row::kSkip;
+    if (next >= end_position_) return RowKind::kEnd;
+    skip_to = first_row_key_at(*database_number_, std::max(next, first_position_));
+    return RowKind::kSkip;
   }
 
   // Returns a lower bound for the positions (slot and hash) of the keys that the scan can still
   // find after reaching `row`. Returns nullopt if no bound is known.
-  [[nodiscard]] std::optional<std::uint64_t> position_at(std::string_view row) const {
-    const std::optional<ValueKeyParts> place = parse_value_key(row);
-    if (!number_ || !place) return std::nullopt;
-    if (place->number == *number_) return place->position;
-    if (*number_ == 0) return kPositionsEnd;
-    const std::uint64_t slot = (place->position >> kHashBits) + (place->number > *number_ ? 1 : 0);
-    return std::max(from_, slot << kHashBits);
+  [[nodiscard]] std::optional<std::uint64_t> min_position_after(std::string_view row) const {
+    const std::optional<ValueKeyParts> key_parts = parse_value_key(row);
+    if (!database_number_ || !key_parts) return std::nullopt;
+    if (key_parts->number == *database_number_) return key_parts->position;
+    if (*database_number_ == 0) return kPositionsEnd;
+    const std::uint64_t slot =
+        (key_parts->position >> kHashBits) + (key_parts->number > *database_number_ ? 1 : 0);
+    return std::max(first_position_, slot << kHashBits);
   }
 
  private:
   // Handles the first row of the scan: reads the database's internal number from the MachineState.
   // If no MachineState is stored yet, the database still has its initial number.
-  [[nodiscard]] Row begin(std::string_view row, std::string_view record, std::string& skip_to) {
-    number_ = DatabaseStates::initial_number(database_);
+  [[nodiscard]] RowKind handle_first_row(std::string_view row, std::string_view record,
+                                         std::string& skip_to) {
+    database_number_ = DatabaseStates::initial_number(database_);
     if (row == kDataStateKey) {
       const Result<MachineState> state = codec::decode_machine_state(record);
-      if (!state) return Row::kDamaged;
-      number_ = state->databases.number(database_);
+      if (!state) return RowKind::kDamaged;
+      database_number_ = state->databases.number(database_);
     }
-    skip_to = row_at(*number_, from_);
-    return Row::kSkip;
+    skip_to = first_row_key_at(*database_number_, first_position_);
+    return RowKind::kSkip;
   }
 
   const std::uint32_t database_;  // database index, as in SELECT
-  const std::uint64_t from_;
-  const std::uint64_t to_;
-  std::optional<std::uint32_t> number_;  // internal number of the database in row keys
+  const std::uint64_t first_position_;
+  const std::uint64_t end_position_;
+  std::optional<std::uint32_t> database_number_;  // internal number of the database in row keys
 };
 
-// Charges the cost of a scan to the work limit of the enclosing transaction or script. count() and
-// end() return false once the limit is exceeded.
-class ScanWork {
+// Charges the cost of a scan to the work limit of the enclosing transaction or script. charge_row() and
+// charge_scan_end() return false once the limit is exceeded.
+class ScanWorkMeter {
  public:
-  ScanWork(const ReadCall& call, std::uint64_t from) : call_(call), slot_(from >> kHashBits) {}
+  ScanWorkMeter(const ReadCall& call, std::uint64_t from)
+      : call_(call), current_slot_(from >> kHashBits) {}
 
-  [[nodiscard]] bool count(std::uint64_t position, std::string_view key, std::string_view record) {
-    return advance(position, kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
+  [[nodiscard]] bool charge_row(std::uint64_t position, std::string_view key,
+                                std::string_view record) {
+    return charge_up_to(position, kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
   }
-  [[nodiscard]] bool end(std::uint64_t position) { return advance(position, kWorkPerScan); }
+  [[nodiscard]] bool charge_scan_end(std::uint64_t position) {
+    return charge_up_to(position, kWorkPerScan);
+  }
 
  private:
   static constexpr std::uint64_t kWorkPerScan = 10'000;
   static constexpr std::uint64_t kWorkPerRow = 400;
   static constexpr std::uint64_t kWorkPerKeyByte = 8;
   // Cost of passing one slot, which includes skipping deleted rows and rows of other databases.
-  static constexpr std::uint64_t kWorkPerSlot =
-      250;
+  static constexpr std::uint64_t kWorkPerSlot = 250;
 
-  [[nodiscard]] bool advance(std::uint64_t position, std::uint64_t work_bytes) {
-    const std::uint64_t before = std::exchange(slot_, std::max(slot_, position >> kHashBits));
-    return !call_.is_nested || call_.map.count_work(work_bytes + kWorkPerSlot * (slot_ - before));
+  [[nodiscard]] bool charge_up_to(std::uint64_t position, std::uint64_t work_bytes) {
+    const std::uint64_t before =
+        std::exchange(current_slot_, std::max(current_slot_, position >> kHashBits));
+    return !call_.is_nested ||
+           call_.map.count_work(work_bytes + kWorkPerSlot * (current_slot_ - before));
   }
 
   const ReadCall& call_;
-  std::uint64_t slot_;
+  std::uint64_t current_slot_;
 };
 
 // Calls visit(position, key, exists) for the keys of the selected database, until `visit` returns
@@ -213,21 +220,23 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
   bool damaged = false;
   const std::uint64_t now_ms = call.times().latest_ms();
   const ReadTimes times{now_ms, now_ms};
-  DatabaseRows rows(call.database, from, to);
-  ValueKeyParts place;
-  ScanWork work(call, from);
+  DatabaseRowFilter rows(call.database, from, to);
+  ValueKeyParts key_parts;
+  ScanWorkMeter work(call, from);
   bool continues = true;
   const std::string first =
-      call.is_nested ? rows.start_with_number(call.number) : std::string(kDataStateKey);
+      call.is_nested ? rows.start_with_database_number(call.number) : std::string(kDataStateKey);
   const Lookup lookup = call.map.scan_bounded(
       first, std::string(1, kNumberedValuePrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
-        const DatabaseRows::Row kind = rows.classify(row, record, place, skip_to);
-        damaged = kind == DatabaseRows::Row::kDamaged;
-        if (kind != DatabaseRows::Row::kInRange) return kind == DatabaseRows::Row::kSkip;
-        const auto slot = static_cast<KeyUnit>(place.position >> kHashBits);
+        const DatabaseRowFilter::RowKind kind = rows.classify(row, record, key_parts, skip_to);
+        damaged = kind == DatabaseRowFilter::RowKind::kDamaged;
+        if (kind != DatabaseRowFilter::RowKind::kInRange)
+          return kind == DatabaseRowFilter::RowKind::kSkip;
+        const auto slot = static_cast<KeyUnit>(key_parts.position >> kHashBits);
         if (call.absent != nullptr && call.database == 0 && call.absent->has(slot)) {
-          skip_to = row_at(place.number, (call.absent->range_from(slot)->last + 1ULL) << kHashBits);
+          skip_to = first_row_key_at(
+              key_parts.number, (call.absent->first_range_from(slot)->last + 1ULL) << kHashBits);
           return true;
         }
         const auto value = codec::decode_stored_value(record);
@@ -235,16 +244,16 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
         if (damaged) return false;
         const bool key_exists = (!type || name_of(value->type) == name_of(*type)) &&
                                 check_expiry(*value, times) == Lookup::kFound;
-        continues = work.count(place.position, place.key, record) &&
-                    visit(place.position, place.key, key_exists);
+        continues = work.charge_row(key_parts.position, key_parts.key, record) &&
+                    visit(key_parts.position, key_parts.key, key_exists);
         return continues;
       },
       [&](std::string_view row) {
-        const std::optional<std::uint64_t> position = rows.position_at(row);
+        const std::optional<std::uint64_t> position = rows.min_position_after(row);
         return !position || (*position < to && visit(*position, std::string_view(), false));
       });
   if (damaged) return Lookup::kFailed;
-  return work.end(continues ? to : from) ? lookup : Lookup::kNotInMemory;
+  return work.charge_scan_end(continues ? to : from) ? lookup : Lookup::kNotInMemory;
 }
 
 inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply) {
@@ -259,14 +268,14 @@ class KeyFilter {
   explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
 
   [[nodiscard]] bool matches(std::string_view key) {
-    glob_.allow(kStepsPerKey + kStepsPerByte * key.size());
+    glob_.allow(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
     return glob_.matches(pattern_, key);
   }
   [[nodiscard]] bool is_too_slow() const { return glob_.is_exhausted(); }
 
  private:
-  static constexpr std::uint64_t kStepsPerKey = 256;
-  static constexpr std::uint64_t kStepsPerByte = 32;
+  static constexpr std::uint64_t kGlobStepsPerKey = 256;
+  static constexpr std::uint64_t kGlobStepsPerByte = 32;
 
   std::string_view pattern_;
   GlobMatcher glob_{16 * GlobMatcher::kEventLoopSteps};
@@ -283,7 +292,7 @@ struct ScanOptions {
   std::optional<ValueType> type = {};
   bool has_unknown_type = false;  // TYPE names a type that Seshat does not have
 
-  [[nodiscard]] bool match(std::string_view key) {
+  [[nodiscard]] bool matches_key(std::string_view key) {
     return !has_unknown_type && filter.matches(key);
   }
 };
@@ -325,32 +334,33 @@ struct ScanPage {
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
 // full. It stops only between sections (groups of keys that share a slot and a hash prefix). If the
 // first section exceeds kMaxSectionRows, it adds no keys and sets `needs_parts`: the caller must
-// then use scan_part().
+// then use scan_section_part().
 inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
                             bool& needs_parts) {
   std::uint64_t section = kSectionCount;  // key range being read; kSectionCount: none yet
-  std::uint64_t rows = 0;  // number of keys examined in `section`
-  std::uint64_t rows_before = 0;
-  std::size_t keys_before = 0;
+  std::uint64_t rows = 0;                 // number of keys examined in `section`
+  std::uint64_t rows_before_section = 0;
+  std::size_t keys_before_section = 0;
   std::size_t size_bytes = 0;
-  const std::uint64_t from = place_of(std::exchange(page.cursor, 0)).position;
+  const std::uint64_t from = decode_cursor(std::exchange(page.cursor, 0)).position;
   return for_each_key_from(
       call, from, kPositionsEnd,
       [&](std::uint64_t position, std::string_view key, bool key_exists) {
-        if (const std::uint64_t next = position / kSectionSize; next != section) {
+        if (const std::uint64_t next = position / kPositionsPerSection; next != section) {
           section = next;
-          rows_before += std::exchange(rows, 0);
-          keys_before = page.keys.size();
+          rows_before_section += std::exchange(rows, 0);
+          keys_before_section = page.keys.size();
         }
         const bool is_oversized = ++rows > kMaxSectionRows;
-        if (is_oversized || rows_before >= options.count ||
+        if (is_oversized || rows_before_section >= options.count ||
             (rows == 1 && size_bytes > kMaxPageBytes)) {
-          page.keys.resize(keys_before);
-          page.cursor = cursor_of(section, 0);
-          needs_parts = is_oversized && rows_before == 0;
+          page.keys.resize(keys_before_section);
+          page.cursor = encode_cursor(section, 0);
+          needs_parts = is_oversized && rows_before_section == 0;
           return false;
         }
-        if (key_exists && options.match(key)) size_bytes += page.keys.emplace_back(key).size();
+        if (key_exists && options.matches_key(key))
+          size_bytes += page.keys.emplace_back(key).size();
         return true;
       },
       options.type);
@@ -358,15 +368,15 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
 
 // Fills `page` with one part of a section (a range of key hashes) that is too large for one SCAN
 // reply. Each call reads the whole section and keeps only the keys of the cursor's part.
-inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
-  const DecodedCursor place = place_of(page.cursor);
+inline Lookup scan_section_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
+  const DecodedCursor place = decode_cursor(page.cursor);
   const std::uint64_t section = place.section();
   const bool is_last = place.part + 1 == kPartsPerSection;
-  page.cursor = is_last ? cursor_of(section + 1, 0) : cursor_of(section, place.part + 1);
+  page.cursor = is_last ? encode_cursor(section + 1, 0) : encode_cursor(section, place.part + 1);
   return for_each_key_from(
-      call, section * kSectionSize, (section + 1) * kSectionSize,
+      call, section * kPositionsPerSection, (section + 1) * kPositionsPerSection,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
-        if (key_exists && part_of(key) == place.part && options.match(key)) {
+        if (key_exists && section_part_of(key) == place.part && options.matches_key(key)) {
           page.keys.emplace_back(key);
         }
         return true;
@@ -396,7 +406,7 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = for_each_key_from(call, 0, kPositionsEnd, take);
   if (lookup != Lookup::kFound) return lookup;
   if (filter.is_too_slow()) {
-    reply.error(kPatternTooSlow);
+    reply.error(kPatternTooSlowError);
   } else if (found_bytes > call.budget.memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
   } else {
@@ -411,13 +421,13 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan(call, reply, options)) return Lookup::kFound;
   ScanPage page{options.cursor, {}};
-  bool needs_parts = place_of(options.cursor).part > 0;
+  bool needs_parts = decode_cursor(options.cursor).part > 0;
   Lookup lookup = Lookup::kFound;
   if (!needs_parts) lookup = scan_sections(call, options, page, needs_parts);
-  if (needs_parts && lookup == Lookup::kFound) lookup = scan_part(call, options, page);
+  if (needs_parts && lookup == Lookup::kFound) lookup = scan_section_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
   if (options.filter.is_too_slow()) {
-    reply.error(kPatternTooSlow);
+    reply.error(kPatternTooSlowError);
     return lookup;
   }
   reply.array(2);
@@ -490,14 +500,14 @@ inline constexpr auto kScanTable = in_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kConcatenate},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = ReplyMerge::kConcatenate},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kRandom},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = ReplyMerge::kRandom},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kCursor},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = ReplyMerge::kCursor},
 }));
 // clang-format on
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/script.hpp - EVAL, EVALSHA and SCRIPT.
 //
-//   EVAL ──> check the arguments ─> answer(): it only reads ──────> reply
+//   EVAL ──> check the arguments ─> eval_as_read(): it only reads ──────> reply
 //                               └─> log entry (kScripts) ──> eval() on every replica ──> reply
-//   EVAL_RO ──────────────────────> answer() ─────────────────────> reply
+//   EVAL_RO ──────────────────────> eval_as_read() ─────────────────────> reply
 //
 // Threads: checks and writes as in kv/command.hpp, but see kv/script_runs.hpp.
 #ifndef SESHAT_KV_COMMANDS_SCRIPT_HPP
@@ -41,16 +41,16 @@ class ReadOnlyScriptCache {
   void add(const std::string& sha1, const std::string& body) {
     const std::size_t size_bytes = body.size() + kEntryOverheadBytes;
     const std::lock_guard lock(mutex_);
-    if (scripts_.contains(sha1) || size_bytes > kMaxSizeBytes) return;
+    if (bodies_by_sha1_.contains(sha1) || size_bytes > kMaxSizeBytes) return;
     if (size_bytes_ + size_bytes > kMaxSizeBytes) clear_locked();
     size_bytes_ += size_bytes;
-    scripts_.emplace(sha1, body);
+    bodies_by_sha1_.emplace(sha1, body);
   }
   [[nodiscard]] bool find(const std::string& sha1, std::string& body) const {
     const std::lock_guard lock(mutex_);
-    const auto found = scripts_.find(sha1);
-    if (found != scripts_.end()) body = found->second;
-    return found != scripts_.end();
+    const auto found = bodies_by_sha1_.find(sha1);
+    if (found != bodies_by_sha1_.end()) body = found->second;
+    return found != bodies_by_sha1_.end();
   }
   void clear() {
     const std::lock_guard lock(mutex_);
@@ -62,12 +62,12 @@ class ReadOnlyScriptCache {
   static constexpr std::size_t kEntryOverheadBytes = 200;  // approximate overhead of a map entry
 
   void clear_locked() {
-    scripts_.clear();
+    bodies_by_sha1_.clear();
     size_bytes_ = 0;
   }
 
   mutable std::mutex mutex_;
-  std::map<std::string, std::string> scripts_;
+  std::map<std::string, std::string> bodies_by_sha1_;
   std::size_t size_bytes_ = 0;
 };
 
@@ -100,7 +100,7 @@ inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   return false;
 }
 
-inline void apply(WriteCall& call) {
+inline void apply_eval(WriteCall& call) {
   std::string body;
   std::string sha1;
   if (!find_script(call, sha1, body)) return;
@@ -119,7 +119,7 @@ inline void apply(WriteCall& call) {
 
 // Compiles the script `body` for SCRIPT LOAD and sets `sha1` to its digest.
 // On failure, reports the error through `call` and returns false.
-inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
+inline bool compile_script(WriteCall& call, std::string_view body, std::string& sha1) {
   if (!may_compile(*call.keys)) return false;
   if (!interpreter().problem().empty()) {
     call.keys->fail();
@@ -140,7 +140,7 @@ inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
 // through the log, for example because it writes, or because EVAL has to store a new script.
-inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
+inline Lookup eval_as_read(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_only_variant(call.args[0]);
   const bool has_sha1 = is_evalsha(call.args[0]);
   if (call.args[1].size() > kMaxScriptBytes) return refuse(reply, kScriptTooLarge);
@@ -170,15 +170,15 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Stubs for builds without Lua. apply() is never called, because a node without Lua does not
+// Stubs for builds without Lua. apply_eval() is never called, because a node without Lua does not
 // announce support for scripts to the other nodes.
-inline void apply(WriteCall& call) { call.keys->fail(); }
-inline bool compile(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
+inline void apply_eval(WriteCall& call) { call.keys->fail(); }
+inline bool compile_script(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
   call.keys->fail();
   return false;
 }
 
-inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {
+inline Lookup eval_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error(script::kNotAvailable);
   return Lookup::kFound;
 }
@@ -186,7 +186,7 @@ inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {
 #endif
 
 inline void eval(WriteCall& call) {
-  if (!call.checking()) return apply(call);
+  if (!call.checking()) return apply_eval(call);
   const std::string_view count_error = key_count_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
   if (!is_evalsha(call.name)) {
@@ -198,11 +198,11 @@ inline void eval(WriteCall& call) {
 
 // ---- SCRIPT -------------------------------------------------------------------------------------
 
-inline void load(WriteCall& call) {
+inline void script_load(WriteCall& call) {
   const std::string_view body = call.args[2];
   if (call.checking()) return call.reply.raw(script_error_reply(body));
   std::string sha1;
-  if (!compile(call, body, sha1)) return;
+  if (!compile_script(call, body, sha1)) return;
   ScriptStore scripts(call.keys->rows());
   const bool fits = scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kLoad);
   if (scripts.failed()) return call.keys->fail();
@@ -212,7 +212,7 @@ inline void load(WriteCall& call) {
              "you need");
 }
 
-inline void flush(WriteCall& call) {
+inline void script_flush(WriteCall& call) {
   if (!are_flush_options_valid(call.args)) {
     return call.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
   }
@@ -226,7 +226,7 @@ inline void flush(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
+inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   reply.array(call.args.size() - 2);
   std::string body;
@@ -253,38 +253,38 @@ inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
 
 // clang-format off
 inline constexpr auto kScriptCommands = in_group("scripting", std::to_array<Command>({
-    {.name = "script|exists", .read = &exists, .arity = -3, .flags = kReadOnly | kNoScript,
+    {.name = "script|exists", .read = &script_exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
-     .reach = Reach::kCode, .merge = Merge::kLogicalAnd},
-    {.name = "script|flush", .write = &flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
+     .reach = Reach::kCode, .merge = ReplyMerge::kLogicalAnd},
+    {.name = "script|flush", .write = &script_flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]",
      .reach = Reach::kEverything},
     {.name = "script|kill", .read = &kill, .arity = 2,
      .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Always an error: scripts end by themselves"},
-    {.name = "script|load", .write = &load, .arity = 3,
+    {.name = "script|load", .write = &script_load, .arity = 3,
      .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the script",
      .summary = "Stores a script for EVALSHA", .arguments = "script", .reach = Reach::kCode},
 }));
 
 inline constexpr auto kTable = in_group("scripting", std::to_array<Command>({
-    {.name = "eval", .read = &answer, .write = &eval, .arity = -3,
+    {.name = "eval", .read = &eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a script",
      .arguments = "script numkeys [key ...] [arg ...]"},
-    {.name = "eval_ro", .read = &answer, .write = &eval, .arity = -3,
+    {.name = "eval_ro", .read = &eval_as_read, .write = &eval, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the script.",
      .summary = "Runs a script that may not write",
      .arguments = "script numkeys [key ...] [arg ...]"},
-    {.name = "evalsha", .read = &answer, .write = &eval, .arity = -3,
+    {.name = "evalsha", .read = &eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a stored script",
      .arguments = "sha1 numkeys [key ...] [arg ...]"},
-    {.name = "evalsha_ro", .read = &answer, .write = &eval, .arity = -3,
+    {.name = "evalsha_ro", .read = &eval_as_read, .write = &eval, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the script.",
      .summary = "Runs a stored script that may not write",

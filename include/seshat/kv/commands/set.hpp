@@ -29,15 +29,15 @@ using ChangedSet = ChangedValue<ValueType::kSet>;
 using Members = std::vector<std::string>;
 enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 
-// Appends to `found` each member of `set` that satisfies `wanted`.
+// Appends to `found` each member of `set` that satisfies `predicate`.
 // Stops when `found` has `max_members` members.
-template <class Wanted>
-void collect(CollectionReader& in, Collection& set, std::size_t max_members, Members& found,
-             Wanted wanted) {
+template <class Predicate>
+void collect_members(CollectionReader& in, Collection& set, std::size_t max_members, Members& found,
+                     Predicate predicate) {
   set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
-    if (!wanted(element.key)) return true;
+    if (!predicate(element.key)) return true;
     found.emplace_back(element.key);
-    return found.size() < max_members && in.keep(element.key.size());
+    return found.size() < max_members && in.charge_element(element.key.size());
   });
 }
 
@@ -48,7 +48,7 @@ inline Members intersection(CollectionReader& in, std::vector<Collection*> sets,
   Members found;
   if (std::ranges::find(sets, nullptr) != sets.end()) return found;
   std::ranges::stable_sort(sets, {}, [](const Collection* set) { return set->size(); });
-  collect(in, *sets.front(), max_members, found, [&](std::string_view member) {
+  collect_members(in, *sets.front(), max_members, found, [&](std::string_view member) {
     return std::all_of(sets.begin() + 1, sets.end(),
                        [&](Collection* set) { return set->find(member).found; });
   });
@@ -58,7 +58,7 @@ inline Members intersection(CollectionReader& in, std::vector<Collection*> sets,
 inline Members difference(CollectionReader& in, const std::vector<Collection*>& sets) {
   Members found;
   if (sets.front() == nullptr) return found;
-  collect(in, *sets.front(), arguments::kMaxInteger, found, [&](std::string_view member) {
+  collect_members(in, *sets.front(), arguments::kMaxInteger, found, [&](std::string_view member) {
     return std::none_of(sets.begin() + 1, sets.end(),
                         [&](Collection* set) { return set != nullptr && set->find(member).found; });
   });
@@ -73,8 +73,8 @@ inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
   HashSet<std::string> seen;
   for (Collection* set : sets) {
     if (!in.has_room()) break;
-    collect(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {
-      return sets.size() == 1 || (in.compare() && seen.emplace(member).second);
+    collect_members(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {
+      return sets.size() == 1 || (in.charge_lookup() && seen.emplace(member).second);
     });
   }
   return found;
@@ -82,8 +82,8 @@ inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
 
 // Returns the union, intersection or difference of the sets at `keys`.
 // It opens all sets first, so that a key of another type is always an error.
-inline Members combine(CollectionReader& in, Args keys, SetOperation operation,
-                       std::size_t max_members = arguments::kMaxInteger) {
+inline Members combine_sets(CollectionReader& in, Args keys, SetOperation operation,
+                            std::size_t max_members = arguments::kMaxInteger) {
   std::vector<Collection*> sets;
   if (operation == SetOperation::kDifference) {
     sets.push_back(in.open<ValueType::kSet>(keys.front()));
@@ -97,9 +97,10 @@ inline Members combine(CollectionReader& in, Args keys, SetOperation operation,
                                                 : intersection(in, std::move(sets), max_members);
 }
 
-inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, SetOperation operation) {
+inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
+                                  SetOperation operation) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    const Members members = combine(in, call.args.subspan(1), operation);
+    const Members members = combine_sets(in, call.args.subspan(1), operation);
     reply.set(members.size());
     for (const std::string& member : members) {
       if (!in.has_room()) return;
@@ -110,23 +111,23 @@ inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, SetOpera
 
 // Adds `members` to `set` and returns how many of them are new.
 template <class Names>
-std::uint64_t add_all(Collection& set, const Names& members) {
+std::uint64_t add_members(Collection& set, const Names& members) {
   std::vector<Element> elements;
   elements.reserve(members.size());
   for (const std::string_view member : members) elements.push_back({member, {}});
   return set.put_all(elements);
 }
 
-inline void store_combined(WriteCall& call, SetOperation operation) {
+inline void store_set_operation(WriteCall& call, SetOperation operation) {
   if (call.checking()) return;
   Members members;
   if (!read_during_write(call, [&](CollectionReader& in) {
-        members = combine(in, call.args.subspan(2), operation);
+        members = combine_sets(in, call.args.subspan(2), operation);
       })) {
     return;
   }
   ChangedSet set(call, call.args[1], ChangedSet::Replace{});
-  add_all(*set, members);
+  add_members(*set, members);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
 }
@@ -135,17 +136,17 @@ inline void store_combined(WriteCall& call, SetOperation operation) {
 inline Members pop_random(const WriteCall& call, Collection& set, std::uint64_t count) {
   // One lookup by rank costs about as much as iterating over this many members.
   constexpr std::uint64_t kMembersPerLookup = 32;
-  Members taken;
+  Members popped;
   const auto take = [&](const Element& element) {
-    taken.emplace_back(element.key);
-    return call.keys->rows().count_memory(element.key.size() + 2 * kElementBytes);
+    popped.emplace_back(element.key);
+    return call.keys->rows().count_memory(element.key.size() + 2 * kElementOverheadBytes);
   };
   if (count == set.size()) {
     set.visit(0, count, Direction::kForward, take);
     set.erase_range(0, count);
-    return taken;
+    return popped;
   }
-  if (!call.keys->rows().count_memory(count * kElementBytes)) return taken;
+  if (!call.keys->rows().count_memory(count * kElementOverheadBytes)) return popped;
   RandomNumbers random(call.keys->next_random());
   const std::vector<std::uint64_t> ranks = random.distinct(count, set.size());
   if (count > set.size() / kMembersPerLookup) {
@@ -160,8 +161,8 @@ inline Members pop_random(const WriteCall& call, Collection& set, std::uint64_t 
       if (!set.visit(rank, 1, Direction::kForward, take)) break;
     }
   }
-  set.erase_all(std::vector<std::string_view>(taken.begin(), taken.end()));
-  return taken;
+  set.erase_all(std::vector<std::string_view>(popped.begin(), popped.end()));
+  return popped;
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -211,12 +212,12 @@ inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
-  const auto parsed = counted_arguments(call.args, 1, reply);
+  const auto parsed = parse_numkeys_arguments(call.args, 1, reply);
   if (!parsed) return Lookup::kFound;
-  const auto max_members = cardinality_limit(parsed->options, reply);
+  const auto max_members = parse_cardinality_limit(parsed->options, reply);
   if (!max_members) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
-    const auto found = combine(in, parsed->keys, SetOperation::kIntersection, *max_members);
+    const auto found = combine_sets(in, parsed->keys, SetOperation::kIntersection, *max_members);
     reply.integer(static_cast<std::int64_t>(found.size()));
   });
 }
@@ -227,7 +228,7 @@ inline void sadd(WriteCall& call) {
   if (call.checking()) return;
   ChangedSet set(call, call.args[1]);
   if (set.is_refused()) return;
-  const std::uint64_t added = add_all(*set, call.args.subspan(2));
+  const std::uint64_t added = add_members(*set, call.args.subspan(2));
   if (added > 0) set.save();
   call.reply.integer(static_cast<std::int64_t>(added));
 }
@@ -236,16 +237,17 @@ inline void spop(WriteCall& call) {
   const bool has_count = call.args.size() > 2;
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   std::optional<std::int64_t> count = 1;
-  if (has_count) count = arguments::at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (has_count)
+    count = arguments::parse_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
   if (!count || call.checking()) return;
   ChangedSet set(call, call.args[1]);
   if (set.is_refused()) return;
   if (!has_count && set->empty()) return call.reply.null();
-  const auto taken =
+  const auto popped =
       pop_random(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
-  if (has_count) call.reply.set(taken.size());
-  for (const std::string& member : taken) call.reply.bulk(member);
-  if (!taken.empty()) set.save();
+  if (has_count) call.reply.set(popped.size());
+  for (const std::string& member : popped) call.reply.bulk(member);
+  if (!popped.empty()) set.save();
 }
 
 inline void smove(WriteCall& call) {
@@ -277,17 +279,17 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
     {.name = "scard", .read = &reply_size<ValueType::kSet>, .arity = 2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the members of a set", .arguments = "key"},
-    {.name = "sdiff", .read = &read_with<reply_combined, SetOperation::kDifference>, .arity = -2,
+    {.name = "sdiff", .read = &read_with<reply_set_operation, SetOperation::kDifference>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members of the first set that no other set has",
      .arguments = "key ..."},
-    {.name = "sdiffstore", .write = &write_with<store_combined, SetOperation::kDifference>, .arity = -3,
+    {.name = "sdiffstore", .write = &write_with<store_set_operation, SetOperation::kDifference>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members of the first set that no other set has",
      .arguments = "destination key ..."},
-    {.name = "sinter", .read = &read_with<reply_combined, SetOperation::kIntersection>, .arity = -2,
+    {.name = "sinter", .read = &read_with<reply_set_operation, SetOperation::kIntersection>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Returns the members that all sets have", .arguments = "key ..."},
@@ -296,11 +298,11 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Counts the members that all sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "sinterstore", .write = &write_with<store_combined, SetOperation::kIntersection>,
+    {.name = "sinterstore", .write = &write_with<store_set_operation, SetOperation::kIntersection>,
      .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Stores the members that all sets have", .arguments = "destination key ..."},
-    {.name = "sismember", .read = &reply_whether_found<ValueType::kSet>, .arity = 3,
+    {.name = "sismember", .read = &reply_contains_element<ValueType::kSet>, .arity = 3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Tells whether a set has a member", .arguments = "key member"},
     {.name = "smembers", .read = &smembers, .arity = 2, .flags = kReadOnly | kReturnsValues,
@@ -330,11 +332,11 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a set in several steps",
      .arguments = "key cursor [MATCH pattern] [COUNT count]"},
-    {.name = "sunion", .read = &read_with<reply_combined, SetOperation::kUnion>, .arity = -2,
+    {.name = "sunion", .read = &read_with<reply_set_operation, SetOperation::kUnion>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members that any set has", .arguments = "key ..."},
-    {.name = "sunionstore", .write = &write_with<store_combined, SetOperation::kUnion>, .arity = -3,
+    {.name = "sunionstore", .write = &write_with<store_set_operation, SetOperation::kUnion>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members that any set has", .arguments = "destination key ..."},

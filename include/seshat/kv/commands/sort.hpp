@@ -30,17 +30,20 @@ struct SortQuery {
   bool is_descending = false;
   bool is_alphabetic = false;
   std::int64_t offset = 0;
-  std::int64_t limit = -1;                  // negative: no limit
-  std::optional<std::string_view> by = {};  // a BY pattern without `*` disables sorting
+  std::int64_t limit = -1;                          // negative: no limit
+  std::optional<std::string_view> by_pattern = {};  // a BY pattern without `*` disables sorting
   // The patterns of the GET options. If there are none, SORT returns the elements themselves.
-  std::vector<std::string_view> get = {};
-  std::optional<std::string_view> store = {};
+  std::vector<std::string_view> get_patterns = {};
+  std::optional<std::string_view> destination_key = {};
 
-  [[nodiscard]] bool keeps_order() const { return by && by->find('*') == by->npos; }
+  [[nodiscard]] bool skips_sorting() const {
+    return by_pattern && by_pattern->find('*') == by_pattern->npos;
+  }
 };
 
 // Parses the options of SORT into `query`. On failure, writes an error reply and returns false.
-inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& reply) {
+inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
+                               resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     const std::string_view name = options[i];
     const std::size_t remaining = options.size() - i - 1;
@@ -58,11 +61,11 @@ inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& 
       query.limit = *limit;
       i += 2;
     } else if (may_store && equals_ignoring_case(name, "store") && remaining >= 1) {
-      query.store = options[++i];
+      query.destination_key = options[++i];
     } else if (equals_ignoring_case(name, "by") && remaining >= 1) {
-      query.by = options[++i];
+      query.by_pattern = options[++i];
     } else if (equals_ignoring_case(name, "get") && remaining >= 1) {
-      query.get.push_back(options[++i]);
+      query.get_patterns.push_back(options[++i]);
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
@@ -78,17 +81,17 @@ inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::str
   if (pattern == "#") return std::string(element);
   // The reader `in` keeps the name of every key that it looks up. Count the name towards the
   // command's memory limit.
-  if (!in.keep(pattern.size() + element.size())) return std::nullopt;
+  if (!in.charge_element(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
   if (star == pattern.npos || !in.count_work(pattern.size())) return std::nullopt;
-  std::string_view end = pattern.substr(star + 1);
-  const std::size_t arrow = end.find("->");
-  const bool has_field = arrow != end.npos && arrow + 2 < end.size();
-  const std::string_view field = has_field ? end.substr(arrow + 2) : std::string_view();
-  if (has_field) end = end.substr(0, arrow);
+  std::string_view suffix = pattern.substr(star + 1);
+  const std::size_t arrow = suffix.find("->");
+  const bool has_field = arrow != suffix.npos && arrow + 2 < suffix.size();
+  const std::string_view field = has_field ? suffix.substr(arrow + 2) : std::string_view();
+  if (has_field) suffix = suffix.substr(0, arrow);
   std::string key(pattern.substr(0, star));
   key += element;
-  key += end;
+  key += suffix;
   const auto type = in.type_of(key);
   if (!has_field) return type && is_string(*type) ? in.text(key) : std::nullopt;
   Hash* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
@@ -107,7 +110,7 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
     set->visit(0, set->size(), is_descending ? Direction::kBackward : Direction::kForward,
                [&](std::string_view member, double) {
                  elements.emplace_back(member);
-                 return in.keep(member.size() + 2 * kElementBytes);
+                 return in.charge_element(member.size() + 2 * kElementOverheadBytes);
                });
     return elements;
   }
@@ -118,7 +121,7 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
   contents->visit(0, contents->size(), is_backward ? Direction::kBackward : Direction::kForward,
                   [&](const Element& element) {
                     elements.emplace_back(is_set ? element.key : element.value);
-                    return in.keep(elements.back().size() + 2 * kElementBytes);
+                    return in.charge_element(elements.back().size() + 2 * kElementOverheadBytes);
                   });
   return elements;
 }
@@ -126,11 +129,11 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
 // An element with its sort key.
 struct SortItem {
   std::string element;
-  double number = 0;  // sort key for a numeric sort
+  double number = 0;                     // sort key for a numeric sort
   std::optional<std::string> text = {};  // sort key for ALPHA; nullopt if BY finds no value
 };
 
-inline bool comes_first(const SortQuery& query, const SortItem& a, const SortItem& b) {
+inline bool sorts_before(const SortQuery& query, const SortItem& a, const SortItem& b) {
   if (query.is_alphabetic) return a.text < b.text;  // a missing BY value sorts first
   return a.number != b.number ? a.number < b.number : a.element < b.element;
 }
@@ -143,9 +146,9 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
   for (std::string& element : elements) {
     if (!in.has_room()) return true;  // over the memory limit: the result will be discarded
     SortItem item{std::move(element)};
-    item.text =
-        query.by ? resolve_pattern(in, *query.by, item.element) : std::optional(item.element);
-    if (item.text && !in.keep(item.text->size())) return true;
+    item.text = query.by_pattern ? resolve_pattern(in, *query.by_pattern, item.element)
+                                 : std::optional(item.element);
+    if (item.text && !in.charge_element(item.text->size())) return true;
     if (!query.is_alphabetic && item.text) {
       const auto number = sorted_set_commands::parse_lenient_double(*item.text);
       if (!number) return false;
@@ -154,7 +157,7 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
     sorted.push_back(std::move(item));
   }
   std::ranges::stable_sort(sorted, [&](const SortItem& a, const SortItem& b) {
-    return query.is_descending ? comes_first(query, b, a) : comes_first(query, a, b);
+    return query.is_descending ? sorts_before(query, b, a) : sorts_before(query, a, b);
   });
   std::ranges::transform(sorted, elements.begin(),
                          [](SortItem& item) { return std::move(item.element); });
@@ -169,13 +172,13 @@ inline std::optional<std::vector<std::optional<std::string>>> run_query(Collecti
                                                                         resp::Writer& reply) {
   // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
   // Redis also sorts sets in scripts and with STORE; elsewhere its order is unspecified.
-  if (query.keeps_order() && in.type_of(key) == ValueType::kSet) {
-    query.by.reset();
+  if (query.skips_sorting() && in.type_of(key) == ValueType::kSet) {
+    query.by_pattern.reset();
     query.is_alphabetic = true;
   }
   std::vector<std::string> elements =
-      elements_of(in, key, query.is_descending && query.keeps_order());
-  if (!query.keeps_order() && !sort_elements(in, query, elements)) {
+      elements_of(in, key, query.is_descending && query.skips_sorting());
+  if (!query.skips_sorting() && !sort_elements(in, query, elements)) {
     reply.error("ERR One or more scores can't be converted into double");
     return std::nullopt;
   }
@@ -185,11 +188,11 @@ inline std::optional<std::vector<std::optional<std::string>>> run_query(Collecti
   std::vector<std::optional<std::string>> found;
   for (std::int64_t i = first; i < first + count; ++i) {
     std::string& element = elements[static_cast<std::size_t>(i)];
-    for (const std::string_view pattern : query.get) {
+    for (const std::string_view pattern : query.get_patterns) {
       found.push_back(resolve_pattern(in, pattern, element));
-      if (!in.keep(found.back() ? found.back()->size() : 0)) return std::nullopt;
+      if (!in.charge_element(found.back() ? found.back()->size() : 0)) return std::nullopt;
     }
-    if (query.get.empty()) found.emplace_back(std::move(element));
+    if (query.get_patterns.empty()) found.emplace_back(std::move(element));
   }
   return found;
 }
@@ -202,7 +205,7 @@ inline void reply_results(resp::Writer& reply,
 
 inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
   SortQuery query;
-  if (!parse(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
+  if (!parse_sort_options(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     const auto found = run_query(in, call.args[1], query, reply);
     if (found) reply_results(reply, *found);
@@ -211,14 +214,14 @@ inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
 
 inline void sort(WriteCall& call) {
   SortQuery query;
-  if (!parse(call.args.subspan(2), true, query, call.reply) || call.checking()) return;
+  if (!parse_sort_options(call.args.subspan(2), true, query, call.reply) || call.checking()) return;
   std::optional<std::vector<std::optional<std::string>>> found;
   const bool read_ok = read_during_write(
       call, [&](CollectionReader& in) { found = run_query(in, call.args[1], query, call.reply); });
   if (!read_ok || !found) return;
-  if (!query.store) return reply_results(call.reply, *found);
+  if (!query.destination_key) return reply_results(call.reply, *found);
   using ChangedList = ChangedValue<ValueType::kList>;
-  ChangedList list(call, *query.store, ChangedList::Replace{});
+  ChangedList list(call, *query.destination_key, ChangedList::Replace{});
   std::vector<std::string_view> values;
   values.reserve(found->size());
   for (const auto& item : *found) values.push_back(item ? std::string_view(*item) : "");

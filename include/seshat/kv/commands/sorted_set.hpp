@@ -29,31 +29,31 @@ namespace seshat::sorted_set_commands {
 
 // A sorted set that a write command has opened for modification.
 using ChangedSortedSet = ChangedValue<ValueType::kSortedSet>;
-struct Scored {
+struct ScoredMember {
   std::string member;
   double score;
 };
 
 // ---- Ranges
 
-enum class RangeKind : std::uint8_t { kRank, kScore, kMember };
+enum class RangeKind : std::uint8_t { kRank, kScore, kLex };
 
 // One end of a range of scores or members.
-struct Bound {
+struct RangeBound {
   double score = 0;
   std::string_view member = {};
   bool is_exclusive = false;
-  int infinity = 0;  // -1 for the BYLEX bound "-", 1 for "+", otherwise 0
+  int infinity_sign = 0;  // -1 for the BYLEX bound "-", 1 for "+", otherwise 0
 };
 
 struct RangeQuery {
-  RangeKind by = RangeKind::kRank;
+  RangeKind range_kind = RangeKind::kRank;
   bool is_reverse = false;
   bool with_scores = false;
   std::int64_t first = 0;  // start index of a range by rank
-  std::int64_t last = 0;  // stop index (inclusive) of a range by rank
-  Bound min;  // lower bound for BYSCORE or BYLEX
-  Bound max;  // upper bound for BYSCORE or BYLEX
+  std::int64_t last = 0;   // stop index (inclusive) of a range by rank
+  RangeBound min;          // lower bound for BYSCORE or BYLEX
+  RangeBound max;          // upper bound for BYSCORE or BYLEX
   std::int64_t offset = 0;
   std::int64_t limit = -1;  // negative: no limit
 };
@@ -80,16 +80,16 @@ inline std::optional<double> parse_lenient_double(std::string_view text) {
   return negative ? -number : number;
 }
 
-inline bool parse_score(std::string_view text, Bound& bound) {
+inline bool parse_score_bound(std::string_view text, RangeBound& bound) {
   bound.is_exclusive = text.starts_with('(');
   const auto score = parse_lenient_double(text.substr(bound.is_exclusive ? 1 : 0));
   bound.score = score.value_or(0);
   return score.has_value();
 }
 
-inline bool parse_member(std::string_view text, Bound& bound) {
+inline bool parse_lex_bound(std::string_view text, RangeBound& bound) {
   if (text == "-" || text == "+") {
-    bound.infinity = text == "-" ? -1 : 1;
+    bound.infinity_sign = text == "-" ? -1 : 1;
     return true;
   }
   bound.is_exclusive = text.starts_with('(');
@@ -102,7 +102,7 @@ inline bool parse_member(std::string_view text, Bound& bound) {
 // On failure, writes an error reply and returns false.
 inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery& query,
                          resp::Writer& reply) {
-  if (query.by == RangeKind::kRank) {
+  if (query.range_kind == RangeKind::kRank) {
     const auto first = arguments::integer(reply, min);
     const auto last = first ? arguments::integer(reply, max) : std::nullopt;
     if (!last) return false;
@@ -110,8 +110,8 @@ inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery&
     query.last = *last;
     return true;
   }
-  const bool by_score = query.by == RangeKind::kScore;
-  const auto parse = by_score ? parse_score : parse_member;
+  const bool by_score = query.range_kind == RangeKind::kScore;
+  const auto parse = by_score ? parse_score_bound : parse_lex_bound;
   if (parse(min, query.min) && parse(max, query.max)) return true;
   reply.error(by_score ? "ERR min or max is not a float"
                        : "ERR min or max not valid string range item");
@@ -120,16 +120,16 @@ inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery&
 
 // The range options that a command's name implies, such as BYSCORE and REV for ZREVRANGEBYSCORE.
 struct ImpliedRangeOptions {
-  std::optional<RangeKind> by = {};
+  std::optional<RangeKind> range_kind = {};
   std::optional<bool> is_reverse = {};
-  bool is_stored = false;  // true for ZRANGESTORE, which rejects WITHSCORES
+  bool stores_result = false;  // true for ZRANGESTORE, which rejects WITHSCORES
 };
 
-inline bool parse_options(Args options, ImpliedRangeOptions fixed, RangeQuery& query,
-                          resp::Writer& reply) {
+inline bool parse_range_options(Args options, ImpliedRangeOptions implied, RangeQuery& query,
+                                resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     const std::string_view name = options[i];
-    if (!fixed.is_stored && equals_ignoring_case(name, "withscores")) {
+    if (!implied.stores_result && equals_ignoring_case(name, "withscores")) {
       query.with_scores = true;
     } else if (equals_ignoring_case(name, "limit") && i + 2 < options.size()) {
       const auto offset = arguments::integer(reply, options[i + 1]);
@@ -138,38 +138,38 @@ inline bool parse_options(Args options, ImpliedRangeOptions fixed, RangeQuery& q
       query.offset = *offset;
       query.limit = *limit;
       i += 2;
-    } else if (!fixed.is_reverse && equals_ignoring_case(name, "rev")) {
-      fixed.is_reverse = true;
-    } else if (!fixed.by && equals_ignoring_case(name, "bylex")) {
-      fixed.by = RangeKind::kMember;
-    } else if (!fixed.by && equals_ignoring_case(name, "byscore")) {
-      fixed.by = RangeKind::kScore;
+    } else if (!implied.is_reverse && equals_ignoring_case(name, "rev")) {
+      implied.is_reverse = true;
+    } else if (!implied.range_kind && equals_ignoring_case(name, "bylex")) {
+      implied.range_kind = RangeKind::kLex;
+    } else if (!implied.range_kind && equals_ignoring_case(name, "byscore")) {
+      implied.range_kind = RangeKind::kScore;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
     }
   }
-  query.by = fixed.by.value_or(RangeKind::kRank);
-  query.is_reverse = fixed.is_reverse.value_or(false);
+  query.range_kind = implied.range_kind.value_or(RangeKind::kRank);
+  query.is_reverse = implied.is_reverse.value_or(false);
   return true;
 }
 
 // Parses the two bounds and the options of a ZRANGE-like command.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<RangeQuery> parse_range(Args args, const ImpliedRangeOptions& fixed,
+inline std::optional<RangeQuery> parse_range(Args args, const ImpliedRangeOptions& implied,
                                              resp::Writer& reply) {
   RangeQuery query;
-  if (!parse_options(args.subspan(2), fixed, query, reply)) return std::nullopt;
-  if (query.limit != -1 && query.by == RangeKind::kRank) {
+  if (!parse_range_options(args.subspan(2), implied, query, reply)) return std::nullopt;
+  if (query.limit != -1 && query.range_kind == RangeKind::kRank) {
     reply.error(
         "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX");
     return std::nullopt;
   }
-  if (query.with_scores && query.by == RangeKind::kMember) {
+  if (query.with_scores && query.range_kind == RangeKind::kLex) {
     reply.error("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
     return std::nullopt;
   }
-  const bool is_swapped = query.is_reverse && query.by != RangeKind::kRank;
+  const bool is_swapped = query.is_reverse && query.range_kind != RangeKind::kRank;
   if (!parse_bounds(args[is_swapped ? 1 : 0], args[is_swapped ? 0 : 1], query, reply)) {
     return std::nullopt;
   }
@@ -178,15 +178,15 @@ inline std::optional<RangeQuery> parse_range(Args args, const ImpliedRangeOption
 
 // Converts a score bound to a rank. For a lower bound, returns the rank of the first member in the
 // range. For an upper bound (`is_end`), returns the rank just past the last member in the range.
-inline std::uint64_t rank_of_score_bound(SortedSet& set, const Bound& bound, bool is_end) {
+inline std::uint64_t rank_of_score_bound(SortedSet& set, const RangeBound& bound, bool is_end) {
   return bound.is_exclusive == is_end ? set.count_below(bound.score) : set.count_up_to(bound.score);
 }
 
 // Converts a BYLEX bound to a rank, assuming that all members have the same score. For a lower
 // bound, returns the rank of the first member in the range. For an upper bound (`is_end`), returns
 // the rank just past the last member in the range.
-inline std::uint64_t rank_of_lex_bound(SortedSet& set, const Bound& bound, bool is_end) {
-  if (bound.infinity != 0) return bound.infinity < 0 ? 0 : set.size();
+inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, bool is_end) {
+  if (bound.infinity_sign != 0) return bound.infinity_sign < 0 ? 0 : set.size();
   double score = 0;
   set.visit(0, 1, Direction::kForward, [&](std::string_view, double first_score) {
     score = first_score;
@@ -202,14 +202,15 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const Bound& bound, bool 
 // Ranks count from the lowest score, even with REV.
 inline arguments::Range ranks_of(SortedSet& set, const RangeQuery& query) {
   arguments::Range range;
-  if (query.by == RangeKind::kRank) {
+  if (query.range_kind == RangeKind::kRank) {
     range = arguments::range_of(query.first, query.last, set.size());
     if (query.is_reverse) range.first = set.size() - range.first - range.count;
     return range;
   }
-  const auto before = query.by == RangeKind::kScore ? rank_of_score_bound : rank_of_lex_bound;
-  range.first = before(set, query.min, false);
-  const std::uint64_t end = before(set, query.max, true);
+  const auto rank_of_bound =
+      query.range_kind == RangeKind::kScore ? rank_of_score_bound : rank_of_lex_bound;
+  range.first = rank_of_bound(set, query.min, false);
+  const std::uint64_t end = rank_of_bound(set, query.max, true);
   range.count = end > range.first ? end - range.first : 0;
   // A negative offset wraps around to a huge number, so the result is empty.
   const auto offset = static_cast<std::uint64_t>(query.offset);
@@ -227,7 +228,7 @@ inline Direction direction_of(bool is_reverse) {
 
 // Writes the array header for `count` members. With scores, RESP3 nests each member-score pair in
 // its own array, while RESP2 uses one flat array.
-inline void begin_pairs(resp::Writer& reply, std::uint64_t count, bool with_scores) {
+inline void begin_members_reply(resp::Writer& reply, std::uint64_t count, bool with_scores) {
   const bool is_flat = with_scores && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * count : count));
 }
@@ -240,14 +241,14 @@ inline void reply_member(resp::Writer& reply, std::string_view member, double sc
 }
 
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
-                          const ImpliedRangeOptions& fixed) {
-  const auto query = parse_range(call.args.subspan(2), fixed, reply);
+                          const ImpliedRangeOptions& implied) {
+  const auto query = parse_range(call.args.subspan(2), implied, reply);
   if (!query) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     if (set == nullptr) return reply.array(0);
     const arguments::Range range = ranks_of(*set, *query);
-    begin_pairs(reply, range.count, query->with_scores);
+    begin_members_reply(reply, range.count, query->with_scores);
     set->visit(range.first, range.count, direction_of(query->is_reverse),
                [&](std::string_view member, double score) {
                  reply_member(reply, member, score, query->with_scores);
@@ -257,15 +258,15 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
 }
 
 // Implements the older forms of ZRANGE, such as ZRANGEBYSCORE and ZREVRANGE.
-inline Lookup reply_fixed_range(const ReadCall& call, resp::Writer& reply, RangeKind by,
-                                Direction direction) {
-  return reply_range(call, reply, {by, direction == Direction::kBackward});
+inline Lookup reply_legacy_range(const ReadCall& call, resp::Writer& reply, RangeKind range_kind,
+                                 Direction direction) {
+  return reply_range(call, reply, {range_kind, direction == Direction::kBackward});
 }
 
 // Implements ZCOUNT and ZLEXCOUNT.
-inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, RangeKind by) {
+inline Lookup reply_range_count(const ReadCall& call, resp::Writer& reply, RangeKind range_kind) {
   RangeQuery query;
-  query.by = by;
+  query.range_kind = range_kind;
   if (!parse_bounds(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
@@ -274,9 +275,9 @@ inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, RangeKind b
 }
 
 // Implements ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
-inline void remove_range(WriteCall& call, RangeKind by) {
+inline void remove_range(WriteCall& call, RangeKind range_kind) {
   RangeQuery query;
-  query.by = by;
+  query.range_kind = range_kind;
   if (!parse_bounds(call.args[2], call.args[3], query, call.reply) || call.checking()) return;
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
@@ -307,18 +308,18 @@ inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction fr
 
 // ---- ZADD
 
-struct AddOptions {
+struct ZaddOptions {
   bool nx = false;
   bool xx = false;
   bool gt = false;
   bool lt = false;
-  bool returns_changed = false;  // CH: the reply also counts updated members
-  bool increments = false;  // INCR: add to the score instead of replacing it
+  bool counts_changed_members = false;  // CH: the reply also counts updated members
+  bool increments_score = false;        // INCR: add to the score instead of replacing it
 };
 
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
 // GEOADD accepts only NX, XX and CH.
-inline std::size_t parse_add_options(Args args, AddOptions& options, bool is_geoadd = false) {
+inline std::size_t parse_add_options(Args args, ZaddOptions& options, bool is_geoadd = false) {
   std::size_t at = 2;
   for (; at < args.size(); ++at) {
     if (equals_ignoring_case(args[at], "nx")) {
@@ -326,9 +327,9 @@ inline std::size_t parse_add_options(Args args, AddOptions& options, bool is_geo
     } else if (equals_ignoring_case(args[at], "xx")) {
       options.xx = true;
     } else if (equals_ignoring_case(args[at], "ch")) {
-      options.returns_changed = true;
+      options.counts_changed_members = true;
     } else if (!is_geoadd && equals_ignoring_case(args[at], "incr")) {
-      options.increments = true;
+      options.increments_score = true;
     } else if (!is_geoadd && equals_ignoring_case(args[at], "gt")) {
       options.gt = true;
     } else if (!is_geoadd && equals_ignoring_case(args[at], "lt")) {
@@ -341,43 +342,45 @@ inline std::size_t parse_add_options(Args args, AddOptions& options, bool is_geo
 }
 
 // Returns the error message for incompatible ZADD options, or "" if they are compatible.
-inline std::string_view add_options_error(const AddOptions& options, std::size_t pairs) {
+inline std::string_view add_options_error(const ZaddOptions& options, std::size_t pairs) {
   if (options.nx && options.xx) {
     return "ERR XX and NX options at the same time are not compatible";
   }
   if ((options.gt && options.nx) || (options.lt && options.nx) || (options.gt && options.lt)) {
     return "ERR GT, LT, and/or NX options at the same time are not compatible";
   }
-  if (options.increments && pairs > 1) {
+  if (options.increments_score && pairs > 1) {
     return "ERR INCR option supports a single increment-element pair";
   }
   return {};
 }
 
 // The outcome of ZADD for one member.
-struct AddOutcome {
+struct ZaddOutcome {
   bool is_new = false;
   bool is_changed = false;
   std::optional<double> score = {};  // resulting score; nullopt if the update was rejected
-  bool is_nan = false;  // true if INCR produced a score that is not a number
+  bool is_nan = false;               // true if INCR produced a score that is not a number
 };
 
 // Adds or updates one member as `options` allow. If `new_members` is not null, a new member is only
 // appended to that vector, and the caller inserts it later with SortedSet::add_all().
-inline AddOutcome add(SortedSet& set, std::string_view member, double score,
-                      const AddOptions& options, std::vector<SortedSet::Scored>* new_members) {
-  const std::optional<double> before = set.score(member);
-  if (before ? options.nx : options.xx) return {};
-  if (before && options.increments) score += *before;
+inline ZaddOutcome add_member(SortedSet& set, std::string_view member, double score,
+                              const ZaddOptions& options,
+                              std::vector<SortedSet::ScoredMember>* new_members) {
+  const std::optional<double> old_score = set.score(member);
+  if (old_score ? options.nx : options.xx) return {};
+  if (old_score && options.increments_score) score += *old_score;
   if (std::isnan(score)) return {false, false, {}, true};
-  if (before && ((options.lt && score >= *before) || (options.gt && score <= *before))) return {};
-  const bool is_changed = before && score != *before;
-  if (!before && new_members != nullptr) {
+  if (old_score && ((options.lt && score >= *old_score) || (options.gt && score <= *old_score)))
+    return {};
+  const bool is_changed = old_score && score != *old_score;
+  if (!old_score && new_members != nullptr) {
     new_members->push_back({member, score});
-  } else if (!before || is_changed) {
-    set.put(member, score, before);
+  } else if (!old_score || is_changed) {
+    set.put(member, score, old_score);
   }
-  return {!before, is_changed, score};
+  return {!old_score, is_changed, score};
 }
 
 // Returns whether to insert the score-member `pairs` in bulk with SortedSet::add_all().
@@ -391,27 +394,28 @@ inline bool should_add_in_bulk(Args pairs) {
   return std::ranges::adjacent_find(members) == members.end();
 }
 
-inline void add_all(WriteCall& call, Args pairs, const std::vector<double>& scores,
-                    const AddOptions& options) {
+inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector<double>& scores,
+                                  const ZaddOptions& options) {
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
   std::int64_t added = 0;
   std::int64_t changed = 0;
-  AddOutcome last;
-  std::vector<SortedSet::Scored> new_members;
+  ZaddOutcome last_outcome;
+  std::vector<SortedSet::ScoredMember> new_members;
   const bool adds_in_bulk = should_add_in_bulk(pairs);
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    last = add(*set, pairs[2 * i + 1], scores[i], options, adds_in_bulk ? &new_members : nullptr);
-    if (last.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
-    added += last.is_new ? 1 : 0;
-    changed += last.is_changed ? 1 : 0;
+    last_outcome = add_member(*set, pairs[2 * i + 1], scores[i], options,
+                              adds_in_bulk ? &new_members : nullptr);
+    if (last_outcome.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
+    added += last_outcome.is_new ? 1 : 0;
+    changed += last_outcome.is_changed ? 1 : 0;
   }
   set->add_all(new_members);
   if (added + changed > 0) set.save();
-  if (!options.increments) {
-    call.reply.integer(options.returns_changed ? added + changed : added);
-  } else if (last.score) {
-    call.reply.double_number(*last.score);
+  if (!options.increments_score) {
+    call.reply.integer(options.counts_changed_members ? added + changed : added);
+  } else if (last_outcome.score) {
+    call.reply.double_number(*last_outcome.score);
   } else {
     call.reply.null();
   }
@@ -419,14 +423,14 @@ inline void add_all(WriteCall& call, Args pairs, const std::vector<double>& scor
 
 // ---- ZPOPMIN and others
 
-inline std::vector<Scored> pop_from(const WriteCall& call, SortedSet& set, bool is_min,
-                                    std::uint64_t count) {
-  std::vector<Scored> popped;
+inline std::vector<ScoredMember> pop_from(const WriteCall& call, SortedSet& set, bool is_min,
+                                          std::uint64_t count) {
+  std::vector<ScoredMember> popped;
   count = std::min(count, set.size());
   const std::uint64_t first = is_min ? 0 : set.size() - count;
   set.visit(first, count, direction_of(!is_min), [&](std::string_view member, double score) {
     popped.push_back({std::string(member), score});
-    return call.keys->rows().count_memory(member.size() + 2 * kElementBytes);
+    return call.keys->rows().count_memory(member.size() + 2 * kElementOverheadBytes);
   });
   set.erase_range(first, count);
   return popped;
@@ -436,7 +440,8 @@ inline void pop(WriteCall& call, bool is_min) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
-  if (has_count) count = arguments::at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (has_count)
+    count = arguments::parse_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
   if (!count || call.checking()) return;
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
@@ -444,11 +449,11 @@ inline void pop(WriteCall& call, bool is_min) {
   if (!popped.empty()) set.save();
   // Without a count argument, the reply is a flat [member, score] array, even in RESP3.
   if (has_count) {
-    begin_pairs(call.reply, popped.size(), true);
+    begin_members_reply(call.reply, popped.size(), true);
   } else {
     call.reply.array(2 * popped.size());
   }
-  for (const Scored& item : popped) {
+  for (const ScoredMember& item : popped) {
     if (has_count) {
       reply_member(call.reply, item.member, item.score, true);
     } else {
@@ -459,11 +464,11 @@ inline void pop(WriteCall& call, bool is_min) {
 }
 
 // Replaces the value of `key` with a sorted set of `members`, and replies with the set's size.
-inline void store(WriteCall& call, std::string_view key, const std::vector<Scored>& members) {
+inline void store(WriteCall& call, std::string_view key, const std::vector<ScoredMember>& members) {
   ChangedSortedSet set(call, key, ChangedSortedSet::Replace{});
-  std::vector<SortedSet::Scored> added;
+  std::vector<SortedSet::ScoredMember> added;
   added.reserve(members.size());
-  for (const Scored& item : members) added.push_back({item.member, item.score});
+  for (const ScoredMember& item : members) added.push_back({item.member, item.score});
   set->add_all(added);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
@@ -472,7 +477,7 @@ inline void store(WriteCall& call, std::string_view key, const std::vector<Score
 // Implements ZMPOP and BZMPOP: pops from the first non-empty sorted set. `args[0]` is ignored; it
 // is the command name for ZMPOP and the timeout for BZMPOP.
 inline void pop_first_non_empty(WriteCall& call, Args args) {
-  const auto parsed = pop_arguments(args, "min", "max", call.reply);
+  const auto parsed = parse_pop_arguments(args, "min", "max", call.reply);
   if (!parsed || call.checking()) return;
   for (const std::string_view key : parsed->keys) {
     if (call.skips_wrong_type(key, ValueType::kSortedSet)) continue;
@@ -484,7 +489,7 @@ inline void pop_first_non_empty(WriteCall& call, Args args) {
     call.reply.array(2);
     call.reply.bulk(key);
     call.reply.array(popped.size());
-    for (const Scored& item : popped) {
+    for (const ScoredMember& item : popped) {
       call.reply.array(2);
       call.reply.bulk(item.member);
       call.reply.double_number(item.score);
@@ -546,7 +551,7 @@ inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void zadd(WriteCall& call) {
-  AddOptions options;
+  ZaddOptions options;
   const Args pairs = call.args.subspan(parse_add_options(call.args, options));
   if (pairs.empty() || pairs.size() % 2 != 0) return call.reply.error(arguments::kSyntaxError);
   const std::string_view problem = add_options_error(options, pairs.size() / 2);
@@ -557,16 +562,16 @@ inline void zadd(WriteCall& call) {
     if (!score) return call.reply.error(arguments::kNotAFloat);
     scores.push_back(*score);
   }
-  if (!call.checking()) add_all(call, pairs, scores, options);
+  if (!call.checking()) add_members_and_reply(call, pairs, scores, options);
 }
 
 inline void zincrby(WriteCall& call) {
   const auto increment = arguments::number(call.args[2]);
   if (!increment) return call.reply.error(arguments::kNotAFloat);
   if (call.checking()) return;
-  AddOptions options;
-  options.increments = true;
-  add_all(call, call.args.subspan(2), {*increment}, options);
+  ZaddOptions options;
+  options.increments_score = true;
+  add_members_and_reply(call, call.args.subspan(2), {*increment}, options);
 }
 
 inline void zrem(WriteCall& call) {
@@ -585,11 +590,11 @@ inline void zpopmax(WriteCall& call) { pop(call, false); }
 inline void zmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
 
 inline void zrangestore(WriteCall& call) {
-  ImpliedRangeOptions fixed;
-  fixed.is_stored = true;
-  const auto query = parse_range(call.args.subspan(3), fixed, call.reply);
+  ImpliedRangeOptions implied;
+  implied.stores_result = true;
+  const auto query = parse_range(call.args.subspan(3), implied, call.reply);
   if (!query || call.checking()) return;
-  std::vector<Scored> found;
+  std::vector<ScoredMember> found;
   const bool read_ok = read_during_write(call, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[2]);
     if (set == nullptr) return;
@@ -597,7 +602,7 @@ inline void zrangestore(WriteCall& call) {
     set->visit(range.first, range.count, Direction::kForward,
                [&](std::string_view member, double score) {
                  found.push_back({std::string(member), score});
-                 return in.keep(member.size());
+                 return in.charge_element(member.size());
                });
   });
   if (read_ok) store(call, call.args[1], found);
@@ -616,7 +621,7 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
     {.name = "zcard", .read = &reply_size<ValueType::kSortedSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.2.0", .complexity = "O(1)",
      .summary = "Counts the members of a sorted set", .arguments = "key"},
-    {.name = "zcount", .read = &read_with<reply_count, RangeKind::kScore>, .arity = 4,
+    {.name = "zcount", .read = &read_with<reply_range_count, RangeKind::kScore>, .arity = 4,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members with scores in a range",
@@ -625,7 +630,7 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Adds to the score of a member", .arguments = "key increment member"},
-    {.name = "zlexcount", .read = &read_with<reply_count, RangeKind::kMember>, .arity = 4,
+    {.name = "zlexcount", .read = &read_with<reply_range_count, RangeKind::kLex>, .arity = 4,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members in a range of names", .arguments = "key min max"},
@@ -660,13 +665,13 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
          "returned", .summary = "Returns members in a range of ranks, scores or names",
      .arguments = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
          "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrangebylex", .read = &read_with<reply_fixed_range, RangeKind::kMember, Direction::kForward>,
+    {.name = "zrangebylex", .read = &read_with<reply_legacy_range, RangeKind::kLex, Direction::kForward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names",
      .arguments = "key min max [LIMIT offset_count: offset count]"},
-    {.name = "zrangebyscore", .read = &read_with<reply_fixed_range, RangeKind::kScore,
+    {.name = "zrangebyscore", .read = &read_with<reply_legacy_range, RangeKind::kScore,
      Direction::kForward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.5",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
@@ -688,7 +693,7 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members from a sorted set", .arguments = "key member ..."},
-    {.name = "zremrangebylex", .write = &write_with<remove_range, RangeKind::kMember>, .arity = 4,
+    {.name = "zremrangebylex", .write = &write_with<remove_range, RangeKind::kLex>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of names", .arguments = "key min max"},
@@ -700,19 +705,19 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members with scores in a range", .arguments = "key min=double max=double"},
-    {.name = "zrevrange", .read = &read_with<reply_fixed_range, RangeKind::kRank, Direction::kBackward>,
+    {.name = "zrevrange", .read = &read_with<reply_legacy_range, RangeKind::kRank, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, from the highest score",
      .arguments = "key start stop [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrevrangebylex", .read = &read_with<reply_fixed_range, RangeKind::kMember,
+    {.name = "zrevrangebylex", .read = &read_with<reply_legacy_range, RangeKind::kLex,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names, in reverse order",
      .arguments = "key max min [LIMIT offset_count: offset count]"},
-    {.name = "zrevrangebyscore", .read = &read_with<reply_fixed_range, RangeKind::kScore,
+    {.name = "zrevrangebyscore", .read = &read_with<reply_legacy_range, RangeKind::kScore,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "

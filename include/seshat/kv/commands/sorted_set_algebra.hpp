@@ -32,7 +32,7 @@ namespace seshat::sorted_set_commands {
 enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 enum class Aggregate : std::uint8_t { kSum, kMin, kMax };
 
-struct CombineQuery {
+struct SetOperationQuery {
   SetOperation operation = SetOperation::kUnion;
   Args keys;
   std::vector<double> weights;  // one weight for each key
@@ -41,7 +41,7 @@ struct CombineQuery {
   std::size_t max_members = arguments::kMaxInteger;
 };
 
-inline std::optional<Aggregate> aggregate_of(std::string_view name) {
+inline std::optional<Aggregate> parse_aggregate(std::string_view name) {
   if (equals_ignoring_case(name, "sum")) return Aggregate::kSum;
   if (equals_ignoring_case(name, "min")) return Aggregate::kMin;
   if (equals_ignoring_case(name, "max")) return Aggregate::kMax;
@@ -49,7 +49,7 @@ inline std::optional<Aggregate> aggregate_of(std::string_view name) {
 }
 
 // Parses the values of WEIGHTS into `query`. On failure, writes an error reply and returns false.
-inline bool parse_weights(Args texts, CombineQuery& query, resp::Writer& reply) {
+inline bool parse_weights(Args texts, SetOperationQuery& query, resp::Writer& reply) {
   for (std::size_t i = 0; i < texts.size(); ++i) {
     const auto weight = arguments::number(texts[i]);
     if (!weight) {
@@ -61,7 +61,7 @@ inline bool parse_weights(Args texts, CombineQuery& query, resp::Writer& reply) 
   return true;
 }
 
-inline bool parse_combine_options(Args options, bool is_stored, CombineQuery& query,
+inline bool parse_combine_options(Args options, bool stores_result, SetOperationQuery& query,
                                   resp::Writer& reply) {
   const bool is_weighted = query.operation != SetOperation::kDifference;
   const std::size_t keys = query.keys.size();
@@ -71,10 +71,10 @@ inline bool parse_combine_options(Args options, bool is_stored, CombineQuery& qu
       if (!parse_weights(options.subspan(1, keys), query, reply)) return false;
       used = 1 + keys;
     } else if (is_weighted && options.size() > 1 && equals_ignoring_case(options[0], "aggregate")) {
-      const auto aggregate = aggregate_of(options[1]);
+      const auto aggregate = parse_aggregate(options[1]);
       query.aggregate = aggregate.value_or(Aggregate::kSum);
       used = aggregate ? 2 : 0;
-    } else if (!is_stored && equals_ignoring_case(options[0], "withscores")) {
+    } else if (!stores_result && equals_ignoring_case(options[0], "withscores")) {
       query.with_scores = true;
       used = 1;
     }
@@ -89,7 +89,7 @@ inline bool parse_combine_options(Args options, bool is_stored, CombineQuery& qu
 
 // Parses `numkeys key ...` into `query` and sets `options` to the remaining arguments.
 // On failure, writes an error reply and returns false.
-inline bool parse_keys(Args args, std::string_view name, CombineQuery& query, Args& options,
+inline bool parse_keys(Args args, std::string_view name, SetOperationQuery& query, Args& options,
                        resp::Writer& reply) {
   const auto count = arguments::integer(reply, args[0]);
   if (!count) return false;
@@ -127,19 +127,19 @@ struct Source {
   // it fast to look up its members in the other input sets.
   template <class Visit>
   void visit(Visit visit) const {
-    if (sorted_set != nullptr) sorted_set->visit_by_name(visit);
+    if (sorted_set != nullptr) sorted_set->visit_unordered(visit);
     if (set == nullptr) return;
     set->visit(0, set->size(), Direction::kForward,
                [&](const Element& element) { return visit(element.key, 1.0); });
   }
   // Returns `score` times the weight. As in Redis, infinity * 0 is 0.
-  [[nodiscard]] double weighted(double score) const {
+  [[nodiscard]] double weighted_score(double score) const {
     const double value = weight * score;
     return std::isnan(value) ? 0 : value;
   }
 };
 
-inline double aggregated(Aggregate operation, double total, double value) {
+inline double aggregate_scores(Aggregate operation, double total, double value) {
   if (operation == Aggregate::kMin) return std::min(total, value);
   if (operation == Aggregate::kMax) return std::max(total, value);
   const double sum = total + value;
@@ -149,7 +149,7 @@ inline double aggregated(Aggregate operation, double total, double value) {
 // Opens the input sets and returns them smallest first (for ZDIFF: in argument order).
 // The order affects the floating-point rounding of summed scores.
 // A key that is repeated with the same weight is skipped, unless scores are summed.
-inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery& query) {
+inline std::vector<Source> open_sources(CollectionReader& in, const SetOperationQuery& query) {
   std::vector<Source> sources;
   const bool is_difference = query.operation == SetOperation::kDifference;
   const bool sums_scores = !is_difference && query.aggregate == Aggregate::kSum;
@@ -173,74 +173,77 @@ inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery
 
 // ---- Combining
 
-inline std::vector<Scored> union_of(CollectionReader& in, const std::vector<Source>& sources,
-                                    Aggregate operation) {
-  std::vector<Scored> members;
+inline std::vector<ScoredMember> union_of(CollectionReader& in, const std::vector<Source>& sources,
+                                          Aggregate operation) {
+  std::vector<ScoredMember> members;
   // Maps each member to its index in `members`. The map is never iterated, so its order cannot
   // affect the result.
-  HashMap<std::string, std::size_t>
-      member_indexes;
+  HashMap<std::string, std::size_t> member_indexes;
   for (const Source& source : sources) {
     if (!in.has_room()) break;
     source.visit([&](std::string_view member, double score) {
-      const double value = source.weighted(score);
+      const double value = source.weighted_score(score);
       const auto [place, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
         members.push_back({place->first, value});
-        return in.keep(2 * member.size() + kElementBytes);
+        return in.charge_element(2 * member.size() + kElementOverheadBytes);
       }
       double& total = members[place->second].score;
-      total = aggregated(operation, total, value);
-      return in.compare();
+      total = aggregate_scores(operation, total, value);
+      return in.charge_lookup();
     });
   }
   return members;
 }
 
-inline std::vector<Scored> intersection_of(CollectionReader& in, const std::vector<Source>& sources,
-                                           const CombineQuery& query) {
-  std::vector<Scored> members;
+inline std::vector<ScoredMember> intersection_of(CollectionReader& in,
+                                                 const std::vector<Source>& sources,
+                                                 const SetOperationQuery& query) {
+  std::vector<ScoredMember> members;
   sources.front().visit([&](std::string_view member, double score) {
-    double total = sources.front().weighted(score);
+    double total = sources.front().weighted_score(score);
     for (std::size_t i = 1; i < sources.size(); ++i) {
       const std::optional<double> other = sources[i].score(member);
       if (!other) return true;
-      total = aggregated(query.aggregate, total, sources[i].weighted(*other));
+      total = aggregate_scores(query.aggregate, total, sources[i].weighted_score(*other));
     }
     members.push_back({std::string(member), total});
-    return members.size() < query.max_members && in.keep(member.size());
+    return members.size() < query.max_members && in.charge_element(member.size());
   });
   return members;
 }
 
-inline std::vector<Scored> difference_of(CollectionReader& in, const std::vector<Source>& sources) {
-  std::vector<Scored> members;
+inline std::vector<ScoredMember> difference_of(CollectionReader& in,
+                                               const std::vector<Source>& sources) {
+  std::vector<ScoredMember> members;
   sources.front().visit([&](std::string_view member, double score) {
     const bool is_elsewhere =
         std::any_of(sources.begin() + 1, sources.end(),
                     [&](const Source& source) { return source.score(member).has_value(); });
     if (is_elsewhere) return true;
     members.push_back({std::string(member), score});
-    return in.keep(member.size());
+    return in.charge_element(member.size());
   });
   return members;
 }
 
 // Returns the union, intersection or difference for `query`, sorted by score and then by member.
-inline std::vector<Scored> combined(CollectionReader& in, const CombineQuery& query) {
+inline std::vector<ScoredMember> combine_sets(CollectionReader& in,
+                                              const SetOperationQuery& query) {
   const std::vector<Source> sources = open_sources(in, query);
-  std::vector<Scored> members =
+  std::vector<ScoredMember> members =
       query.operation == SetOperation::kUnion        ? union_of(in, sources, query.aggregate)
       : query.operation == SetOperation::kDifference ? difference_of(in, sources)
                                                      : intersection_of(in, sources, query);
-  std::ranges::sort(members, [](const Scored& a, const Scored& b) {
+  std::ranges::sort(members, [](const ScoredMember& a, const ScoredMember& b) {
     return std::tie(a.score, a.member) < std::tie(b.score, b.member);
   });
   return members;
 }
 
-inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, SetOperation operation) {
-  CombineQuery query;
+inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
+                                  SetOperation operation) {
+  SetOperationQuery query;
   query.operation = operation;
   Args options;
   if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) return Lookup::kFound;
@@ -249,32 +252,32 @@ inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, SetOpera
   resp::Writer error_writer(problem, reply.protocol());
   (void)parse_combine_options(options, false, query, error_writer);
   return answer_from(call, reply, [&](CollectionReader& in) {
-    const std::vector<Scored> members = combined(in, query);
+    const std::vector<ScoredMember> members = combine_sets(in, query);
     if (!problem.empty()) return reply.raw(problem);
-    begin_pairs(reply, members.size(), query.with_scores);
-    for (const Scored& item : members) {
+    begin_members_reply(reply, members.size(), query.with_scores);
+    for (const ScoredMember& item : members) {
       if (!in.has_room()) return;
       reply_member(reply, item.member, item.score, query.with_scores);
     }
   });
 }
 
-inline void store_combined(WriteCall& call, SetOperation operation) {
-  CombineQuery query;
+inline void store_set_operation(WriteCall& call, SetOperation operation) {
+  SetOperationQuery query;
   query.operation = operation;
   Args options;
   if (!parse_keys(call.args.subspan(2), call.name, query, options, call.reply) ||
       !parse_combine_options(options, true, query, call.reply) || call.checking()) {
     return;
   }
-  std::vector<Scored> members;
-  if (read_during_write(call, [&](CollectionReader& in) { members = combined(in, query); })) {
+  std::vector<ScoredMember> members;
+  if (read_during_write(call, [&](CollectionReader& in) { members = combine_sets(in, query); })) {
     store(call, call.args[1], members);
   }
 }
 
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
-  CombineQuery query;
+  SetOperationQuery query;
   query.operation = SetOperation::kIntersection;
   // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_sources() skip repeated
   // keys.
@@ -285,13 +288,13 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   }
   std::string problem;
   resp::Writer error_writer(problem, reply.protocol());
-  query.max_members = cardinality_limit(options, error_writer).value_or(1);
+  query.max_members = parse_cardinality_limit(options, error_writer).value_or(1);
   return answer_from(call, reply, [&](CollectionReader& in) {
     if (!problem.empty()) {
       (void)open_sources(in, query);
       return reply.raw(problem);
     }
-    reply.integer(static_cast<std::int64_t>(combined(in, query).size()));
+    reply.integer(static_cast<std::int64_t>(combine_sets(in, query).size()));
   });
 }
 
@@ -299,17 +302,17 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
 
 // clang-format off
 inline constexpr auto kAlgebraTable = in_group("sorted-set", std::to_array<Command>({
-    {.name = "zdiff", .read = &read_with<reply_combined, SetOperation::kDifference>, .arity = -3,
+    {.name = "zdiff", .read = &read_with<reply_set_operation, SetOperation::kDifference>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
      .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zdiffstore", .write = &write_with<store_combined, SetOperation::kDifference>, .arity = -4,
+    {.name = "zdiffstore", .write = &write_with<store_set_operation, SetOperation::kDifference>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
      .arguments = "destination numkeys key ..."},
-    {.name = "zinter", .read = &read_with<reply_combined, SetOperation::kIntersection>, .arity = -3,
+    {.name = "zinter", .read = &read_with<reply_set_operation, SetOperation::kIntersection>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
@@ -320,19 +323,19 @@ inline constexpr auto kAlgebraTable = in_group("sorted-set", std::to_array<Comma
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Counts the members that all sorted sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "zinterstore", .write = &write_with<store_combined, SetOperation::kIntersection>,
+    {.name = "zinterstore", .write = &write_with<store_set_operation, SetOperation::kIntersection>,
      .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
      .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
-    {.name = "zunion", .read = &read_with<reply_combined, SetOperation::kUnion>, .arity = -3,
+    {.name = "zunion", .read = &read_with<reply_set_operation, SetOperation::kUnion>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zunionstore", .write = &write_with<store_combined, SetOperation::kUnion>, .arity = -4,
+    {.name = "zunionstore", .write = &write_with<store_set_operation, SetOperation::kUnion>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that any sorted set has",

@@ -36,25 +36,25 @@ inline constexpr std::string_view kInvalidId =
     "ERR Invalid stream ID specified as stream command argument";
 
 // Which end of an id range an argument specifies.
-enum class End : std::uint8_t { kFirst, kLast };
+enum class RangeEnd : std::uint8_t { kFirst, kLast };
 
 // ---- Trimming
 
 // The options of XADD and XTRIM: MAXLEN | MINID [= | ~] threshold [LIMIT count].
 struct TrimOptions {
-  enum class By : std::uint8_t { kNothing, kLength, kId };
+  enum class Strategy : std::uint8_t { kNone, kMaxLen, kMinId };
   // How trimming treats entries that consumer groups still refer to: the options KEEPREF, DELREF
   // and ACKED of Redis (see stream_deletion.hpp).
-  enum class Rule : std::uint8_t { kKeepRef, kDelRef, kAcked };
-  By by = By::kNothing;
-  std::optional<Rule> rule = {};
+  enum class ReferencePolicy : std::uint8_t { kKeepRef, kDelRef, kAcked };
+  Strategy strategy = Strategy::kNone;
+  std::optional<ReferencePolicy> reference_policy = {};
   bool is_exact = true;  // false for approximate trimming (~)
   std::uint64_t max_length = 0;
   StreamId min_id = {};
   std::optional<std::uint64_t> limit = {};  // maximum number of entries to remove
 
   // Returns how many of the oldest entries of `stream` these options would remove.
-  [[nodiscard]] std::uint64_t excess(collections::Stream& stream) const;
+  [[nodiscard]] std::uint64_t excess_entries(collections::Stream& stream) const;
   // Trims `stream` and returns the number of entries removed.
   std::uint64_t apply(collections::Stream& stream) const;
 };
@@ -62,9 +62,9 @@ struct TrimOptions {
 // The arguments of XADD after the key.
 struct XaddArguments {
   TrimOptions trim = {};
-  bool creates_stream = true;  // false if NOMKSTREAM was given
-  std::optional<StreamId> id = {};  // id of the new entry; nullopt for `*` (auto-generated)
-  bool has_sequence = true;  // false if the sequence number is `*`, as in `5-*`
+  bool creates_stream = true;         // false if NOMKSTREAM was given
+  std::optional<StreamId> id = {};    // id of the new entry; nullopt for `*` (auto-generated)
+  bool has_sequence = true;           // false if the sequence number is `*`, as in `5-*`
   std::size_t first_field_index = 0;  // index of the first field in the arguments
 };
 
@@ -124,8 +124,8 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 // Parses one end of an id range: an id, "-", "+", or an exclusive bound such as "(5-1". On failure,
 // writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<StreamId> parse_bound(resp::Writer& reply, std::string_view text,
-                                                         End end) {
-  const bool is_first = end == End::kFirst;
+                                                         RangeEnd end) {
+  const bool is_first = end == RangeEnd::kFirst;
   const std::uint64_t sequence = is_first ? 0 : collections::kLastStreamId.sequence;
   if (text == "-") return StreamId{};
   if (text == "+") return collections::kLastStreamId;
@@ -147,23 +147,24 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 
 // Returns how many of the oldest entries to remove. As in Redis, approximate trimming (~) removes
 // only whole blocks of entries, so most XADD calls remove nothing and write less to storage.
-inline std::uint64_t TrimOptions::excess(collections::Stream& stream) const {
-  if (by == By::kNothing) return 0;
+inline std::uint64_t TrimOptions::excess_entries(collections::Stream& stream) const {
+  if (strategy == Strategy::kNone) return 0;
   const std::uint64_t length = stream.length();
-  std::uint64_t excess = 0;
-  if (by == By::kId) excess = stream.position_of(min_id);
-  if (by == By::kLength) excess = length - std::min(length, max_length);
-  if (is_exact) return excess;
+  std::uint64_t excess_entries = 0;
+  if (strategy == Strategy::kMinId) excess_entries = stream.position_of(min_id);
+  if (strategy == Strategy::kMaxLen) excess_entries = length - std::min(length, max_length);
+  if (is_exact) return excess_entries;
   const std::uint64_t max_removed = limit.value_or(std::numeric_limits<std::uint64_t>::max());
-  if (excess == length && length <= max_removed) return length;
-  excess = std::min(excess, max_removed);
-  return excess - excess % collections::Stream::kTrimBlockEntries;
+  if (excess_entries == length && length <= max_removed) return length;
+  excess_entries = std::min(excess_entries, max_removed);
+  return excess_entries - excess_entries % collections::Stream::kTrimBlockEntries;
 }
 
 inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
-  const std::uint64_t count = excess(stream);
+  const std::uint64_t count = excess_entries(stream);
   std::vector<collections::ConsumerGroup> groups;
-  if (count != 0 && rule.value_or(Rule::kKeepRef) != Rule::kKeepRef) {
+  if (count != 0 &&
+      reference_policy.value_or(ReferencePolicy::kKeepRef) != ReferencePolicy::kKeepRef) {
     visit_groups(stream,
                  [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
   }
@@ -172,9 +173,10 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
     return count;
   }
   std::vector<StreamId> ids;
-  stream.visit({0, by == By::kId ? count : stream.length()}, Direction::kForward,
+  stream.visit({0, strategy == Strategy::kMinId ? count : stream.length()}, Direction::kForward,
                [&](const StreamId& id, std::string_view) {
-                 for (std::size_t i = 0; rule == Rule::kAcked && i < groups.size(); ++i) {
+                 for (std::size_t i = 0;
+                      reference_policy == ReferencePolicy::kAcked && i < groups.size(); ++i) {
                    if (id > groups[i].last_id()) return false;
                    if (groups[i].pending(id)) return true;
                  }
@@ -196,7 +198,7 @@ class TrimParser {
  public:
   TrimParser(Args args, resp::Writer& reply) : args_(args), reply_(reply) {}
 
-  [[nodiscard]] const TrimOptions& trim() const { return trim_; }
+  [[nodiscard]] const TrimOptions& parsed_options() const { return options_; }
   [[nodiscard]] bool failed() const { return failed_; }
   bool fail(std::string_view error) {
     reply_.error(error);
@@ -208,10 +210,10 @@ class TrimParser {
   // the argument is not a trimming option. Returns true even if the option's value is invalid, so
   // the caller must check failed().
   [[nodiscard]] bool parse_option(std::size_t& at) {
-    constexpr std::array kRules = {"keepref", "delref", "acked"};
-    for (std::size_t i = 0; i < kRules.size() && !trim_.rule; ++i) {
-      if (!equals_ignoring_case(args_[at], kRules[i])) continue;
-      trim_.rule = static_cast<TrimOptions::Rule>(i);
+    constexpr std::array kPolicyNames = {"keepref", "delref", "acked"};
+    for (std::size_t i = 0; i < kPolicyNames.size() && !options_.reference_policy; ++i) {
+      if (!equals_ignoring_case(args_[at], kPolicyNames[i])) continue;
+      options_.reference_policy = static_cast<TrimOptions::ReferencePolicy>(i);
       ++at;
       return true;
     }
@@ -223,7 +225,7 @@ class TrimParser {
     const auto limit = arguments::integer(reply_, args_[at + 1]);
     if (!limit) return failed_ = true;
     if (*limit < 0) return fail("ERR The LIMIT argument must be >= 0.");
-    trim_.limit = static_cast<std::uint64_t>(*limit);
+    options_.limit = static_cast<std::uint64_t>(*limit);
     at += 2;
     return true;
   }
@@ -232,60 +234,60 @@ class TrimParser {
   // On failure, writes an error reply and returns nullopt.
   [[nodiscard]] std::optional<TrimOptions> finish() {
     constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimBlockEntries;
-    const bool has_limit = trim_.limit.has_value();
-    if (trim_.limit.value_or(0) != 0 && trim_.by == TrimOptions::By::kNothing) {
+    const bool has_limit = options_.limit.has_value();
+    if (options_.limit.value_or(0) != 0 && options_.strategy == TrimOptions::Strategy::kNone) {
       fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
-    } else if (has_limit && trim_.is_exact) {
+    } else if (has_limit && options_.is_exact) {
       fail("ERR syntax error, LIMIT cannot be used without the special ~ option");
     }
     if (failed_) return std::nullopt;
-    if (!has_limit && !trim_.is_exact) trim_.limit = kDefaultLimit;
-    if (trim_.limit == 0) trim_.limit.reset();
-    return trim_;
+    if (!has_limit && !options_.is_exact) options_.limit = kDefaultLimit;
+    if (options_.limit == 0) options_.limit.reset();
+    return options_;
   }
 
  private:
   bool parse_threshold(std::size_t& at, bool by_length) {
-    if (trim_.by != TrimOptions::By::kNothing) {
+    if (options_.strategy != TrimOptions::Strategy::kNone) {
       return fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     }
-    trim_.by = by_length ? TrimOptions::By::kLength : TrimOptions::By::kId;
+    options_.strategy = by_length ? TrimOptions::Strategy::kMaxLen : TrimOptions::Strategy::kMinId;
     ++at;
-    trim_.is_exact = true;
+    options_.is_exact = true;
     if (at + 1 < args_.size() && (args_[at] == "~" || args_[at] == "=")) {
-      trim_.is_exact = args_[at++] == "=";
+      options_.is_exact = args_[at++] == "=";
     }
     const std::string_view threshold = args_[at++];
     if (by_length) {
       const auto length = arguments::integer(reply_, threshold);
       if (!length) return failed_ = true;
       if (*length < 0) return fail("ERR The MAXLEN argument must be >= 0.");
-      trim_.max_length = static_cast<std::uint64_t>(*length);
+      options_.max_length = static_cast<std::uint64_t>(*length);
     } else {
       const std::optional<StreamId> id = stream_arguments::id(reply_, threshold);
       if (!id) return failed_ = true;
-      trim_.min_id = *id;
+      options_.min_id = *id;
     }
     return true;
   }
 
   Args args_;
   resp::Writer& reply_;
-  TrimOptions trim_;
+  TrimOptions options_;
   bool failed_ = false;
 };
 
 // Parses the arguments of XADD. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<XaddArguments> addition(const WriteCall& call) {
+[[nodiscard]] inline std::optional<XaddArguments> xadd_arguments(const WriteCall& call) {
   const Args args = call.args;
   TrimParser options(args, call.reply);
-  XaddArguments addition;
+  XaddArguments xadd_arguments;
   std::size_t at = 2;
   while (at < args.size() && args[at] != "*") {
     if (options.parse_option(at)) {
       if (options.failed()) return std::nullopt;
     } else if (equals_ignoring_case(args[at], "nomkstream")) {
-      addition.creates_stream = false;
+      xadd_arguments.creates_stream = false;
       ++at;
     } else {
       const std::string_view id = args[at];
@@ -293,36 +295,38 @@ class TrimParser {
       // rejected only once the cluster's version is at least 1.1.
       const bool is_strict =
           !call.checking() && call.keys->cluster_version() >= ClusterVersion::k1_1;
-      addition.has_sequence = !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
-      addition.id = stream_arguments::id(call.reply,
-                                         addition.has_sequence ? id : id.substr(0, id.size() - 2));
-      if (!addition.id) return std::nullopt;
+      xadd_arguments.has_sequence =
+          !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
+      xadd_arguments.id = stream_arguments::id(
+          call.reply, xadd_arguments.has_sequence ? id : id.substr(0, id.size() - 2));
+      if (!xadd_arguments.id) return std::nullopt;
       break;
     }
   }
   const std::optional<TrimOptions> trim = options.finish();
   if (!trim) return std::nullopt;
-  addition.trim = *trim;
-  addition.first_field_index = at + 1;
+  xadd_arguments.trim = *trim;
+  xadd_arguments.first_field_index = at + 1;
   if (args.size() < at + 3 || (args.size() - at) % 2 == 0) {
     call.reply.error(wrong_arity_text(call.name));
     return std::nullopt;
   }
-  if (addition.id == StreamId{} && addition.has_sequence) {
+  if (xadd_arguments.id == StreamId{} && xadd_arguments.has_sequence) {
     call.reply.error("ERR The ID specified in XADD must be greater than 0-0");
     return std::nullopt;
   }
-  return addition;
+  return xadd_arguments;
 }
 
 // Parses the arguments of XTRIM. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<TrimOptions> trim(const WriteCall& call) {
+[[nodiscard]] inline std::optional<TrimOptions> xtrim_options(const WriteCall& call) {
   TrimParser options(call.args, call.reply);
   for (std::size_t at = 2; at < call.args.size();) {
     if (!options.parse_option(at)) options.fail(arguments::kSyntaxError);
     if (options.failed()) return std::nullopt;
   }
-  if (options.trim().by == TrimOptions::By::kNothing && options.trim().limit.value_or(0) == 0) {
+  if (options.parsed_options().strategy == TrimOptions::Strategy::kNone &&
+      options.parsed_options().limit.value_or(0) == 0) {
     options.fail("ERR syntax error, XTRIM must be called with a trimming strategy");
     return std::nullopt;
   }
@@ -331,9 +335,11 @@ class TrimParser {
 
 // ---- XREAD and XREADGROUP
 
-inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_view text) {
-  const auto timeout = arguments::at_least(reply, text, std::numeric_limits<std::int64_t>::min(),
-                                           "ERR timeout is not an integer or out of range");
+inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
+                                                           std::string_view text) {
+  const auto timeout =
+      arguments::parse_at_least(reply, text, std::numeric_limits<std::int64_t>::min(),
+                                "ERR timeout is not an integer or out of range");
   if (timeout && *timeout < 0) reply.error("ERR timeout is negative");
   if (!timeout || *timeout < 0) return std::nullopt;
   return static_cast<std::uint64_t>(*timeout);
@@ -341,9 +347,9 @@ inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_
 
 // Parses the arguments of XREADGROUP (if `is_xreadgroup`) or XREAD.
 // On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<XreadArguments> reading(Args args, bool is_xreadgroup,
-                                                           resp::Writer& reply) {
-  XreadArguments reading;
+[[nodiscard]] inline std::optional<XreadArguments> xread_arguments(Args args, bool is_xreadgroup,
+                                                                   resp::Writer& reply) {
+  XreadArguments xread_arguments;
   const auto refuse = [&reply](std::string_view error) {
     reply.error(error);
     return std::nullopt;
@@ -351,62 +357,64 @@ inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_
   for (std::size_t i = 1; i < args.size(); ++i) {
     const std::size_t remaining = args.size() - i - 1;
     if (equals_ignoring_case(args[i], "block") && remaining > 0) {
-      reading.block_ms = timeout_ms(reply, args[++i]);
-      if (!reading.block_ms) return std::nullopt;
+      xread_arguments.block_ms = parse_block_timeout_ms(reply, args[++i]);
+      if (!xread_arguments.block_ms) return std::nullopt;
     } else if (equals_ignoring_case(args[i], "count") && remaining > 0) {
       const auto count = arguments::integer(reply, args[++i]);
       if (!count) return std::nullopt;
-      reading.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
+      xread_arguments.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
     } else if (equals_ignoring_case(args[i], "streams") && remaining > 0) {
       if (remaining % 2 != 0) {
         return refuse(std::string("ERR Unbalanced '") + (is_xreadgroup ? "xreadgroup" : "xread") +
                       "' list of streams: for each stream key an ID or '" +
                       (is_xreadgroup ? ">" : "$") + "' must be specified.");
       }
-      reading.keys = args.subspan(i + 1, remaining / 2);
-      reading.ids = args.subspan(i + 1 + remaining / 2);
+      xread_arguments.keys = args.subspan(i + 1, remaining / 2);
+      xread_arguments.ids = args.subspan(i + 1 + remaining / 2);
       break;
     } else if (equals_ignoring_case(args[i], "group") && remaining >= 2) {
       if (!is_xreadgroup) {
         return refuse(
             "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
       }
-      reading.group = args[i + 1];
-      reading.consumer = args[i + 2];
+      xread_arguments.group = args[i + 1];
+      xread_arguments.consumer = args[i + 2];
       i += 2;
     } else if (equals_ignoring_case(args[i], "noack")) {
       if (!is_xreadgroup) {
         return refuse(
             "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
       }
-      reading.no_ack = true;
+      xread_arguments.no_ack = true;
     } else {
       return refuse(arguments::kSyntaxError);
     }
   }
-  if (reading.keys.empty()) return refuse(arguments::kSyntaxError);
-  if (is_xreadgroup && !reading.group) return refuse("ERR Missing GROUP option for XREADGROUP");
-  return reading;
+  if (xread_arguments.keys.empty()) return refuse(arguments::kSyntaxError);
+  if (is_xreadgroup && !xread_arguments.group)
+    return refuse("ERR Missing GROUP option for XREADGROUP");
+  return xread_arguments;
 }
 
 inline std::optional<XreadArguments> try_parse_xread(Args args) {
   std::string unused;
   resp::Writer reply(unused, resp::Protocol::kResp2);
-  return stream_arguments::reading(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
+  return stream_arguments::xread_arguments(args, equals_ignoring_case(args[0], "xreadgroup"),
+                                           reply);
 }
 
 // Returns the BLOCK timeout of an XREAD or XREADGROUP request; 0 means forever.
 // Returns nullopt if the request does not block.
 [[nodiscard]] inline std::optional<std::uint64_t> block_ms(Args args) {
-  const std::optional<XreadArguments> reading = try_parse_xread(args);
-  return reading ? reading->block_ms : std::nullopt;
+  const std::optional<XreadArguments> xread_arguments = try_parse_xread(args);
+  return xread_arguments ? xread_arguments->block_ms : std::nullopt;
 }
 
 // Returns the consumer group that an XREADGROUP request names.
 // Blocked clients compete for new entries only within the same group.
-[[nodiscard]] inline std::string_view group_of(Args args) {
-  const std::optional<XreadArguments> reading = try_parse_xread(args);
-  return reading ? reading->group.value_or(std::string_view()) : std::string_view();
+[[nodiscard]] inline std::string_view consumer_group_of(Args args) {
+  const std::optional<XreadArguments> xread_arguments = try_parse_xread(args);
+  return xread_arguments ? xread_arguments->group.value_or(std::string_view()) : std::string_view();
 }
 
 }  // namespace seshat::stream_arguments
@@ -468,12 +476,14 @@ inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Write
   return static_cast<std::uint64_t>(count);
 }
 
-inline Lookup range(const ReadCall& call, resp::Writer& reply, Direction direction) {
-  using stream_arguments::End;
+inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction direction) {
+  using stream_arguments::RangeEnd;
   const bool forward = direction == Direction::kForward;
-  const auto first = stream_arguments::parse_bound(reply, call.args[forward ? 2 : 3], End::kFirst);
+  const auto first =
+      stream_arguments::parse_bound(reply, call.args[forward ? 2 : 3], RangeEnd::kFirst);
   if (!first) return Lookup::kFound;
-  const auto last = stream_arguments::parse_bound(reply, call.args[forward ? 3 : 2], End::kLast);
+  const auto last =
+      stream_arguments::parse_bound(reply, call.args[forward ? 3 : 2], RangeEnd::kLast);
   if (!last) return Lookup::kFound;
   const auto count = parse_count_option(call.args.subspan(4), reply);
   if (!count) return Lookup::kFound;
@@ -515,7 +525,7 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 }
 
 // Returns the arguments with which a blocked XREAD is retried: "$" is replaced by its resolved id.
-inline std::vector<std::string> next_args(Args args, const std::vector<StreamId>& ids) {
+inline std::vector<std::string> retry_args(Args args, const std::vector<StreamId>& ids) {
   std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
   for (const StreamId& id : ids) next.push_back(text_of(id));
   return next;
@@ -531,37 +541,37 @@ inline Lookup xlen(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
-  const auto reading = stream_arguments::reading(call.args, false, reply);
-  if (!reading) return Lookup::kFound;
+  const auto xread_arguments = stream_arguments::xread_arguments(call.args, false, reply);
+  if (!xread_arguments) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     struct StreamResult {
       std::string_view key;
       Stream* stream;
       Stream::Range range;
     };
-    std::vector<StreamResult> parts;
+    std::vector<StreamResult> results;
     std::vector<StreamId> ids;
-    for (std::size_t i = 0; i < reading->keys.size(); ++i) {
-      const std::string_view key = reading->keys[i];
+    for (std::size_t i = 0; i < xread_arguments->keys.size(); ++i) {
+      const std::string_view key = xread_arguments->keys[i];
       // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
       const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
       Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
       if (in.has_wrong_type()) return;
-      const auto from = resolve_start_id(reading->ids[i], stream, reply);
+      const auto from = resolve_start_id(xread_arguments->ids[i], stream, reply);
       if (!from) return;
       ids.push_back(*from);
       if (stream == nullptr) continue;
-      const Stream::Range range = entries_after(*stream, *from, reading->count);
-      if (range.count > 0) parts.push_back({key, stream, range});
+      const Stream::Range range = entries_after(*stream, *from, xread_arguments->count);
+      if (range.count > 0) results.push_back({key, stream, range});
     }
-    if (parts.empty()) {
-      if (call.next_args != nullptr) *call.next_args = next_args(call.args, ids);
+    if (results.empty()) {
+      if (call.retry_args != nullptr) *call.retry_args = retry_args(call.args, ids);
       return reply.null_array();
     }
-    begin_xread_reply(reply, parts.size());
-    for (const StreamResult& part : parts) {
-      begin_stream_reply(reply, part.key);
-      if (!reply_entries(reply, *part.stream, part.range, Direction::kForward, in)) return;
+    begin_xread_reply(reply, results.size());
+    for (const StreamResult& result : results) {
+      begin_stream_reply(reply, result.key);
+      if (!reply_entries(reply, *result.stream, result.range, Direction::kForward, in)) return;
     }
   });
 }
@@ -573,13 +583,13 @@ inline constexpr std::string_view kIdTooSmallError =
 
 // Returns the id for the entry that XADD appends.
 // Returns nullopt if the id would not be greater than `last_id`.
-inline std::optional<StreamId> new_id(const stream_arguments::XaddArguments& addition,
-                                      const StreamId& last_id, std::uint64_t now_ms) {
-  if (!addition.id) {
+inline std::optional<StreamId> new_entry_id(const stream_arguments::XaddArguments& xadd_arguments,
+                                            const StreamId& last_id, std::uint64_t now_ms) {
+  if (!xadd_arguments.id) {
     return now_ms > last_id.time_ms ? StreamId{now_ms, 0} : next(last_id);
   }
-  StreamId id = *addition.id;
-  if (!addition.has_sequence && id.time_ms == last_id.time_ms) {
+  StreamId id = *xadd_arguments.id;
+  if (!xadd_arguments.has_sequence && id.time_ms == last_id.time_ms) {
     if (last_id.sequence == collections::kLastStreamId.sequence) return std::nullopt;
     id.sequence = last_id.sequence + 1;
   }
@@ -587,22 +597,22 @@ inline std::optional<StreamId> new_id(const stream_arguments::XaddArguments& add
 }
 
 inline void xadd(WriteCall& call) {
-  const auto addition = stream_arguments::addition(call);
-  if (!addition || call.checking()) return;
+  const auto xadd_arguments = stream_arguments::xadd_arguments(call);
+  if (!xadd_arguments || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
-  if (!stream.existed() && !addition->creates_stream) return call.reply.null();
+  if (!stream.existed() && !xadd_arguments->creates_stream) return call.reply.null();
   const StreamId& last_id = stream->head().last_id;
   if (last_id == collections::kLastStreamId) {
     return call.reply.error(
         "ERR The stream has exhausted the last possible ID, unable to add more items");
   }
-  const auto id = new_id(*addition, last_id, call.keys->now_ms());
+  const auto id = new_entry_id(*xadd_arguments, last_id, call.keys->now_ms());
   if (!id) return call.reply.error(kIdTooSmallError);
-  stream->append(*id, call.args.subspan(addition->first_field_index));
-  const std::uint64_t excess = addition->trim.apply(*stream);
+  stream->append(*id, call.args.subspan(xadd_arguments->first_field_index));
+  const std::uint64_t excess_entries = xadd_arguments->trim.apply(*stream);
   stream.save();
-  if (excess > 0) call.keys->add_event(kStreamEvents, "xtrim", call.args[1]);
+  if (excess_entries > 0) call.keys->add_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
 }
 
@@ -621,20 +631,20 @@ inline void xdel(WriteCall& call) {
 }
 
 inline void xtrim(WriteCall& call) {
-  const auto trim = stream_arguments::trim(call);
-  if (!trim || call.checking()) return;
+  const auto xtrim_options = stream_arguments::xtrim_options(call);
+  if (!xtrim_options || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
-  const std::uint64_t excess = trim->apply(*stream);
-  if (excess > 0) stream.save();
-  call.reply.integer(static_cast<std::int64_t>(excess));
+  const std::uint64_t excess_entries = xtrim_options->apply(*stream);
+  if (excess_entries > 0) stream.save();
+  call.reply.integer(static_cast<std::int64_t>(excess_entries));
 }
 
 // The arguments of XSETID.
 struct XsetidArguments {
   StreamId last_id;
   std::optional<std::uint64_t> added;  // ENTRIESADDED: number of entries ever added to the stream
-  StreamId deleted_id;  // MAXDELETEDID: highest deleted id; 0-0 leaves it unchanged
+  StreamId deleted_id;                 // MAXDELETEDID: highest deleted id; 0-0 leaves it unchanged
 };
 
 // Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.
@@ -645,14 +655,14 @@ inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
   };
   const auto last_id = stream_arguments::id(call.reply, call.args[2]);
   if (!last_id) return std::nullopt;
-  XsetidArguments head{*last_id, {}, {}};
+  XsetidArguments parsed{*last_id, {}, {}};
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
     const bool has_next = i + 1 < call.args.size();
     if (has_next && equals_ignoring_case(call.args[i], "entriesadded")) {
       const auto added = arguments::integer(call.reply, call.args[i + 1]);
       if (!added) return std::nullopt;
       if (*added < 0) return refuse("ERR entries_added must be positive");
-      head.added = static_cast<std::uint64_t>(*added);
+      parsed.added = static_cast<std::uint64_t>(*added);
     } else if (has_next && equals_ignoring_case(call.args[i], "maxdeletedid")) {
       const auto deleted_id = stream_arguments::id(call.reply, call.args[i + 1]);
       if (!deleted_id) return std::nullopt;
@@ -660,36 +670,36 @@ inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
         return refuse(
             "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
       }
-      head.deleted_id = *deleted_id;
+      parsed.deleted_id = *deleted_id;
     } else {
       return refuse(arguments::kSyntaxError);
     }
   }
-  return head;
+  return parsed;
 }
 
 inline void xsetid(WriteCall& call) {
-  const auto next = parse_xsetid(call);
-  if (!next || call.checking()) return;
+  const auto parsed = parse_xsetid(call);
+  if (!parsed || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   if (!stream.existed()) return call.reply.error("ERR no such key");
   Stream::Head& head = stream->head();
-  if (next->last_id < head.deleted_id) {
+  if (parsed->last_id < head.deleted_id) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
   }
-  if (next->last_id < stream->last_entry_id()) {
+  if (parsed->last_id < stream->last_entry_id()) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than the target stream top item");
   }
-  if (next->added && *next->added < head.length) {
+  if (parsed->added && *parsed->added < head.length) {
     return call.reply.error(
         "ERR The entries_added specified in XSETID is smaller than the target stream length");
   }
-  head.last_id = next->last_id;
-  if (next->added) head.added = *next->added;
-  if (next->deleted_id != StreamId{}) head.deleted_id = next->deleted_id;
+  head.last_id = parsed->last_id;
+  if (parsed->added) head.added = *parsed->added;
+  if (parsed->deleted_id != StreamId{}) head.deleted_id = parsed->deleted_id;
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -713,7 +723,7 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
     {.name = "xlen", .read = &xlen, .arity = 2, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"},
      .since = "5.0.0", .complexity = "O(1)", .summary = "Counts the entries of a stream",
      .arguments = "key"},
-    {.name = "xrange", .read = &read_with<range, Direction::kForward>, .arity = -4,
+    {.name = "xrange", .read = &read_with<reply_range, Direction::kForward>, .arity = -4,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range",
@@ -723,8 +733,8 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries after the given ids; can wait until there is one",
      .arguments = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
-     .waits = &stream_arguments::block_ms, .resp2 = Resp2Form::kPairsByKey},
-    {.name = "xrevrange", .read = &read_with<range, Direction::kBackward>, .arity = -4,
+     .block_timeout = &stream_arguments::block_ms, .resp2 = Resp2Form::kPairsByKey},
+    {.name = "xrevrange", .read = &read_with<reply_range, Direction::kBackward>, .arity = -4,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range, the last one first",

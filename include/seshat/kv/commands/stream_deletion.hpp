@@ -25,7 +25,7 @@
 namespace seshat::stream_group_commands {
 
 struct DeletionArguments {
-  std::string rule;  // "KEEPREF", "DELREF" or "ACKED"; empty means KEEPREF
+  std::string reference_policy;  // "KEEPREF", "DELREF" or "ACKED"; empty means KEEPREF
   std::vector<StreamId> ids;
 };
 
@@ -39,13 +39,14 @@ inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& 
   DeletionArguments deletion;
   for (std::size_t i = 0; i < args.size(); ++i) {
     const std::string name = to_upper(args[i]);
-    if (deletion.rule.empty() && (name == "KEEPREF" || name == "DELREF" || name == "ACKED")) {
-      deletion.rule = name;
+    if (deletion.reference_policy.empty() &&
+        (name == "KEEPREF" || name == "DELREF" || name == "ACKED")) {
+      deletion.reference_policy = name;
       continue;
     }
     if (name != "IDS" || ++i == args.size()) return refuse(arguments::kSyntaxError);
     const auto count = static_cast<std::size_t>(
-        arguments::at_least(reply, args[i], 1, "ERR Number of IDs must be a positive integer")
+        arguments::parse_at_least(reply, args[i], 1, "ERR Number of IDs must be a positive integer")
             .value_or(0));
     if (count == 0) return std::nullopt;
     if (count >= args.size() - i)
@@ -58,19 +59,19 @@ inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& 
   return deletion;
 }
 
-// Implements XACKDEL (if `acknowledges`) and XDELEX. The reply for each id is 1 if the entry was
+// Implements XACKDEL (if `is_xackdel`) and XDELEX. The reply for each id is 1 if the entry was
 // deleted, or 2 if a consumer group still needs the entry. It is -1 if the entry does not exist
 // (XDELEX) or is not pending (XACKDEL).
-inline void delete_entries(WriteCall& call, bool acknowledges) {
-  const auto deletion = parse_deletion(call.args.subspan(acknowledges ? 3 : 2), call.reply);
+inline void delete_entries(WriteCall& call, bool is_xackdel) {
+  const auto deletion = parse_deletion(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
   if (!deletion || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   std::optional<ConsumerGroup> acking_group;
-  if (acknowledges) acking_group.emplace(*stream, call.args[2]);
-  const bool deletes_references = deletion->rule == "DELREF";
+  if (is_xackdel) acking_group.emplace(*stream, call.args[2]);
+  const bool deletes_references = deletion->reference_policy == "DELREF";
   std::vector<ConsumerGroup> groups;
-  if (deletes_references || deletion->rule == "ACKED") {
+  if (deletes_references || deletion->reference_policy == "ACKED") {
     visit_groups(*stream, [&](std::string_view name) {
       return groups.emplace_back(*stream, name).exists();
     });
@@ -85,7 +86,7 @@ inline void delete_entries(WriteCall& call, bool acknowledges) {
       if (deletes_references) group.acknowledge(id);
       if (!deletes_references && (id > group.last_id() || group.pending(id))) return 2;
     }
-    return stream->erase(id) || acknowledges ? 1 : -1;
+    return stream->erase(id) || is_xackdel ? 1 : -1;
   };
   call.reply.array(deletion->ids.size());
   for (const StreamId& id : deletion->ids) call.reply.integer(delete_one(id));

@@ -45,17 +45,17 @@ using stream_commands::reply_id;
 // Buffers the elements of a RESP array whose length is not known in advance.
 class BufferedArray {
  public:
-  explicit BufferedArray(const resp::Writer& reply) : items_(bytes_, reply.protocol()) {}
+  explicit BufferedArray(const resp::Writer& reply) : element_writer_(bytes_, reply.protocol()) {}
   // Starts a new array element and returns the writer to which the caller must write the element.
   [[nodiscard]] resp::Writer& next() {
     ++count_;
-    return items_;
+    return element_writer_;
   }
   [[nodiscard]] std::size_t count() const { return count_; }
   [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
   // Returns whether the buffer has reached its size limit, so that no more entries should be added.
   [[nodiscard]] bool is_full() const { return bytes_.size() >= kMaxBytes; }
-  void close(resp::Writer& reply) const {
+  void write_to(resp::Writer& reply) const {
     reply.array(count_);
     reply.raw(bytes_);
   }
@@ -63,7 +63,7 @@ class BufferedArray {
  private:
   static constexpr std::size_t kMaxBytes = 8U << 20;
   std::string bytes_;
-  resp::Writer items_;
+  resp::Writer element_writer_;
   std::size_t count_ = 0;
 };
 
@@ -100,18 +100,18 @@ inline constexpr std::string_view kKeyRequiredError =
 
 // The options of XGROUP CREATE and SETID.
 struct GroupOptions {
-  bool makes_stream = false;  // true if MKSTREAM was given
+  bool creates_stream = false;  // true if MKSTREAM was given
   ConsumerGroup::EntriesRead entries_read = {};
 };
 
 // Parses the options of XGROUP CREATE or SETID.
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
-                                                       bool may_make_stream) {
+                                                       bool allows_mkstream) {
   GroupOptions options;
   for (std::size_t i = 5; i < call.args.size(); ++i) {
-    if (may_make_stream && equals_ignoring_case(call.args[i], "mkstream")) {
-      options.makes_stream = true;
+    if (allows_mkstream && equals_ignoring_case(call.args[i], "mkstream")) {
+      options.creates_stream = true;
     } else if (i + 1 < call.args.size() && equals_ignoring_case(call.args[i], "entriesread")) {
       const auto entries = arguments::integer(call.reply, call.args[++i]);
       if (!entries) return std::nullopt;
@@ -159,7 +159,7 @@ inline void xgroup_create(WriteCall& call) {
   if (!options || call.checking()) return;
   ChangedStream stream(call, call.args[2]);
   if (stream.is_refused()) return;
-  if (!stream.existed() && !options->makes_stream) return call.reply.error(kKeyRequiredError);
+  if (!stream.existed() && !options->creates_stream) return call.reply.error(kKeyRequiredError);
   if (call.args.size() > kMaxArguments) {
     return call.reply.error(syntax_error("XGROUP", call.args[1]));
   }
@@ -239,17 +239,17 @@ inline void touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup&
 // Opens the consumer group in the i-th stream of an XREADGROUP request, and validates the id given
 // for that stream. On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> open_group_for_read(
-    const WriteCall& call, ChangedStream& stream, const stream_arguments::XreadArguments& reading,
-    std::size_t i) {
+    const WriteCall& call, ChangedStream& stream,
+    const stream_arguments::XreadArguments& xread_arguments, std::size_t i) {
   if (stream.is_refused()) return std::nullopt;
   std::optional<ConsumerGroup> group;
-  if (stream.existed()) group.emplace(*stream, *reading.group);
+  if (stream.existed()) group.emplace(*stream, *xread_arguments.group);
   if (!group || !group->exists()) {
-    call.reply.error(no_key_or_group_error(reading.keys[i], *reading.group) +
+    call.reply.error(no_key_or_group_error(xread_arguments.keys[i], *xread_arguments.group) +
                      " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
-  const std::string_view id = reading.ids[i];
+  const std::string_view id = xread_arguments.ids[i];
   if (id == "$" || id == "+") {
     const std::string name = "The " + std::string(id) + " ID ";
     call.reply.error(
@@ -277,16 +277,17 @@ inline void update_entries_read(Stream& stream, const StreamId& id,
   if (read && !stream.has_gap_from(id)) {
     ++*read;
   } else if (stream.head().added > 0) {
-    read = stream.added_up_to(id);
+    read = stream.entries_added_up_to(id);
   }
 }
 
 // Delivers the stream entries that the consumer group has not received yet, and appends them to
 // `entries`. Leaves the group unchanged if there are no new entries.
-inline void deliver_new(WriteCall& call, const stream_arguments::XreadArguments& reading,
-                        Stream& stream, ConsumerGroup& group, BufferedArray& entries) {
+inline void deliver_new_entries(WriteCall& call,
+                                const stream_arguments::XreadArguments& xread_arguments,
+                                Stream& stream, ConsumerGroup& group, BufferedArray& entries) {
   const Stream::Range range =
-      stream_commands::entries_after(stream, group.last_id(), reading.count);
+      stream_commands::entries_after(stream, group.last_id(), xread_arguments.count);
   std::vector<StreamId> ids;
   stream.visit(range, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
     reply_entry(entries.next(), id, fields);
@@ -299,17 +300,18 @@ inline void deliver_new(WriteCall& call, const stream_arguments::XreadArguments&
   group.set(ids.back(), entries_read);
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer =
-      group.add_consumer(reading.consumer, now_ms, reading.no_ack ? 0 : now_ms);
-  if (!reading.no_ack) group.deliver(ids, consumer, now_ms);
+      group.add_consumer(xread_arguments.consumer, now_ms, xread_arguments.no_ack ? 0 : now_ms);
+  if (!xread_arguments.no_ack) group.deliver(ids, consumer, now_ms);
 }
 
 // Redelivers the consumer's pending entries with ids above `after_id`, and appends them to
 // `entries`. An entry that is no longer in the stream has null instead of its fields.
-inline void deliver_again(WriteCall& call, const stream_arguments::XreadArguments& reading,
-                          const StreamId& after_id, Stream& stream, ConsumerGroup& group,
-                          BufferedArray& entries) {
+inline void redeliver_pending_entries(WriteCall& call,
+                                      const stream_arguments::XreadArguments& xread_arguments,
+                                      const StreamId& after_id, Stream& stream,
+                                      ConsumerGroup& group, BufferedArray& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
-  const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
+  const std::uint32_t consumer = group.add_consumer(xread_arguments.consumer, now_ms);
   // `after_id` always has a successor: redelivery_start_id() never returns the highest possible id.
   const std::optional<StreamId> first = next(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
@@ -323,7 +325,7 @@ inline void deliver_again(WriteCall& call, const stream_arguments::XreadArgument
       reply_id(next, id);
       next.null_array();
     }
-    return entries.count() != reading.count && !entries.is_full();
+    return entries.count() != xread_arguments.count && !entries.is_full();
   };
   if (first) group.visit_pending(*first, kLastStreamId, consumer, reply);
   for (const auto& [id, entry] : delivered) {
@@ -332,38 +334,38 @@ inline void deliver_again(WriteCall& call, const stream_arguments::XreadArgument
 }
 
 inline void xreadgroup(WriteCall& call) {
-  const auto reading = stream_arguments::reading(call.args, true, call.reply);
-  if (!reading || call.checking()) return;
-  const std::size_t streams = reading->keys.size();
+  const auto xread_arguments = stream_arguments::xread_arguments(call.args, true, call.reply);
+  if (!xread_arguments || call.checking()) return;
+  const std::size_t streams = xread_arguments->keys.size();
   // Validate all streams first, so that an error leaves all of them unchanged.
   for (std::size_t i = 0; i < streams && streams > 1; ++i) {
-    ChangedStream stream(call, reading->keys[i]);
-    if (!open_group_for_read(call, stream, *reading, i)) return;
+    ChangedStream stream(call, xread_arguments->keys[i]);
+    if (!open_group_for_read(call, stream, *xread_arguments, i)) return;
   }
-  std::string parts;
+  std::string stream_replies;
   std::size_t count = 0;
   for (std::size_t i = 0; i < streams; ++i) {
-    ChangedStream stream(call, reading->keys[i]);
-    auto group = open_group_for_read(call, stream, *reading, i);
+    ChangedStream stream(call, xread_arguments->keys[i]);
+    auto group = open_group_for_read(call, stream, *xread_arguments, i);
     if (!group) return;
     BufferedArray entries(call.reply);
-    touch_consumer(call, reading->keys[i], *group, reading->consumer);
-    const std::optional<StreamId> after_id = redelivery_start_id(reading->ids[i]);
+    touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer);
+    const std::optional<StreamId> after_id = redelivery_start_id(xread_arguments->ids[i]);
     if (after_id) {
-      deliver_again(call, *reading, *after_id, *stream, *group, entries);
+      redeliver_pending_entries(call, *xread_arguments, *after_id, *stream, *group, entries);
     } else {
-      deliver_new(call, *reading, *stream, *group, entries);
+      deliver_new_entries(call, *xread_arguments, *stream, *group, entries);
     }
     stream.save();
     if (!after_id && entries.count() == 0) continue;
-    resp::Writer part(parts, call.reply.protocol());
-    stream_commands::begin_stream_reply(part, reading->keys[i]);
-    entries.close(part);
+    resp::Writer stream_reply(stream_replies, call.reply.protocol());
+    stream_commands::begin_stream_reply(stream_reply, xread_arguments->keys[i]);
+    entries.write_to(stream_reply);
     ++count;
   }
   if (count == 0) return call.reply.raw(kNullArrayReply);
   stream_commands::begin_xread_reply(call.reply, count);
-  call.reply.raw(parts);
+  call.reply.raw(stream_replies);
 }
 
 // ---- Pending entries ----------------------------------------------------------------------------
@@ -387,41 +389,43 @@ inline void xack(WriteCall& call) {
 
 struct ClaimOptions {
   std::uint64_t min_idle_ms = 0;
-  bool only_ids = false;  // true if JUSTID was given
-  bool force = false;  // FORCE: also claim entries that are not pending
+  bool returns_only_ids = false;                   // true if JUSTID was given
+  bool force = false;                              // FORCE: also claim entries that are not pending
   std::optional<std::uint64_t> delivered_ms = {};  // delivery time to set (IDLE or TIME)
-  std::optional<std::uint64_t> deliveries = {};  // delivery count to set (RETRYCOUNT)
+  std::optional<std::uint64_t> deliveries = {};    // delivery count to set (RETRYCOUNT)
 };
 
 // Transfers pending entries of a group to a consumer, for XCLAIM and XAUTOCLAIM.
 class Claimer {
  public:
-  Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const ClaimOptions& claim)
-      : call_(call), stream_(stream), group_(group), claim_(claim), entries_(call.reply) {}
+  Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const ClaimOptions& options)
+      : call_(call), stream_(stream), group_(group), options_(options), entries_(call.reply) {}
 
   [[nodiscard]] BufferedArray& entries() { return entries_; }
 
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
-  // Tries to claim entry `id`. `before` is its record in the pending entries list (PEL), if any.
+  // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if any.
   // If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
-  Result claim(const StreamId& id, const std::optional<PendingEntry>& before) {
+  Result claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
     const auto fields = stream_.fields_of(id);
     if (!fields) {
       group_.acknowledge(id);
       return Result::kDeleted;
     }
     const std::uint64_t now_ms = call_.keys->now_ms();
-    if (!before && !claim_.force) return Result::kSkipped;
-    if (before && elapsed_ms(before->delivered_ms, now_ms) < claim_.min_idle_ms) {
+    if (!pending_entry && !options_.force) return Result::kSkipped;
+    if (pending_entry && elapsed_ms(pending_entry->delivered_ms, now_ms) < options_.min_idle_ms) {
       return Result::kSkipped;
     }
-    claim_.only_ids ? reply_id(entries_.next(), id) : reply_entry(entries_.next(), id, *fields);
-    if (!consumer_) consumer_ = group_.add_consumer(call_.args[3], now_ms, now_ms);
-    PendingEntry entry = before.value_or(PendingEntry{0, 0, 1});
-    entry.consumer = *consumer_;
-    entry.delivered_ms = claim_.delivered_ms.value_or(now_ms);
-    entry.deliveries = claim_.deliveries.value_or(entry.deliveries + (claim_.only_ids ? 0 : 1));
-    group_.assign(id, entry, before);
+    options_.returns_only_ids ? reply_id(entries_.next(), id)
+                              : reply_entry(entries_.next(), id, *fields);
+    if (!consumer_number_) consumer_number_ = group_.add_consumer(call_.args[3], now_ms, now_ms);
+    PendingEntry entry = pending_entry.value_or(PendingEntry{0, 0, 1});
+    entry.consumer = *consumer_number_;
+    entry.delivered_ms = options_.delivered_ms.value_or(now_ms);
+    entry.deliveries =
+        options_.deliveries.value_or(entry.deliveries + (options_.returns_only_ids ? 0 : 1));
+    group_.assign(id, entry, pending_entry);
     return Result::kClaimed;
   }
 
@@ -429,9 +433,9 @@ class Claimer {
   WriteCall& call_;
   Stream& stream_;
   ConsumerGroup& group_;
-  const ClaimOptions& claim_;
+  const ClaimOptions& options_;
   BufferedArray entries_;
-  std::optional<std::uint32_t> consumer_;
+  std::optional<std::uint32_t> consumer_number_;
 };
 
 // Parses the min-idle-time of XCLAIM or XAUTOCLAIM.
@@ -457,7 +461,7 @@ inline std::optional<ConsumerGroup> open_group_for_claim(const WriteCall& call,
 }
 
 struct ClaimArguments {
-  ClaimOptions claim = {};
+  ClaimOptions options = {};
   std::vector<StreamId> ids = {};
   StreamId last_id = {};  // LASTID: raises the group's last delivered id to this id
 };
@@ -471,7 +475,7 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
   };
   const bool has_next = at < call.args.size();
   if (is_option("force") || is_option("justid")) {
-    (is_option("force") ? parsed.claim.force : parsed.claim.only_ids) = true;
+    (is_option("force") ? parsed.options.force : parsed.options.returns_only_ids) = true;
     return true;
   }
   if (has_next && is_option("lastid")) {
@@ -493,8 +497,8 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
   }
   const auto now_ms = static_cast<std::int64_t>(call.keys->now_ms());
   if (is_option("retrycount")) {
-    parsed.claim.deliveries.reset();
-    if (*number >= 0) parsed.claim.deliveries = static_cast<std::uint64_t>(*number);
+    parsed.options.deliveries.reset();
+    if (*number >= 0) parsed.options.deliveries = static_cast<std::uint64_t>(*number);
     return true;
   }
   // Clamp a delivery time in the future to the current time, because the client's clock may be
@@ -504,7 +508,7 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
     delivered_ms = now_ms;
   if (delivered_ms < 0 || (delivered_ms > now_ms && !call.keys->is_import_batch()))
     delivered_ms = now_ms;
-  parsed.claim.delivered_ms = static_cast<std::uint64_t>(delivered_ms);
+  parsed.options.delivered_ms = static_cast<std::uint64_t>(delivered_ms);
   return true;
 }
 
@@ -517,7 +521,7 @@ inline void xclaim(WriteCall& call) {
   const auto min_idle_ms = parse_min_idle(call, "XCLAIM");
   if (!min_idle_ms) return;
   ClaimArguments parsed;
-  parsed.claim.min_idle_ms = *min_idle_ms;
+  parsed.options.min_idle_ms = *min_idle_ms;
   std::size_t at = 5;
   for (; at < call.args.size(); ++at) {
     const auto id = stream_arguments::parse_id(call.args[at]);
@@ -530,19 +534,19 @@ inline void xclaim(WriteCall& call) {
   const bool advances_last_id = parsed.last_id > group->last_id();
   if (advances_last_id) group->set(parsed.last_id, group->entries_read());
   touch_consumer(call, call.args[1], *group, call.args[3]);
-  Claimer claimer(call, *stream, *group, parsed.claim);
+  Claimer claimer(call, *stream, *group, parsed.options);
   for (const StreamId& id : parsed.ids) {
     if (claimer.entries().is_full()) break;
     claimer.claim(id, group->pending(id));
   }
   stream.save();
-  claimer.entries().close(call.reply);
+  claimer.entries().write_to(call.reply);
 }
 
 // The arguments of XAUTOCLAIM.
 struct XautoclaimArguments {
-  ClaimOptions claim = {};
-  StreamId first = {};
+  ClaimOptions options = {};
+  StreamId start_id = {};
   std::uint64_t count = 100;
 };
 
@@ -552,11 +556,11 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
   const auto min_idle_ms = parse_min_idle(call, "XAUTOCLAIM");
   if (!min_idle_ms) return std::nullopt;
   XautoclaimArguments parsed;
-  parsed.claim.min_idle_ms = *min_idle_ms;
-  const auto first =
-      stream_arguments::parse_bound(call.reply, call.args[5], stream_arguments::End::kFirst);
-  if (!first) return std::nullopt;
-  parsed.first = *first;
+  parsed.options.min_idle_ms = *min_idle_ms;
+  const auto start_id =
+      stream_arguments::parse_bound(call.reply, call.args[5], stream_arguments::RangeEnd::kFirst);
+  if (!start_id) return std::nullopt;
+  parsed.start_id = *start_id;
   for (std::size_t i = 6; i < call.args.size(); ++i) {
     if (equals_ignoring_case(call.args[i], "count") && i + 1 < call.args.size()) {
       const auto count = resp::parse_integer(call.args[++i]);
@@ -566,7 +570,7 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
       }
       parsed.count = static_cast<std::uint64_t>(*count);
     } else if (equals_ignoring_case(call.args[i], "justid")) {
-      parsed.claim.only_ids = true;
+      parsed.options.returns_only_ids = true;
     } else {
       call.reply.error(arguments::kSyntaxError);
       return std::nullopt;
@@ -575,16 +579,17 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
   return parsed;
 }
 
-// Returns up to `count` + 1 pending entries, starting at `first`.
+// Returns up to `count` + 1 pending entries, starting at `start_id`.
 // The extra entry tells the caller where to continue.
-inline std::vector<std::pair<StreamId, PendingEntry>> next_pending(ConsumerGroup& group,
-                                                                   const StreamId& first,
-                                                                   std::uint64_t count) {
+inline std::vector<std::pair<StreamId, PendingEntry>> next_pending_batch(ConsumerGroup& group,
+                                                                         const StreamId& start_id,
+                                                                         std::uint64_t count) {
   std::vector<std::pair<StreamId, PendingEntry>> found;
-  group.visit_pending(first, kLastStreamId, {}, [&](const StreamId& id, const PendingEntry& entry) {
-    found.emplace_back(id, entry);
-    return found.size() <= count;
-  });
+  group.visit_pending(start_id, kLastStreamId, {},
+                      [&](const StreamId& id, const PendingEntry& entry) {
+                        found.emplace_back(id, entry);
+                        return found.size() <= count;
+                      });
   return found;
 }
 
@@ -598,23 +603,23 @@ inline void xautoclaim(WriteCall& call) {
   auto group = open_group_for_claim(call, stream);
   if (!group) return;
   touch_consumer(call, call.args[1], *group, call.args[3]);
-  Claimer claimer(call, *stream, *group, parsed->claim);
+  Claimer claimer(call, *stream, *group, parsed->options);
   std::vector<StreamId> deleted_ids;
   std::uint64_t attempts = kAttemptsPerClaim * parsed->count;
-  std::optional<StreamId> first = parsed->first;
+  std::optional<StreamId> start_id = parsed->start_id;
   const auto may_continue = [&] {
     return attempts > 0 && claimer.entries().count() + deleted_ids.size() < parsed->count &&
            !claimer.entries().is_full();
   };
-  while (first && may_continue()) {
-    const auto pending = next_pending(*group, *first, std::min(attempts, kBatchSize));
-    first.reset();
+  while (start_id && may_continue()) {
+    const auto pending = next_pending_batch(*group, *start_id, std::min(attempts, kBatchSize));
+    start_id.reset();
     for (const auto& [id, entry] : pending) {
-      // next_pending() returns one entry more than a full batch. Leave that entry for the next
+      // next_pending_batch() returns one entry more than a full batch. Leave that entry for the next
       // batch.
       const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
-        first = id;
+        start_id = id;
         break;
       }
       --attempts;
@@ -623,8 +628,8 @@ inline void xautoclaim(WriteCall& call) {
   }
   stream.save();
   call.reply.array(3);
-  reply_id(call.reply, first.value_or(StreamId{}));
-  claimer.entries().close(call.reply);
+  reply_id(call.reply, start_id.value_or(StreamId{}));
+  claimer.entries().write_to(call.reply);
   call.reply.array(deleted_ids.size());
   for (const StreamId& id : deleted_ids) reply_id(call.reply, id);
 }
@@ -683,8 +688,8 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
      .summary = "Returns entries that nobody in the consumer group was given; can wait until there "
          "is one",
      .arguments = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
-         "[NOACK] (STREAMS streams: key ... id ...)", .waits = &stream_arguments::block_ms,
-     .shares_with = &stream_arguments::group_of, .resp2 = Resp2Form::kPairsByKey},
+         "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout = &stream_arguments::block_ms,
+     .shares_with = &stream_arguments::consumer_group_of, .resp2 = Resp2Form::kPairsByKey},
 }));
 // clang-format on
 

@@ -28,22 +28,22 @@ namespace seshat::stream_group_commands {
 // ---- XPENDING -----------------------------------------------------------------------------------
 
 // The arguments of XPENDING after the group name.
-struct PendingQuery {
+struct XpendingQuery {
   std::uint64_t min_idle_ms = 0;
-  StreamId first = {};
-  StreamId last = {};
+  StreamId first_id = {};
+  StreamId last_id = {};
   std::uint64_t count = 0;
   std::optional<std::string_view> consumer = {};
 };
 
 // Parses the extended form of XPENDING. On failure, writes an error reply and returns nullopt.
-inline std::optional<PendingQuery> parse_pending_query(Args args, resp::Writer& reply) {
+inline std::optional<XpendingQuery> parse_pending_query(Args args, resp::Writer& reply) {
   const auto refuse = [&reply] {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   };
   if (args.size() < 6 || args.size() > 9) return refuse();
-  PendingQuery query;
+  XpendingQuery query;
   std::size_t at = 3;
   if (equals_ignoring_case(args[3], "idle")) {
     const auto idle = arguments::integer(reply, args[4]);
@@ -55,35 +55,36 @@ inline std::optional<PendingQuery> parse_pending_query(Args args, resp::Writer& 
   const auto count = arguments::integer(reply, args[at + 2]);
   if (!count) return std::nullopt;
   query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
-  const auto first = stream_arguments::parse_bound(reply, args[at], stream_arguments::End::kFirst);
-  if (!first) return std::nullopt;
-  const auto last =
-      stream_arguments::parse_bound(reply, args[at + 1], stream_arguments::End::kLast);
-  if (!last) return std::nullopt;
-  query.first = *first;
-  query.last = *last;
+  const auto first_id =
+      stream_arguments::parse_bound(reply, args[at], stream_arguments::RangeEnd::kFirst);
+  if (!first_id) return std::nullopt;
+  const auto last_id =
+      stream_arguments::parse_bound(reply, args[at + 1], stream_arguments::RangeEnd::kLast);
+  if (!last_id) return std::nullopt;
+  query.first_id = *first_id;
+  query.last_id = *last_id;
   if (at + 3 < args.size()) query.consumer = args[at + 3];
   return query;
 }
 
 // Translates the consumer numbers that pending entries store into consumer names.
 // It caches the last name, because consecutive pending entries often have the same consumer.
-class ConsumerNames {
+class ConsumerNameCache {
  public:
-  explicit ConsumerNames(ConsumerGroup& group) : group_(group) {}
-  [[nodiscard]] const std::string& of(std::uint32_t consumer) {
-    if (consumer != number_) name_ = group_.name_of(consumer);
-    number_ = consumer;
-    return name_;
+  explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}
+  [[nodiscard]] const std::string& name_of(std::uint32_t consumer) {
+    if (consumer != cached_number_) cached_name_ = group_.name_of(consumer);
+    cached_number_ = consumer;
+    return cached_name_;
   }
 
  private:
   ConsumerGroup& group_;
-  std::uint32_t number_ = 0;  // number of the cached consumer; 0: none yet
-  std::string name_;
+  std::uint32_t cached_number_ = 0;  // number of the cached consumer; 0: none yet
+  std::string cached_name_;
 };
 
-inline void summarize_pending(ConsumerGroup& group, resp::Writer& reply) {
+inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   reply.array(4);
   reply_count(reply, group.pending_count());
   const std::size_t begin = reply.size();
@@ -111,11 +112,11 @@ inline void summarize_pending(ConsumerGroup& group, resp::Writer& reply) {
     next.bulk(std::to_string(count));
     return true;
   });
-  consumers.close(reply);
+  consumers.write_to(reply);
 }
 
-inline void list_pending(const ReadCall& call, ConsumerGroup& group, const PendingQuery& query,
-                         resp::Writer& reply) {
+inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
+                                  const XpendingQuery& query, resp::Writer& reply) {
   ConsumerGroup::ConsumerFilter consumer;
   if (query.consumer) {
     const auto consumer_state = group.consumer(*query.consumer);
@@ -123,7 +124,7 @@ inline void list_pending(const ReadCall& call, ConsumerGroup& group, const Pendi
     consumer = consumer_state->number;
   }
   const std::uint64_t now_ms = call.times().latest_ms();
-  ConsumerNames names(group);
+  ConsumerNameCache names(group);
   BufferedArray entries(reply);
   const auto show = [&](const StreamId& id, const PendingEntry& entry) {
     const std::uint64_t idle_ms = elapsed_ms(entry.delivered_ms, now_ms);
@@ -131,18 +132,18 @@ inline void list_pending(const ReadCall& call, ConsumerGroup& group, const Pendi
     resp::Writer& next = entries.next();
     next.array(4);
     reply_id(next, id);
-    next.bulk(names.of(entry.consumer));
+    next.bulk(names.name_of(entry.consumer));
     reply_count(next, idle_ms);
     reply_count(next, entry.deliveries);
     return entries.count() < query.count && entries.size_bytes() <= call.budget.memory_bytes;
   };
-  if (query.count > 0) group.visit_pending(query.first, query.last, consumer, show);
-  entries.close(reply);
+  if (query.count > 0) group.visit_pending(query.first_id, query.last_id, consumer, show);
+  entries.write_to(reply);
 }
 
 inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
   const bool is_summary = call.args.size() == 3;
-  std::optional<PendingQuery> query;
+  std::optional<XpendingQuery> query;
   if (!is_summary) query = parse_pending_query(call.args, reply);
   if (!is_summary && !query) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
@@ -152,13 +153,14 @@ inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
     if (!group || !group->exists()) {
       return reply.error(no_key_or_group_error(call.args[1], call.args[2]));
     }
-    query ? list_pending(call, *group, *query, reply) : summarize_pending(*group, reply);
+    query ? reply_pending_entries(call, *group, *query, reply)
+          : reply_pending_summary(*group, reply);
   });
 }
 
 // ---- XINFO --------------------------------------------------------------------------------------
 
-inline void reply_optional(resp::Writer& reply, const std::optional<std::uint64_t>& count) {
+inline void reply_count_or_null(resp::Writer& reply, const std::optional<std::uint64_t>& count) {
   count ? reply_count(reply, *count) : reply.null();
 }
 
@@ -167,14 +169,15 @@ inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& 
   const std::uint64_t added = stream.head().added;
   if (added == 0) return reply.integer(0);
   ConsumerGroup::EntriesRead read = group.entries_read();
-  if (!read || stream.has_gap_from(group.last_id())) read = stream.added_up_to(group.last_id());
+  if (!read || stream.has_gap_from(group.last_id()))
+    read = stream.entries_added_up_to(group.last_id());
   if (!read) return reply.null();
   reply.integer(static_cast<std::int64_t>(added - *read));
 }
 
 // Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. Seshat has no radix
 // tree, so the radix-tree fields are estimates of what Redis would report for small entries.
-inline void describe_head(Stream& stream, resp::Writer& reply) {
+inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
   const Stream::Head& head = stream.head();
   const std::uint64_t nodes =
       (head.length + Stream::kTrimBlockEntries - 1) / Stream::kTrimBlockEntries;
@@ -190,9 +193,9 @@ inline void describe_head(Stream& stream, resp::Writer& reply) {
   reply_id(reply, stream.first_id());
 }
 
-inline void describe_briefly(Stream& stream, resp::Writer& reply) {
+inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
   reply.map(10);
-  describe_head(stream, reply);
+  describe_stream_metadata(stream, reply);
   reply.field("groups", group_count(stream));
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
@@ -215,26 +218,26 @@ inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
                              resp::Writer& reply) {
   reply.field("pel-count", group.pending_count(consumer));
   reply.bulk("pending");
-  ConsumerNames names(group);
+  ConsumerNameCache names(group);
   BufferedArray entries(reply);
   group.visit_pending({}, kLastStreamId, consumer,
                       [&](const StreamId& id, const PendingEntry& entry) {
                         resp::Writer& next = entries.next();
                         next.array(consumer ? 3 : 4);
                         reply_id(next, id);
-                        if (!consumer) next.bulk(names.of(entry.consumer));
+                        if (!consumer) next.bulk(names.name_of(entry.consumer));
                         reply_count(next, entry.delivered_ms);
                         reply_count(next, entry.deliveries);
-                        return entries.count() != count && in.keep(0);
+                        return entries.count() != count && in.charge_element(0);
                       });
-  entries.close(reply);
+  entries.write_to(reply);
 }
 
-inline void describe_position(Stream& stream, ConsumerGroup& group, resp::Writer& reply) {
+inline void describe_group_progress(Stream& stream, ConsumerGroup& group, resp::Writer& reply) {
   reply.bulk("last-delivered-id");
   reply_id(reply, group.last_id());
   reply.bulk("entries-read");
-  reply_optional(reply, group.entries_read());
+  reply_count_or_null(reply, group.entries_read());
   reply.bulk("lag");
   reply_lag(stream, group, reply);
 }
@@ -244,7 +247,7 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
   ConsumerGroup group(stream, name);
   reply.map(7);
   reply.field("name", name);
-  describe_position(stream, group, reply);
+  describe_group_progress(stream, group, reply);
   describe_pending(in, group, {}, count, reply);
   reply.bulk("consumers");
   BufferedArray consumers(reply);
@@ -260,13 +263,13 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
         describe_pending(in, group, consumer_state.number, count, next);
         return in.has_room();
       });
-  consumers.close(reply);
+  consumers.write_to(reply);
 }
 
-inline void describe_fully(CollectionReader& in, Stream& stream, std::uint64_t count,
-                           resp::Writer& reply) {
+inline void describe_stream_full(CollectionReader& in, Stream& stream, std::uint64_t count,
+                                 resp::Writer& reply) {
   reply.map(9);
-  describe_head(stream, reply);
+  describe_stream_metadata(stream, reply);
   reply.bulk("entries");
   const std::uint64_t shown = count == 0 ? stream.length() : std::min(stream.length(), count);
   stream_commands::reply_entries(reply, stream, {0, shown}, Direction::kForward, in);
@@ -280,7 +283,7 @@ inline void describe_fully(CollectionReader& in, Stream& stream, std::uint64_t c
 
 // Parses `XINFO STREAM key FULL [COUNT count]` and returns the count.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<std::uint64_t> parse_full_count(Args args, resp::Writer& reply) {
+inline std::optional<std::uint64_t> parse_xinfo_full_count(Args args, resp::Writer& reply) {
   constexpr std::uint64_t kDefaultCount = 10;
   const bool has_count = args.size() == 6 && equals_ignoring_case(args[4], "count");
   if (!equals_ignoring_case(args[3], "full") || (args.size() != 4 && !has_count)) {
@@ -298,9 +301,9 @@ inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
-    if (call.args.size() == 3) return describe_briefly(*stream, reply);
-    if (const auto count = parse_full_count(call.args, reply)) {
-      describe_fully(in, *stream, *count, reply);
+    if (call.args.size() == 3) return describe_stream_summary(*stream, reply);
+    if (const auto count = parse_xinfo_full_count(call.args, reply)) {
+      describe_stream_full(in, *stream, *count, reply);
     }
   });
 }
@@ -316,7 +319,7 @@ inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
       reply.field("name", name);
       reply.field("consumers", group.consumer_count());
       reply.field("pending", group.pending_count());
-      describe_position(*stream, group, reply);
+      describe_group_progress(*stream, group, reply);
       return in.has_room();
     });
   });

@@ -41,8 +41,8 @@ class CommonSubsequence {
  public:
   // A contiguous piece of the subsequence: its offset in each string, and its length.
   struct Match {
-    std::size_t first;
-    std::size_t second;
+    std::size_t first_offset;
+    std::size_t second_offset;
     std::size_t size;
   };
   // Returns whether the strings are short enough to compute their LCS.
@@ -55,7 +55,7 @@ class CommonSubsequence {
            table_bytes(first, second) <= kMaxTableBytes;
   }
   // Returns whether computing the LCS takes less than a millisecond.
-  [[nodiscard]] static bool is_quick(std::string_view first, std::string_view second) {
+  [[nodiscard]] static bool is_quick_to_compute(std::string_view first, std::string_view second) {
     return table_bytes(first, second) <= kMaxQuickTableBytes;
   }
   [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
@@ -64,11 +64,11 @@ class CommonSubsequence {
 
   // Computes the LCS table. Both strings must outlive this object.
   CommonSubsequence(std::string_view first, std::string_view second)
-      : first_(first),
-        second_(second),
+      : first_text_(first),
+        second_text_(second),
         words_per_row_(words_for(second)),
-        rows_(first.size() * words_per_row_) {
-    if (rows_.empty()) return;
+        table_(first.size() * words_per_row_) {
+    if (table_.empty()) return;
     // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
     std::array<std::vector<Word>, 256> position_masks;
     for (const char c : first) position_masks[static_cast<unsigned char>(c)].resize(words_per_row_);
@@ -87,34 +87,35 @@ class CommonSubsequence {
         carry = sum < common || total < sum ? 1 : 0;
         row[k] = total | (row[k] & ~equal[k]);
       }
-      std::ranges::copy(row, rows_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
+      std::ranges::copy(row, table_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
     }
-    for (std::size_t j = 1; j <= second.size(); ++j) size_ += grows_at(first.size(), j) ? 1U : 0U;
+    for (std::size_t j = 1; j <= second.size(); ++j)
+      lcs_length_ += lcs_grows_at(first.size(), j) ? 1U : 0U;
   }
-  [[nodiscard]] std::size_t size() const { return size_; }
+  [[nodiscard]] std::size_t size() const { return lcs_length_; }
   [[nodiscard]] std::string text() const {
     std::string text;
     std::vector<Match> found = matches();
     std::ranges::reverse(found);
-    for (const Match& match : found) text += first_.substr(match.first, match.size);
+    for (const Match& match : found) text += first_text_.substr(match.first_offset, match.size);
     return text;
   }
   // Returns the contiguous pieces of the subsequence, from last to first.
   [[nodiscard]] std::vector<Match> matches() const {
     std::vector<Match> found;
-    bool continues = false;
-    std::size_t i = first_.size();
-    std::size_t j = second_.size();
+    bool extends_match = false;
+    std::size_t i = first_text_.size();
+    std::size_t j = second_text_.size();
     while (i > 0 && j > 0) {
-      if (first_[i - 1] != second_[j - 1]) {
-        grows_at(i, j) ? --i : --j;
-        continues = false;
+      if (first_text_[i - 1] != second_text_[j - 1]) {
+        lcs_grows_at(i, j) ? --i : --j;
+        extends_match = false;
         continue;
       }
       --i;
       --j;
-      if (!continues) found.push_back({i, j, 0});
-      continues = true;
+      if (!extends_match) found.push_back({i, j, 0});
+      extends_match = true;
       found.back() = {i, j, found.back().size + 1};
     }
     return found;
@@ -129,16 +130,17 @@ class CommonSubsequence {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
   // Returns whether L(i, j) > L(i, j - 1), where L(i, j) is the LCS length of the first i bytes of
-  // `first_` and the first j bytes of `second_`.
-  [[nodiscard]] bool grows_at(std::size_t i, std::size_t j) const {
-    return (rows_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits & 1U) == 0;
+  // `first_text_` and the first j bytes of `second_text_`.
+  [[nodiscard]] bool lcs_grows_at(std::size_t i, std::size_t j) const {
+    return (table_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits & 1U) ==
+           0;
   }
 
-  const std::string_view first_;
-  const std::string_view second_;
+  const std::string_view first_text_;
+  const std::string_view second_text_;
   const std::size_t words_per_row_;  // number of 64-bit words in each row of the LCS table
-  std::vector<Word> rows_;
-  std::size_t size_ = 0;
+  std::vector<Word> table_;
+  std::size_t lcs_length_ = 0;
 };
 
 }  // namespace seshat
@@ -159,7 +161,7 @@ struct SetOptions {
   bool get = false;  // GET: reply with the old value
   bool keep_ttl = false;
   bool persist = false;
-  std::optional<std::string_view> if_equal;  // IFEQ: the old value must equal this string
+  std::optional<std::string_view> if_equal;      // IFEQ: the old value must equal this string
   std::optional<std::string_view> if_not_equal;  // IFNE: the old value must differ from this string
   std::optional<ExpireTime> expire;
 };
@@ -231,8 +233,7 @@ inline void increment_by(WriteCall& call, std::int64_t increment) {
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
   // Read only the start of the value: no valid 64-bit integer has this many characters.
-  constexpr std::uint64_t kIntegerReadLimitBytes =
-      32;
+  constexpr std::uint64_t kIntegerReadLimitBytes = 32;
   if (const StoredValue* value = call.keys->get_string(call.args[1], kIntegerReadLimitBytes)) {
     if (refuses(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
@@ -255,7 +256,7 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kFound && value.type != ValueType::kString)
     return answer_from_string(call, reply, value,
-                              [&](String* text) { reply.bulk(text->read_first(text->size())); });
+                              [&](String* text) { reply.bulk(text->read_prefix(text->size())); });
   if (lookup == Lookup::kFound) reply.bulk(value.data);
   if (lookup == Lookup::kAbsent) reply.null();
   return call.answered(lookup);
@@ -311,7 +312,7 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 
 // Returns how many bytes of the old value must be read for `options`.
 // IFEQ and IFNE need one byte more than their operand, to detect a longer value.
-[[nodiscard]] inline std::uint64_t needed_bytes(const SetOptions& options) {
+[[nodiscard]] inline std::uint64_t old_value_bytes_needed(const SetOptions& options) {
   if (options.get) return Budget::kUnlimited;
   return options.if_equal.value_or(options.if_not_equal.value_or("")).size() + 1;
 }
@@ -328,9 +329,9 @@ inline void set(WriteCall& call) {
   }
   if (call.checking()) return;
   const bool reads_value = options.get || options.if_equal || options.if_not_equal;
-  const StoredValue* before = reads_value
-                                  ? call.keys->get_string(call.args[1], needed_bytes(options))
-                                  : call.keys->get(call.args[1]);
+  const StoredValue* before =
+      reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
+                  : call.keys->get(call.args[1]);
   if (reads_value && refuses(before, call.reply)) return;
   if (options.get) reply_value(call.reply, before);
   if (!conditions_hold(options, before)) {
@@ -397,9 +398,9 @@ inline void delex(WriteCall& call) {
   }
   if (call.checking()) return;
   const bool reads_value = call.args.size() > 2;
-  const StoredValue* value = reads_value
-                                 ? call.keys->get_string(call.args[1], needed_bytes(options))
-                                 : call.keys->get(call.args[1]);
+  const StoredValue* value =
+      reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
+                  : call.keys->get(call.args[1]);
   if (reads_value && refuses(value, call.reply)) return;
   const bool should_delete = value != nullptr && conditions_hold(options, value);
   if (should_delete) (void)call.keys->erase(call.args[1]);
@@ -415,7 +416,8 @@ inline void delifeq(WriteCall& call) {
 }
 
 inline void msetex(WriteCall& call) {
-  const auto count = arguments::at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
+  const auto count =
+      arguments::parse_at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
   if (!count) return;
   const std::size_t words = 2 * static_cast<std::size_t>(*count);
   if (words > call.args.size() - 2) return call.reply.error("ERR wrong number of key-value pairs");
@@ -522,9 +524,9 @@ inline void incrbyfloat(WriteCall& call) {
 // ---- LCS ----------------------------------------------------------------------------------------
 
 struct LcsOptions {
-  bool only_size = false;
-  bool with_positions = false;
-  bool with_sizes = false;
+  bool returns_only_length = false;
+  bool with_match_positions = false;
+  bool with_match_lengths = false;
   std::int64_t min_match_length = 0;  // MINMATCHLEN: shorter matches are left out
 };
 
@@ -532,11 +534,11 @@ struct LcsOptions {
 inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     if (equals_ignoring_case(options[i], "len")) {
-      parsed.only_size = true;
+      parsed.returns_only_length = true;
     } else if (equals_ignoring_case(options[i], "idx")) {
-      parsed.with_positions = true;
+      parsed.with_match_positions = true;
     } else if (equals_ignoring_case(options[i], "withmatchlen")) {
-      parsed.with_sizes = true;
+      parsed.with_match_lengths = true;
     } else if (equals_ignoring_case(options[i], "minmatchlen") && i + 1 < options.size()) {
       const auto min_match_length = arguments::integer(reply, options[++i]);
       if (!min_match_length) return false;
@@ -546,7 +548,7 @@ inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
       return false;
     }
   }
-  if (!parsed.only_size || !parsed.with_positions) return true;
+  if (!parsed.returns_only_length || !parsed.with_match_positions) return true;
   reply.error("ERR If you want both the length and indexes, please just use IDX.");
   return false;
 }
@@ -566,10 +568,10 @@ inline void reply_matches(const CommonSubsequence& common, const LcsOptions& opt
   reply.bulk("matches");
   reply.array(matches.size());
   for (const CommonSubsequence::Match& match : matches) {
-    reply.array(options.with_sizes ? 3 : 2);
-    reply_range(match.first, match.size);
-    reply_range(match.second, match.size);
-    if (options.with_sizes) reply.integer(static_cast<std::int64_t>(match.size));
+    reply.array(options.with_match_lengths ? 3 : 2);
+    reply_range(match.first_offset, match.size);
+    reply_range(match.second_offset, match.size);
+    if (options.with_match_lengths) reply.integer(static_cast<std::int64_t>(match.size));
   }
   reply.bulk("len");
   reply.integer(static_cast<std::int64_t>(common.size()));
@@ -587,7 +589,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   // get_strings() stops early if the enclosing transaction exceeds its limit. The reply is not used
   // in that case, so none is written.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
-  if (call.budget.is_urgent && !CommonSubsequence::is_quick(texts[0], texts[1]))
+  if (call.budget.is_urgent && !CommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
     return Lookup::kNotInMemory;
   LcsOptions options;
   if (!are_strings) {
@@ -603,11 +605,11 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     // Charge the LCS table to the read limit of a transaction or script: filling it takes about as
     // long as reading the same number of bytes.
     call.scratch.read_bytes += CommonSubsequence::table_bytes(texts[0], texts[1]);
-    if (options.with_positions) {
+    if (options.with_match_positions) {
       reply_matches(common, options, reply);
     } else {
-      options.only_size ? reply.integer(static_cast<std::int64_t>(common.size()))
-                        : reply.bulk(common.text());
+      options.returns_only_length ? reply.integer(static_cast<std::int64_t>(common.size()))
+                                  : reply.bulk(common.text());
     }
   }
   return lookup;
@@ -669,7 +671,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
     {.name = "mget", .read = &mget, .arity = -2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
-     .arguments = "key ...", .reach = Reach::kEachKey, .merge = Merge::kByKey},
+     .arguments = "key ...", .reach = Reach::kEachKey, .merge = ReplyMerge::kByKey},
     {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",
@@ -698,7 +700,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .arguments = "key value [condition@2.6.12: NX | XX | IFEQ@8.4.0 ifeq-value | IFNE@8.4.0 "
          "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
-     .plain = OperationType::kSet},
+     .plain_operation = OperationType::kSet},
     {.name = "setex", .write = &write_with<set_with_expiry, ExpireTime::Kind::kSeconds>, .arity = 4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
      .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",

@@ -57,7 +57,7 @@ namespace string_calls_detail {
   Lookup lookup = read_if_unchanged(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
   String text(call.map, value.data, true);
-  std::string bytes = text.read_first(text.size());
+  std::string bytes = text.read_prefix(text.size());
   lookup = verify_pages(call, key, mod_index, text);
   value.type = ValueType::kString;
   value.data = call.scratch.record = std::move(bytes);
@@ -135,33 +135,34 @@ class ChangedString {
     collections::Collection::NewId new_id;
     if (keys_.cluster_version() >= ClusterVersion::k1_1)
       new_id = [this] { return keys_.new_collection(key_); };
-    text_.emplace(keys_.rows(), value.data, value.type == ValueType::kPagedString,
-                  std::move(new_id));
-    size_before_bytes_ = text_->size();
+    string_.emplace(keys_.rows(), value.data, value.type == ValueType::kPagedString,
+                    std::move(new_id));
+    size_before_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.
   ~ChangedString() {
-    if (text_ && text_->problem() != Lookup::kFound) keys_.fail();
+    if (string_ && string_->problem() != Lookup::kFound) keys_.fail();
   }
   ChangedString(const ChangedString&) = delete;
   ChangedString& operator=(const ChangedString&) = delete;
 
   // Returns whether the key has another type, so that the command was answered with WRONGTYPE.
-  [[nodiscard]] bool is_refused() const { return !text_; }
-  [[nodiscard]] String& operator*() { return *text_; }
-  [[nodiscard]] String* operator->() { return &*text_; }
+  [[nodiscard]] bool is_refused() const { return !string_; }
+  [[nodiscard]] String& operator*() { return *string_; }
+  [[nodiscard]] String* operator->() { return &*string_; }
 
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
     const std::uint64_t min_written_bytes =
-        keys_.written_bytes() + text_->size() - size_before_bytes_;
-    const std::string data = text_->save(keys_.rows());
+        keys_.written_bytes() + string_->size() - size_before_bytes_;
+    const std::string data = string_->save(keys_.rows());
     // Charge all growth of the string to the entry's memory limit. Pages of zeros are not stored,
     // but backups contain them, so one script must not be able to create terabytes of zeros.
-    if (text_->is_paged())
-      keys_.count_written(min_written_bytes - std::min(min_written_bytes, keys_.written_bytes()));
+    if (string_->is_paged())
+      keys_.count_written_bytes(min_written_bytes -
+                                std::min(min_written_bytes, keys_.written_bytes()));
     keys_.put(key_, data, expires_at_ms_,
-              text_->is_paged() ? ValueType::kPagedString : ValueType::kString);
+              string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }
 
  private:
@@ -169,7 +170,7 @@ class ChangedString {
   const std::string_view key_;
   std::optional<std::uint64_t> expires_at_ms_;
   std::uint64_t size_before_bytes_ = 0;
-  std::optional<String> text_;
+  std::optional<String> string_;
 };
 
 }  // namespace seshat

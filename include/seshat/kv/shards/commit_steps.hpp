@@ -14,7 +14,7 @@
 //
 // Invariants:
 // 1. No two prepared transactions have conflicting locks.
-// 2. After kAbort has replied 0, no kCommit of that transaction succeeds (Guard::aborted_until).
+// 2. After kAbort has replied 0, no kCommit of that transaction succeeds (Guard::max_aborted_stamp).
 // 3. A part runs at most once, because kFinish removes it.
 //
 // Threads: the thread that applies entries.
@@ -49,7 +49,7 @@ class TrialBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return scan_with_changes(base_, changes_in(changes_), from, to, visit);
+    return scan_with_changes(base_, change_finder_for(changes_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     changes_[std::string(key)].emplace(value);
@@ -68,28 +68,29 @@ class TrialBatch final : public Batch {
 struct CommitSteps {
   // The maximum number of prepared transactions. Every log entry is checked against all their
   // locks.
-  static constexpr std::size_t kMaxPrepared = 1024;
+  static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
   Keyspace& keys;
   MachineState& state;
   GuardWriter& guard;  // the shard's key locks and key ownership
-  std::function<Result<Outcome>(const Operation&, const TransactionRecord&, Keyspace&)> run;
+  std::function<Result<Outcome>(const Operation&, const TransactionRecord&, Keyspace&)>
+      run_commands;
   std::function<Budget(const Operation&, std::size_t size_bytes)> budget_of;
 
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<CommitStep> step = commit_step_of(operation);
-    if (!step) return damaged();
-    if (step->kind == CommitStep::Kind::kFinish) return finish(*step);
+    if (!step) return damaged_step_error();
+    if (step->kind == CommitStep::Kind::kFinish) return finish_transaction(*step);
     if (step->kind == CommitStep::Kind::kAbort) return abort(step->id);
     if (step->kind == CommitStep::Kind::kForget) {
-      guard.close(step->forgotten, keys.unlimited_rows());
+      guard.close_transactions(step->forgotten, keys.unlimited_rows());
       return Outcome{};
     }
     const auto part = read_transaction(Args(operation.arguments).subspan(1));
-    if (!part) return damaged();
+    if (!part) return damaged_step_error();
     if (keys.is_read_only() && !step->is_broadcast && read_write_set_of(operation).writes)
       return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::Importing{}};
-    if (!check_conditions(*step, *part)) return Outcome{Outcome::Kind::kNone};
+    if (!preconditions_hold(*step, *part)) return Outcome{Outcome::Kind::kNone};
     // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
         !read_write_set_of(operation).writes)
@@ -105,13 +106,15 @@ struct CommitSteps {
  private:
   using Scripts = std::map<std::string, std::string>;  // script bodies by SHA-1
 
-  [[nodiscard]] static Error damaged() { return Error{"a step of a transaction is damaged"}; }
-  [[nodiscard]] bool has_run(const Result<Outcome>& outcome) const {
+  [[nodiscard]] static Error damaged_step_error() {
+    return Error{"a step of a transaction is damaged"};
+  }
+  [[nodiscard]] bool has_succeeded(const Result<Outcome>& outcome) const {
     return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_too_large() &&
            !keys.failed();
   }
 
-  [[nodiscard]] bool check_conditions(const CommitStep& step, const TransactionRecord& part) {
+  [[nodiscard]] bool preconditions_hold(const CommitStep& step, const TransactionRecord& part) {
     const auto is_unchanged = [this](const auto& watched) {
       return keys.is_unchanged(watched.first, watched.second);
     };
@@ -151,50 +154,50 @@ struct CommitSteps {
 
   [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
                                         const TransactionRecord& part) {
-    if (guard->prepared.size() >= kMaxPrepared) return Outcome{Outcome::Kind::kRetry};
+    if (guard->prepared.size() >= kMaxPreparedTransactions) return Outcome{Outcome::Kind::kRetry};
     raft::require(guard->prepared.empty() || !guard->is_locked(read_write_set_of(operation)),
                   "a transaction is prepared on locked keys");
     TrialBatch rows(keys.unlimited_rows());
     MachineState trial_state = state;
     Keyspace::Scratch scratch;
     Keyspace trial(rows, trial_state, keys.index(), scratch, keys.rows().budget());
-    trial.tag_collections(guard->ownership->id_tag);
-    Result<Outcome> outcome = run(operation, part, trial);
+    trial.set_collection_id_tag(guard->ownership->id_tag);
+    Result<Outcome> outcome = run_commands(operation, part, trial);
     (void)keys.rows().count_work(trial.rows().work_bytes());
     if (trial.is_too_large()) keys.rows().mark_exceeded();
     if (trial.failed()) keys.fail();
-    if (has_run(outcome))
-      guard.open(step, operation, keys.index(), state.time_ms, keys.unlimited_rows());
+    if (has_succeeded(outcome))
+      guard.open_transaction(step, operation, keys.index(), state.time_ms, keys.unlimited_rows());
     return outcome;
   }
 
   [[nodiscard]] Result<Outcome> commit(const CommitStep& step, const Operation& operation,
                                        const TransactionRecord& part) {
-    if (step.id.stamp <= guard->aborted_until)
+    if (step.id.stamp <= guard->max_aborted_stamp)
       return Outcome{.kind = Outcome::Kind::kRetry,
-                     .detail = Outcome::AbortedUntil{guard->aborted_until}};
-    Result<Outcome> outcome = run(operation, part, keys);
-    if (step.is_broadcast && has_run(outcome) && SplitCommand::is_failure(outcome->reply))
+                     .detail = Outcome::AbortedUntilStamp{guard->max_aborted_stamp}};
+    Result<Outcome> outcome = run_commands(operation, part, keys);
+    if (step.is_broadcast && has_succeeded(outcome) && SplitCommand::is_failure(outcome->reply))
       return outcome;
     const Operation decision{OperationType::kCommitStep, 0, {operation.arguments[0]}};
-    if (has_run(outcome))
-      guard.open(step, decision, keys.index(), state.time_ms, keys.unlimited_rows());
+    if (has_succeeded(outcome))
+      guard.open_transaction(step, decision, keys.index(), state.time_ms, keys.unlimited_rows());
     return outcome;
   }
 
   [[nodiscard]] Outcome abort(TransactionId id) {
     if (Guard::find(guard->committed, id) != nullptr) return {Outcome::Kind::kInteger, 1};
-    guard.abort_until(id.stamp, keys.unlimited_rows());
+    guard.abort_up_to_stamp(id.stamp, keys.unlimited_rows());
     return {Outcome::Kind::kInteger, 0};
   }
 
-  [[nodiscard]] Result<Outcome> finish(const CommitStep& step) {
+  [[nodiscard]] Result<Outcome> finish_transaction(const CommitStep& step) {
     const OpenTransaction* prepared = Guard::find(guard->prepared, step.id);
     if (prepared == nullptr) return Outcome{};
     if (step.is_committed) {
-      if (Result<Outcome> outcome = run_prepared(step.id); !has_run(outcome)) return outcome;
+      if (Result<Outcome> outcome = run_prepared(step.id); !has_succeeded(outcome)) return outcome;
     }
-    guard.close({&step.id, 1}, keys.unlimited_rows());
+    guard.close_transactions({&step.id, 1}, keys.unlimited_rows());
     raft::require(Guard::find(guard->prepared, step.id) == nullptr,
                   "a finished transaction keeps its locks");
     return Outcome{};
@@ -213,7 +216,7 @@ struct CommitSteps {
         !codec::decode_operation_into(operation, row.operation))
       return Error{"a prepared transaction can't be read"};
     const auto part = read_transaction(Args(operation.arguments).subspan(1));
-    if (!part) return damaged();
+    if (!part) return damaged_step_error();
     const Budget budget = budget_of(operation, row.operation.size());
     if (!budget.is_urgent)
       keys.rows().set_budget({kLimitFactor * budget.memory_bytes, kLimitFactor * budget.work_bytes,
@@ -222,7 +225,7 @@ struct CommitSteps {
     keys.seed_random_from(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
     const ClusterVersion version = std::exchange(state.cluster_version, operation.cluster_version);
-    Result<Outcome> outcome = run(operation, *part, keys);
+    Result<Outcome> outcome = run_commands(operation, *part, keys);
     state.time_ms = now_ms;
     state.cluster_version = version;
     return outcome;

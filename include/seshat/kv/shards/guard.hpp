@@ -9,7 +9,7 @@
 //
 //   7a                 Ownership (format/shard_steps.hpp)
 //   7b  stamp origin   TransactionRow: a prepared transaction, or a decision
-//   7c                 Guard::aborted_until and refused_at, 8 bytes each
+//   7c                 Guard::max_aborted_stamp and last_refused_index, 8 bytes each
 //
 // Cost:    while admits_all_keys(), nobody computes a ReadWriteSet.
 // Threads: a Guard does not change once it is shared. See SharedGuard for the rest.
@@ -33,7 +33,7 @@ namespace seshat {
 
 inline constexpr std::string_view kOwnershipKey = "\x7a";
 inline constexpr char kTransactionPrefix = '\x7b';
-// The key of the row that stores Guard::aborted_until and Guard::refused_at.
+// The key of the row that stores Guard::max_aborted_stamp and Guard::last_refused_index.
 inline constexpr std::string_view kRefusalsKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_key(TransactionId id) {
@@ -55,23 +55,23 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
 // lock.
 struct ReadWriteSet {
   struct Key {
-    KeyUnit unit;  // the key's slot in database 0, or else its database
+    KeyUnit unit;            // the key's slot in database 0, or else its database
     std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `unit`
 
     friend auto operator<=>(const Key&, const Key&) = default;
   };
 
   std::vector<Key> keys = {};  // the used keys, sorted
-  bool has_all = false;        // the request uses all keys of the shard
-  bool writes = false;  // the request may change its keys
+  bool uses_all_keys = false;  // the request uses all keys of the shard
+  bool writes = false;         // the request may change its keys
 
-  [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
+  [[nodiscard]] bool empty() const { return keys.empty() && !uses_all_keys; }
   [[nodiscard]] bool is_one_key() const {
-    return !has_all && keys.size() == 1 && keys[0].hash != 0;
+    return !uses_all_keys && keys.size() == 1 && keys[0].hash != 0;
   }
   [[nodiscard]] bool conflicts_with(const ReadWriteSet& other) const {
     if (empty() || other.empty() || (!writes && !other.writes)) return false;
-    if (has_all || other.has_all) return true;
+    if (uses_all_keys || other.uses_all_keys) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
     return std::ranges::any_of(keys, [&](Key key) {
       const auto first = std::ranges::lower_bound(other.keys, Key{key.unit});
@@ -94,17 +94,17 @@ struct Guard {
   // Whether a request may run now, must wait for its keys, or must be routed again.
   enum class Verdict : std::uint8_t { kFree, kWait, kMoved };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
-  static constexpr std::uint32_t kPipelines = 64;
-  static constexpr Index kAllLocks{~std::uint64_t{0}};
+  static constexpr std::uint32_t kPipelineBuckets = 64;
+  static constexpr Index kMaxLockIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
-  Transactions prepared;  // prepared transactions, which hold locks
+  Transactions prepared;   // prepared transactions, which hold locks
   Transactions committed;  // transactions whose commit decision this shard stores
   // Transactions whose TransactionId::stamp is at most this value can no longer commit.
-  std::uint64_t aborted_until = 0;
+  std::uint64_t max_aborted_stamp = 0;
   // The index of the last refused log entry for each bucket of client connections. Later pipelined
   // writes are refused too, so that they stay in order.
-  std::array<Index, kPipelines> refused_at{};
+  std::array<Index, kPipelineBuckets> last_refused_index{};
   std::uint64_t version = 0;  // counts the changes of this state since the process started
 
   // Returns whether a request needs no check of its keys, because no key is locked, blocked by a
@@ -120,9 +120,9 @@ struct Guard {
                                         std::uint64_t routing_epoch) const {
     const Ownership& own = *ownership;
     if (used.empty()) return Verdict::kFree;
-    if (routing_epoch < own.rules_since || (used.has_all && routing_epoch < own.changed_in))
+    if (routing_epoch < own.rules_since || (used.uses_all_keys && routing_epoch < own.changed_in))
       return Verdict::kMoved;
-    if (used.has_all && own.is_closed) return Verdict::kWait;
+    if (used.uses_all_keys && own.is_closed) return Verdict::kWait;
     for (const ReadWriteSet::Key key : used.keys) {
       if (own.is_closed && own.keys.has(key.unit)) return Verdict::kWait;
       if (own.absent.has(key.unit)) return Verdict::kMoved;
@@ -130,17 +130,17 @@ struct Guard {
     return Verdict::kFree;
   }
   // Returns whether `used` conflicts with a transaction prepared at or before the index `last`.
-  [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kAllLocks) const {
+  [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kMaxLockIndex) const {
     return std::ranges::any_of(prepared, [&](const auto& each) {
       return each->index <= last && each->locks.conflicts_with(used);
     });
   }
   [[nodiscard]] Verdict check(const ReadWriteSet& used, std::uint64_t routing_epoch,
-                              Index last = kAllLocks) const {
+                              Index last = kMaxLockIndex) const {
     const Verdict verdict = check_ownership(used, routing_epoch);
     return verdict == Verdict::kFree && is_locked(used, last) ? Verdict::kWait : verdict;
   }
-  [[nodiscard]] Index newest_lock() const {
+  [[nodiscard]] Index newest_lock_index() const {
     Index newest;
     for (const auto& each : prepared) newest = std::max(newest, each->index);
     return newest;
@@ -160,8 +160,8 @@ class SharedGuard {
  public:
   // ---- Called on the event loop
   [[nodiscard]] const std::shared_ptr<const Guard>& current() const {
-    if (published_version_ != current_->version) refresh();
-    return current_;
+    if (published_version_ != current_guard_->version) refresh();
+    return current_guard_;
   }
   [[nodiscard]] bool has_changed_since(const Guard& guard) const {
     return last_change_version_ > guard.version;
@@ -185,23 +185,23 @@ class SharedGuard {
   void publish(const std::shared_ptr<const Guard>& guard) {
     if (published_version_ == guard->version) return;
     const std::lock_guard lock(mutex_);
-    published_ = guard;
+    published_guard_ = guard;
     published_version_ = guard->version;
   }
 
  private:
   void refresh() const {
     const std::lock_guard lock(mutex_);
-    current_ = published_;
+    current_guard_ = published_guard_;
   }
 
-  mutable std::shared_ptr<const Guard> current_ = std::make_shared<const Guard>();
+  mutable std::shared_ptr<const Guard> current_guard_ = std::make_shared<const Guard>();
   std::atomic<std::uint64_t> published_version_{0};
   std::atomic<std::uint64_t> last_change_version_{0};
   std::atomic<std::uint64_t> last_move_version_{0};
   std::array<std::atomic<std::uint64_t>, 1024> last_lock_versions_{};
-  mutable std::mutex mutex_;  // protects `published_`
-  std::shared_ptr<const Guard> published_;
+  mutable std::mutex mutex_;  // protects `published_guard_`
+  std::shared_ptr<const Guard> published_guard_;
 };
 
 }  // namespace seshat

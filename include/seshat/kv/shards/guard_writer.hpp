@@ -19,7 +19,7 @@ namespace seshat {
 class GuardWriter {
  public:
   [[nodiscard]] const Guard* operator->() const { return guard_.get(); }
-  [[nodiscard]] const SharedGuard& shared() const { return shared_; }
+  [[nodiscard]] const SharedGuard& shared() const { return shared_guard_; }
 
   [[nodiscard]] Result<void> restore(const OrderedMap& map) {
     Guard guard;
@@ -28,38 +28,38 @@ class GuardWriter {
         !read_transactions(map, guard))
       return Error{"the locks and the ownership of a shard can't be read"};
     const bool is_unused = ownership.move == 0 && guard.prepared.empty() &&
-                           guard.committed.empty() && guard.aborted_until == 0 &&
-                           guard.refused_at == Guard{}.refused_at;
+                           guard.committed.empty() && guard.max_aborted_stamp == 0 &&
+                           guard.last_refused_index == Guard{}.last_refused_index;
     if (is_unused && version_ == 0) return {};
     guard.ownership = std::make_shared<const Ownership>(std::move(ownership));
     guard.version = ++version_;
     guard_ = std::make_shared<const Guard>(std::move(guard));
-    shared_.announce_move(version_);
+    shared_guard_.announce_move(version_);
     return {};
   }
 
   // ---- Batches
-  void begin_batch() { before_batch_.reset(); }
+  void begin_batch() { guard_before_batch_.reset(); }
   void undo() {
-    if (before_batch_) guard_ = std::exchange(before_batch_, nullptr);
+    if (guard_before_batch_) guard_ = std::exchange(guard_before_batch_, nullptr);
   }
-  void publish() { shared_.publish(guard_); }
+  void publish() { shared_guard_.publish(guard_); }
 
   // ---- Entries
   // Returns whether the log entry may run: the shard must own its keys, and they must not be
   // locked. After a refusal, later pipelined entries of the same client are refused too, to keep
   // their order.
   [[nodiscard]] bool admit(const Operation& operation, Index index, Batch& rows) {
-    const std::uint32_t pipeline = operation.pipeline % Guard::kPipelines;
+    const std::uint32_t pipeline = operation.pipeline % Guard::kPipelineBuckets;
     const bool would_overtake = operation.ordered_since != Index{} &&
-                                guard_->refused_at[pipeline] >= operation.ordered_since;
+                                guard_->last_refused_index[pipeline] >= operation.ordered_since;
     if (would_overtake) return false;
     if (guard_->admits_all_keys(operation.routing_epoch) ||
         guard_->check(read_write_set_of(operation), operation.routing_epoch) ==
             Guard::Verdict::kFree)
       return true;
     if (operation.pipeline == 0) return false;
-    mutable_guard().refused_at[pipeline] = index;
+    mutable_guard().last_refused_index[pipeline] = index;
     write_refusals(rows);
     return false;
   }
@@ -68,18 +68,18 @@ class GuardWriter {
     const bool affects_readers = next.role != before.role || next.is_closed != before.is_closed;
     rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(next));
     mutable_guard().ownership = std::make_shared<const Ownership>(std::move(next));
-    if (affects_readers) shared_.announce_move(version_);
+    if (affects_readers) shared_guard_.announce_move(version_);
   }
   // Stores a prepared transaction with its locks, or a commit decision. `operation` is the prepare
   // operation, or the commit operation without its commands.
-  void open(const CommitStep& step, const Operation& operation, Index index, std::uint64_t time_ms,
-            Batch& rows) {
+  void open_transaction(const CommitStep& step, const Operation& operation, Index index,
+                        std::uint64_t time_ms, Batch& rows) {
     rows.put(transaction_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
                                            index, time_ms, codec::encode(operation)}));
-    const ReadWriteSet& locks = add(mutable_guard(), step, operation, index).locks;
-    if (locks.writes) shared_.announce_locks(locks, version_);
+    const ReadWriteSet& locks = add_transaction(mutable_guard(), step, operation, index).locks;
+    if (locks.writes) shared_guard_.announce_locks(locks, version_);
   }
-  void close(std::span<const TransactionId> ids, Batch& rows) {
+  void close_transactions(std::span<const TransactionId> ids, Batch& rows) {
     const auto is_closed = [&](const auto& each) {
       return std::ranges::find(ids, each->step.id) != ids.end();
     };
@@ -88,9 +88,9 @@ class GuardWriter {
     std::erase_if(guard.committed, is_closed);
     for (const TransactionId id : ids) rows.erase(transaction_key(id));
   }
-  void abort_until(std::uint64_t stamp, Batch& rows) {
-    if (stamp <= guard_->aborted_until) return;
-    mutable_guard().aborted_until = stamp;
+  void abort_up_to_stamp(std::uint64_t stamp, Batch& rows) {
+    if (stamp <= guard_->max_aborted_stamp) return;
+    mutable_guard().max_aborted_stamp = stamp;
     write_refusals(rows);
   }
 
@@ -98,16 +98,16 @@ class GuardWriter {
   // Returns the Guard for modification. The first call in a batch makes a copy, because readers may
   // still hold the old Guard.
   [[nodiscard]] Guard& mutable_guard() {
-    if (!before_batch_) {
+    if (!guard_before_batch_) {
       const auto copy = std::make_shared<Guard>(*guard_);
       unpublished_guard_ = copy.get();
-      before_batch_ = std::exchange(guard_, copy);
+      guard_before_batch_ = std::exchange(guard_, copy);
     }
     unpublished_guard_->version = ++version_;
     return *unpublished_guard_;
   }
-  static const OpenTransaction& add(Guard& guard, const CommitStep& step,
-                                    const Operation& operation, Index index) {
+  static const OpenTransaction& add_transaction(Guard& guard, const CommitStep& step,
+                                                const Operation& operation, Index index) {
     Guard::Transactions& list =
         step.kind == CommitStep::Kind::kPrepare ? guard.prepared : guard.committed;
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
@@ -115,42 +115,41 @@ class GuardWriter {
   }
   void write_refusals(Batch& rows) const {
     std::string row;
-    append_big_endian(row, guard_->aborted_until, 8);
-    for (const Index index : guard_->refused_at) append_big_endian(row, index.value, 8);
+    append_big_endian(row, guard_->max_aborted_stamp, 8);
+    for (const Index index : guard_->last_refused_index) append_big_endian(row, index.value, 8);
     rows.put(kRefusalsKey, row);
   }
   [[nodiscard]] static bool read_refusals(const OrderedMap& map, Guard& guard) {
     std::string row;
     const Lookup lookup = map.get(kRefusalsKey, row);
     if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent;
-    if (row.size() != 8 * (1 + guard.refused_at.size())) return false;
-    guard.aborted_until = read_big_endian(row.substr(0, 8));
-    for (std::size_t i = 0; i < Guard::kPipelines; ++i)
-      guard.refused_at[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
+    if (row.size() != 8 * (1 + guard.last_refused_index.size())) return false;
+    guard.max_aborted_stamp = read_big_endian(row.substr(0, 8));
+    for (std::size_t i = 0; i < Guard::kPipelineBuckets; ++i)
+      guard.last_refused_index[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
     return true;
   }
   [[nodiscard]] static bool read_transactions(const OrderedMap& map, Guard& guard) {
     bool ok = true;
-    const Lookup lookup = map.scan(std::string(1, kTransactionPrefix), kRefusalsKey,
-                                   [&](std::string_view, std::string_view bytes) {
-                                     TransactionRow row;
-                                     Operation operation;
-                                     ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
-                                          codec::decode_operation_into(operation, row.operation) &&
-                                          commit_step_of(operation);
-                                     if (ok)
-                                       add(guard, *commit_step_of(operation), operation, row.index);
-                                     return ok;
-                                   });
+    const Lookup lookup = map.scan(
+        std::string(1, kTransactionPrefix), kRefusalsKey,
+        [&](std::string_view, std::string_view bytes) {
+          TransactionRow row;
+          Operation operation;
+          ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
+               codec::decode_operation_into(operation, row.operation) && commit_step_of(operation);
+          if (ok) add_transaction(guard, *commit_step_of(operation), operation, row.index);
+          return ok;
+        });
     return ok && lookup != Lookup::kFailed;
   }
 
   std::shared_ptr<const Guard> guard_ = std::make_shared<const Guard>();
   // The Guard that undo() restores; null if this batch has not changed the Guard.
-  std::shared_ptr<const Guard> before_batch_;
+  std::shared_ptr<const Guard> guard_before_batch_;
   Guard* unpublished_guard_ = nullptr;
   std::uint64_t version_ = 0;
-  SharedGuard shared_;
+  SharedGuard shared_guard_;
 };
 
 }  // namespace seshat

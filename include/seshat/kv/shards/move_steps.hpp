@@ -40,8 +40,8 @@ class MoveSteps {
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<MoveStep> step = move_step_of(operation);
     if (!step) return Error{"a step of a move is damaged"};
-    keys_.count_written(step->rows.size());
-    Outcome outcome = step->kind == Kind::kFinish ? finish(*step) : Outcome{apply_step(*step)};
+    keys_.count_written_bytes(step->rows.size());
+    Outcome outcome = step->kind == Kind::kFinish ? finish_move(*step) : Outcome{apply_step(*step)};
     const Ownership& before = *guard_->ownership;
     raft::require(ownership_.move == before.move ||
                       (ownership_.move > before.move && before.role == Role::kIdle),
@@ -57,16 +57,16 @@ class MoveSteps {
  private:
   using Kind = MoveStep::Kind;
   using Role = Ownership::Role;
-  using OldRows = Outcome::OldRows;
+  using UnownedRows = Outcome::UnownedRows;
   static constexpr Outcome::Kind kDone = Outcome::Kind::kOk;
   static constexpr Outcome::Kind kFailed = Outcome::Kind::kNone;
 
   [[nodiscard]] Outcome::Kind apply_step(const MoveStep& step) {
     const bool begins = step.kind == Kind::kSend || step.kind == Kind::kReceive;
-    if (begins && step.move > ownership_.move) return begin(step);
+    if (begins && step.move > ownership_.move) return begin_move(step);
     if (step.move != ownership_.move) return kFailed;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge(step);
-    if (step.kind == Kind::kRelease) return release();
+    if (step.kind == Kind::kRelease) return release_old_rows();
     const bool is_open = ownership_.awaits_decision();
     if (!is_open || step.token != ownership_.token || numbers() != ownership_.numbers)
       return kFailed;
@@ -84,11 +84,11 @@ class MoveSteps {
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Advance to the source shard's time, or keys that have expired in the source would reappear.
     state_.time_ms = std::max(state_.time_ms, step.time_ms);
-    for_each_row(step, [this](MovedRow& row) { receive(row); });
+    for_each_row(step, [this](MovedRow& row) { receive_row(row); });
     return kDone;
   }
 
-  [[nodiscard]] Outcome::Kind begin(const MoveStep& step) {
+  [[nodiscard]] Outcome::Kind begin_move(const MoveStep& step) {
     if (ownership_.role != Role::kIdle || state_.is_importing) return Outcome::Kind::kRetry;
     ownership_.move = step.move;
     ownership_.keys = step.keys;
@@ -127,15 +127,16 @@ class MoveSteps {
     for (collections::ByteReader in(step.rows); !in.at_end() && !keys_.failed();)
       row.read(in) ? visit(row) : keys_.fail();
   }
-  [[nodiscard]] KeyCount& count_of(std::uint32_t database) {
+  [[nodiscard]] KeyCount& key_count_of(std::uint32_t database) {
     const auto found = std::ranges::find(ownership_.counts, database, &KeyCount::database);
     return found != ownership_.counts.end() ? *found
                                             : ownership_.counts.emplace_back(KeyCount{database});
   }
-  void receive(MovedRow& row) {
+  void receive_row(MovedRow& row) {
     const std::uint32_t number = state_.databases.number(row.database);
     if (const std::optional<ValueKeyParts> place = parse_value_key(row.key)) {
-      return receive_value(row_at(number, place->position).append(place->key), row, number);
+      return receive_value(first_row_key_at(number, place->position).append(place->key), row,
+                           number);
     }
     if (row.key[0] == kScriptPrefix && row.value) {
       ScriptStore scripts(rows_);
@@ -148,19 +149,19 @@ class MoveSteps {
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   void receive_value(const std::string& key, const MovedRow& row, std::uint32_t number) {
-    KeyCount& count = count_of(row.database);
+    KeyCount& count = key_count_of(row.database);
     StoredValue value;
-    const Lookup before = keyspace_detail::read_at(rows_, key, record_, value);
+    const Lookup before = keyspace_detail::read_and_decode_row(rows_, key, record_buffer_, value);
     if (before != Lookup::kFound && before != Lookup::kAbsent) return keys_.fail();
     if (before == Lookup::kFound) update_counts_and_expiry(key, value, -1, count);
     if (!row.value) return rows_.erase(key);
     if (decode_value_row(*row.value, value) != Lookup::kFound) return keys_.fail();
     update_counts_and_expiry(key, value, 1, count);
-    const std::optional<std::string> header = renumbered(value, number);
+    const std::optional<std::string> header = renumbered_data(value, number);
     if (header) value.data = *header;
     value.mod_index = keys_.index();
-    codec::encode(value, record_);
-    rows_.put(key, record_);
+    codec::encode(value, record_buffer_);
+    rows_.put(key, record_buffer_);
   }
   // Updates the key counts and the expiry index for a key that is added (`change` is 1) or removed
   // (`change` is -1).
@@ -175,13 +176,13 @@ class MoveSteps {
   }
   // Returns the value's data with the database number in its collection headers set to `number`.
   // Returns nullopt for a plain string, which has no header.
-  [[nodiscard]] static std::optional<std::string> renumbered(const StoredValue& value,
-                                                             std::uint32_t number) {
+  [[nodiscard]] static std::optional<std::string> renumbered_data(const StoredValue& value,
+                                                                  std::uint32_t number) {
     if (value.type == ValueType::kString) return std::nullopt;
     std::string_view rest = value.data;
     std::string head(collections::collection_detail::take_head(rest));
     if (has_field_times(value)) {
-      collections::FieldTimes times = field_times(value);
+      collections::FieldExpiryTimes times = field_times(value);
       const std::string sorted_set = collections::with_database_number(times.sorted_set, number);
       times.sorted_set = sorted_set;
       head = times.head();
@@ -192,7 +193,7 @@ class MoveSteps {
   }
 
   // ---- After the move was committed or cancelled
-  [[nodiscard]] Outcome finish(const MoveStep& step) {
+  [[nodiscard]] Outcome finish_move(const MoveStep& step) {
     // If the move has not begun here, record its number, so that it can't begin later.
     if (step.move > ownership_.move && ownership_.role == Role::kIdle) {
       ownership_.move = step.move;
@@ -200,7 +201,7 @@ class MoveSteps {
     }
     if (step.move > ownership_.move && !ownership_.awaits_decision() &&
         state_.cluster_version >= ClusterVersion::k1_1)
-      return {.kind = Outcome::Kind::kReply, .detail = OldRows::kPurging};
+      return {.kind = Outcome::Kind::kReply, .detail = UnownedRows::kPurging};
     if (step.move != ownership_.move) return {kFailed};
     if (ownership_.awaits_decision()) {
       const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
@@ -208,10 +209,11 @@ class MoveSteps {
       if (step.has_moved) change_owner(step, is_source);
       if (step.has_moved == is_source && ownership_.role != Role::kKeeping) discard_rows();
     }
-    const OldRows old_rows = ownership_.role == Role::kKeeping ? OldRows::kKept : OldRows::kPurging;
+    const UnownedRows old_rows =
+        ownership_.role == Role::kKeeping ? UnownedRows::kKept : UnownedRows::kPurging;
     return {.kind = Outcome::Kind::kReply,
             .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = ownership_.counts}),
-            .detail = ownership_.role == Role::kIdle ? OldRows::kGone : old_rows};
+            .detail = ownership_.role == Role::kIdle ? UnownedRows::kGone : old_rows};
   }
 
   void change_owner(const MoveStep& step, bool is_source) {
@@ -226,14 +228,14 @@ class MoveSteps {
       ownership_.received = ownership_.received.value_or(KeySet{}) + ownership_.keys;
     }
     for (const KeyCount& count : ownership_.counts) {
-      const DatabaseState counts_before = counts_of(state_, count.database);
+      const DatabaseState counts_before = database_state_of(state_, count.database);
       keys_.select(count.database);
-      keys_.count_key(
+      keys_.adjust_key_count(
           is_source ? -static_cast<std::int64_t>(std::min(count.keys, counts_before.key_count))
                     : static_cast<std::int64_t>(count.keys));
-      keys_.count_expiring(is_source ? -static_cast<std::int64_t>(
-                                           std::min(count.expiring, counts_before.expiring_count))
-                                     : static_cast<std::int64_t>(count.expiring));
+      keys_.adjust_expiring_count(is_source ? -static_cast<std::int64_t>(std::min(
+                                                  count.expiring, counts_before.expiring_count))
+                                            : static_cast<std::int64_t>(count.expiring));
     }
     keys_.report_all_changed();
     if (is_source) return;
@@ -241,7 +243,7 @@ class MoveSteps {
     // A key that was watched while it was absent may have existed in the other shard.
     if (state_.removals_since != Index{}) state_.removals_since = keys_.index();
   }
-  [[nodiscard]] Outcome::Kind release() {
+  [[nodiscard]] Outcome::Kind release_old_rows() {
     if (ownership_.role != Role::kKeeping) return kDone;
     ownership_.role = Role::kIdle;
     discard_rows();
@@ -252,13 +254,13 @@ class MoveSteps {
   // remaining keys just gets a new internal number, and compactions drop its rows.
   void discard_rows() {
     for (const KeyCount& count : ownership_.counts) {
-      if (counts_of(state_, count.database).key_count != 0) {
+      if (database_state_of(state_, count.database).key_count != 0) {
         ownership_.role = Role::kPurging;
         continue;
       }
       state_.purged_rows += count.keys;
       keys_.select(count.database);
-      keys_.renumber();
+      keys_.renumber_database();
     }
   }
   [[nodiscard]] Outcome::Kind purge(const MoveStep& step) {
@@ -276,7 +278,7 @@ class MoveSteps {
   MachineState& state_;
   GuardWriter& guard_;
   Ownership ownership_;
-  std::string record_;
+  std::string record_buffer_;
 };
 
 }  // namespace seshat

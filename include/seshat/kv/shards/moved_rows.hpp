@@ -96,12 +96,12 @@ class RowScanner {
   explicit RowScanner(const KeySet& keys)
       : keys_(keys), slots_(keys.slots.empty() ? KeySet{{{0, kSlotCount - 1}}} : keys) {}
 
-  [[nodiscard]] bool has_all_values() const { return next_row_ == kImportKey; }
-  [[nodiscard]] bool has_all_pages() const { return collections_.empty(); }
+  [[nodiscard]] bool has_read_all_values() const { return next_row_ == kImportKey; }
+  [[nodiscard]] bool has_read_all_pages() const { return unread_collections_.empty(); }
   // Returns whether one of the databases was flushed since the first read().
   [[nodiscard]] bool was_flushed() const { return was_flushed_; }
   // Returns the applied index that the last read() has seen.
-  [[nodiscard]] Index read_at() const { return read_at_; }
+  [[nodiscard]] Index last_read_index() const { return last_read_index_; }
   // Returns the percentage of the slots that have been scanned.
   [[nodiscard]] std::uint32_t percent() const {
     const std::optional<ValueKeyParts> place = parse_value_key(next_row_);
@@ -112,8 +112,8 @@ class RowScanner {
   }
   // Queues the pages of a renamed collection for reading, because the scan may already have passed
   // the collection's new name.
-  void add_renamed(const std::string& collection) {
-    if (renamed_.insert(collection).second) collections_.push_back(collection);
+  void add_renamed_collection(const std::string& collection) {
+    if (renamed_collections_.insert(collection).second) unread_collections_.push_back(collection);
   }
 
   // Appends about `size_bytes` of rows to `rows`: queued pages of collections if there are any,
@@ -122,21 +122,22 @@ class RowScanner {
     std::string storage;
     MachineState state;
     if (read_data_state(map, storage, state) != Lookup::kFound) return false;
-    read_at_ = state.applied_index;
+    last_read_index_ = state.applied_index;
     if (databases_.empty()) databases_ = databases_of(keys_, state);
     was_flushed_ = databases_ != databases_of(keys_, state);
     if (was_flushed_) return true;
     if (next_row_.empty()) next_row_ = first_row_from(0, 0);
     remaining_bytes_ = static_cast<std::int64_t>(size_bytes);
-    if (has_all_pages()) return read_values(map, rows);
-    while (!has_all_pages() && remaining_bytes_ > 0) {
+    if (has_read_all_pages()) return read_values(map, rows);
+    while (!has_read_all_pages() && remaining_bytes_ > 0) {
       if (!read_pages(map, rows)) return false;
     }
     return true;
   }
   // Appends the garbage rows (lists of pages that await deletion) of the collections to which
   // `pages` belong. Returns false if `map` can't be read.
-  [[nodiscard]] bool read_garbage(const OrderedMap& map, const MovedRows& pages, MovedRows& rows) {
+  [[nodiscard]] bool read_garbage_rows(const OrderedMap& map, const MovedRows& pages,
+                                       MovedRows& rows) {
     std::string last;
     for (const MovedRow& page : pages) {
       if (!is_collection_row(page.key)) continue;
@@ -164,14 +165,14 @@ class RowScanner {
   // rows of database number 0 come first, sorted by slot. All other rows follow, sorted by slot and
   // then by database number.
   [[nodiscard]] std::string first_row_from(KeyUnit slot, std::uint32_t number) const {
-    const SlotRange* range = slots_.range_from(slot);
+    const SlotRange* range = slots_.first_range_from(slot);
     if (number == 0 && (range == nullptr || !databases_.contains(0))) return first_row_from(0, 1);
     if (range == nullptr || (number != 0 && databases_.rbegin()->first == 0))
       return {outbox::kPrefix};
     if (range->first > slot) return first_row_from(range->first, std::min(number, 1U));
     const auto next = databases_.lower_bound(number);
     return next == databases_.end() ? first_row_from(slot + 1, 1)
-                                    : row_at(next->first, std::uint64_t{slot} << 48);
+                                    : first_row_key_at(next->first, std::uint64_t{slot} << 48);
   }
   [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
     bool ok = true;
@@ -189,7 +190,7 @@ class RowScanner {
         }
         StoredValue value;
         ok = decode_value_row(record, value) == Lookup::kFound;
-        add_page_prefixes(value, collections_);
+        add_page_prefixes(value, unread_collections_);
         append_row(row, record, databases_.at(place->number), rows);
       } else if (row[0] != outbox::kPrefix) {
         skip_to = outbox::kPrefix;
@@ -203,7 +204,7 @@ class RowScanner {
            ok;
   }
   [[nodiscard]] bool read_pages(const OrderedMap& map, MovedRows& rows) {
-    const std::string prefix = collections_.front();
+    const std::string prefix = unread_collections_.front();
     const auto database = databases_.find(database_number_of_page(prefix));
     if (database == databases_.end()) return false;
     const auto visit = [&](std::string_view row, std::string_view page) {
@@ -213,7 +214,7 @@ class RowScanner {
     };
     const Lookup lookup =
         map.scan(prefix + std::exchange(next_page_, {}), prefix + std::string(9, '\xff'), visit);
-    if (next_page_.empty()) collections_.pop_front();
+    if (next_page_.empty()) unread_collections_.pop_front();
     return lookup == Lookup::kFound;
   }
 
@@ -221,11 +222,11 @@ class RowScanner {
   const KeySet slots_;
   MovedDatabases databases_;
   std::string next_row_;
-  std::deque<std::string> collections_;  // row key prefixes of the unread collections
+  std::deque<std::string> unread_collections_;  // row key prefixes of the unread collections
   std::string next_page_;  // the next page to read in the first unread collection
-  std::set<std::string> renamed_;
+  std::set<std::string> renamed_collections_;
   std::int64_t remaining_bytes_ = 0;
-  Index read_at_;
+  Index last_read_index_;
   bool was_flushed_ = false;
 };
 
@@ -235,9 +236,10 @@ class PurgeScanner {
  public:
   explicit PurgeScanner(const KeySet& keys) : scanner_(keys) {}
 
-  [[nodiscard]] bool has_begun() const { return scanner_.read_at() != Index{}; }
-  [[nodiscard]] bool has_all() const {
-    return scanner_.was_flushed() || (scanner_.has_all_values() && scanner_.has_all_pages());
+  [[nodiscard]] bool has_begun() const { return scanner_.last_read_index() != Index{}; }
+  [[nodiscard]] bool is_finished() const {
+    return scanner_.was_flushed() ||
+           (scanner_.has_read_all_values() && scanner_.has_read_all_pages());
   }
 
   // Reads about `size_bytes` of data, and appends the rows to delete, without their values. Returns
@@ -250,37 +252,38 @@ class PurgeScanner {
       const bool is_key =
           parse_value_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
       if (is_key && due_ms(value) != 0) expiry_key(due_ms(value), row.key, rows.emplace_back().key);
-      (is_key ? keys_ : rows).push_back({std::move(row.key)});
+      (is_key ? deferred_key_rows_ : rows).push_back({std::move(row.key)});
     }
-    if (!scanner_.has_all_pages()) return true;
-    for (MovedRow& row : std::exchange(keys_, {})) rows.push_back(std::move(row));
+    if (!scanner_.has_read_all_pages()) return true;
+    for (MovedRow& row : std::exchange(deferred_key_rows_, {})) rows.push_back(std::move(row));
     return true;
   }
 
  private:
   RowScanner scanner_;
-  MovedRows keys_;  // main rows of keys, held back until read() has returned the keys' pages
+  MovedRows
+      deferred_key_rows_;  // main rows of keys, held back until read() has returned the keys' pages
 };
 
 // Reads the stored scripts and functions, to send them to another shard. Each pass returns the
 // scripts and functions that exist at its start, except those that an earlier pass has returned.
 class CodeScanner {
  public:
-  explicit CodeScanner(bool with_functions) : with_functions_(with_functions) {}
+  explicit CodeScanner(bool with_functions) : includes_functions_(with_functions) {}
 
-  void begin_pass() { has_list_ = false; }
-  [[nodiscard]] bool has_all() const { return has_list_ && remaining_rows_.empty(); }
+  void begin_pass() { has_listed_rows_ = false; }
+  [[nodiscard]] bool is_finished() const { return has_listed_rows_ && remaining_rows_.empty(); }
 
   // Appends about `size_bytes` of rows. Returns false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
-    if (!std::exchange(has_list_, true)) list_rows(map);
+    if (!std::exchange(has_listed_rows_, true)) list_rows(map);
     for (; !remaining_rows_.empty() && size_bytes != 0; remaining_rows_.pop_front()) {
       MovedRow& row = remaining_rows_.front();
-      if (sent_.contains({row.key, row.database})) continue;
+      if (sent_rows_.contains({row.key, row.database})) continue;
       row.value = get(map, row.key);
       const bool is_list = row.key.size() == 1;
       if (!is_list && !row.value) continue;
-      if (!is_list) sent_.emplace(row.key, row.database);
+      if (!is_list) sent_rows_.emplace(row.key, row.database);
       size_bytes -= std::min(size_bytes, row.size_bytes());
       rows.push_back(std::move(row));
     }
@@ -303,7 +306,7 @@ class CodeScanner {
       for (std::size_t at = 0; at < all.size(); at += kSha1Bytes)
         remaining_rows_.push_back({kScriptPrefix + all.substr(at, kSha1Bytes), {}, source});
     }
-    if (!with_functions_) return;
+    if (!includes_functions_) return;
     std::vector<FunctionLibrary> libraries;
     ok_ = ok_ && read_libraries(map, libraries) != Lookup::kFailed;
     for (const FunctionLibrary& library : libraries)
@@ -311,10 +314,10 @@ class CodeScanner {
     remaining_rows_.push_back({{kFunctionPrefix}});
   }
 
-  const bool with_functions_;
+  const bool includes_functions_;
   MovedRows remaining_rows_;  // rows that this pass has yet to read; their values are not set
-  std::set<std::pair<std::string, std::uint32_t>> sent_;
-  bool has_list_ = false;
+  std::set<std::pair<std::string, std::uint32_t>> sent_rows_;
+  bool has_listed_rows_ = false;
   bool ok_ = true;
 };
 
@@ -339,18 +342,18 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   }
   // Returns whether changes are being recorded for `move`. Recording stops when a snapshot is
   // installed or too many changes accumulate.
-  [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_ == move; }
+  [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_number_ == move; }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] Changes take() {
     const std::lock_guard lock(mutex_);
     size_bytes_ = 0;
-    return std::exchange(published_, {});
+    return std::exchange(published_changes_, {});
   }
 
   // ---- Called on the thread that applies entries
   void begin_entry(Batch& batch, const Ownership& ownership, const MachineState& state) {
     batch_ = &batch;
-    if (std::exchange(batch_move_, ownership.move) == ownership.move) return;
+    if (std::exchange(batch_move_number_, ownership.move) == ownership.move) return;
     keys_ = ownership.keys;
     databases_ = databases_of(keys_, state);
     undo();
@@ -359,14 +362,15 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     if (rows_.empty()) return;
     const std::lock_guard lock(mutex_);
     if (size_bytes_ > kMaxBytes || has_lost_rows_) restart(0);
-    if (move_ != batch_move_) return undo();
+    if (move_number_ != batch_move_number_) return undo();
     for (MovedRow& row : rows_) {
-      const auto [at, is_new] = published_.rows.try_emplace(row.key);
+      const auto [at, is_new] = published_changes_.rows.try_emplace(row.key);
       size_bytes_ +=
           row.size_bytes() + (is_new ? 2 * sizeof(MovedRow) : 0 - at->second.size_bytes());
       at->second = std::move(row);
     }
-    published_.renamed.insert(published_.renamed.end(), renamed_.begin(), renamed_.end());
+    published_changes_.renamed.insert(published_changes_.renamed.end(),
+                                      renamed_collections_.begin(), renamed_collections_.end());
     undo();
   }
 
@@ -391,13 +395,13 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     rows_.clear();
     batch_bytes_ = 0;
     has_lost_rows_ = false;
-    renamed_.clear();
+    renamed_collections_.clear();
   }
   void on_key(std::uint32_t database, std::string_view key) override {
     is_key_moving_ = keys_.has(unit_of(database, slot_of(key)));
   }
   void on_rename(const StoredValue& value) override {
-    if (is_key_moving_) add_page_prefixes(value, renamed_);
+    if (is_key_moving_) add_page_prefixes(value, renamed_collections_);
   }
 
  private:
@@ -411,8 +415,8 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     rows_.push_back(std::move(row));
   }
   void restart(std::uint64_t move) {
-    move_ = move;
-    published_ = {};
+    move_number_ = move;
+    published_changes_ = {};
     size_bytes_ = 0;
   }
   // Returns the database of a row that moves, or nullopt if the row does not move. A collection's
@@ -429,19 +433,19 @@ class ChangeRecorder final : public Batch, public KeyObserver {
 
   // The state of the batch that is being applied
   Batch* batch_ = nullptr;
-  std::uint64_t batch_move_ = 0;
+  std::uint64_t batch_move_number_ = 0;
   KeySet keys_;
   MovedDatabases databases_;
   bool is_key_moving_ = false;
   std::vector<MovedRow> rows_;
-  std::deque<std::string> renamed_;
+  std::deque<std::string> renamed_collections_;
   std::size_t batch_bytes_ = 0;  // total size of `rows_`
   bool has_lost_rows_ = false;
 
   std::mutex mutex_;  // held while the members below change
-  std::atomic<std::uint64_t> move_{0};
+  std::atomic<std::uint64_t> move_number_{0};
   std::atomic<std::size_t> size_bytes_{0};
-  Changes published_;
+  Changes published_changes_;
 };
 
 }  // namespace seshat

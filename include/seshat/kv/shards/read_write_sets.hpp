@@ -34,7 +34,7 @@ namespace seshat {
 namespace read_write_set_detail {
 
 inline void add_database(ReadWriteSet& used, std::uint32_t database) {
-  database == 0 ? void(used.has_all = true) : used.keys.push_back({unit_of(database, 0)});
+  database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({unit_of(database, 0)});
 }
 
 // Adds the keys of a command to `used`. For a script, adds the whole slot, database or shard that
@@ -44,7 +44,7 @@ inline void add_command(ReadWriteSet& used, const Command& command, Args args,
   used.writes = used.writes || command.is_write();
   if (command.has(kScripting) && command.reach == Reach::kKeys) {
     scope = scope_of(scope, database, args);
-    if (scope.kind == KeyScope::Kind::kAll) used.has_all = true;
+    if (scope.kind == KeyScope::Kind::kAll) used.uses_all_keys = true;
     if (scope.kind == KeyScope::Kind::kDatabase) add_database(used, database);
     if (scope.kind == KeyScope::Kind::kSlot) used.keys.push_back({scope.slot});
     return;
@@ -52,7 +52,7 @@ inline void add_command(ReadWriteSet& used, const Command& command, Args args,
   for_each_key(command, args,
                [&](std::string_view key) { used.keys.push_back(lock_of(database, key)); });
   if (command.reach == Reach::kCode || !key_scope::shard_scope_error(command, args, true).empty())
-    return void(used.has_all = true);
+    return void(used.uses_all_keys = true);
   if (command.reach == Reach::kSlot || !key_scope::shard_scope_error(command, args, false).empty())
     add_database(used, database);
 }
@@ -122,7 +122,7 @@ inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
     case OperationType::kCommitScripts:
       read_write_set_detail::add_transaction(used, args.subspan(1), operation.scope);
       // An empty transaction locks the whole shard, for a backup; see CommitStep::home.
-      used.has_all = used.has_all || args.size() == 2;
+      used.uses_all_keys = used.uses_all_keys || args.size() == 2;
       break;
     default:
       break;

@@ -66,19 +66,19 @@ class RecoveredShards {
       const Result<MachineState> after = detail::read_state(rows, kDataStateKey);
       if (!after) return after.error();
       state = *after;
-      own = *machine.guard().current()->ownership;
+      ownership = *machine.guard().current()->ownership;
       return {};
     }
 
     TrialBatch rows;
     KeyValueMachine machine;
     MachineState state;
-    Ownership own;
+    Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
-    std::uint64_t log_begins_ms = 0;
-    KeyUnits stored;  // slots and databases of which the shard has rows
-    KeyUnits served;  // slots and databases that the shard serves at the end of its log
-    KeyUnits assigned;  // slots and databases that the shard gets in the new cluster
+    std::uint64_t log_start_time_ms = 0;
+    KeyUnits stored_keys;    // slots and databases of which the shard has rows
+    KeyUnits served_keys;    // slots and databases that the shard serves at the end of its log
+    KeyUnits assigned_keys;  // slots and databases that the shard gets in the new cluster
   };
 
   struct Transaction {
@@ -87,16 +87,18 @@ class RecoveredShards {
     std::set<GroupId> shards;  // the shards that take part in the transaction
     // The shards whose share of the transaction has survived. A shard that writes is mapped to the
     // first key of its commands.
-    std::map<GroupId, std::vector<std::string>> parts;
-    std::set<GroupId> finished;
+    std::map<GroupId, std::vector<std::string>> surviving_parts;
+    std::set<GroupId> finished_shards;
   };
 
-  [[nodiscard]] static Error unreadable() { return Error{"the keys of a shard can't be read"}; }
+  [[nodiscard]] static Error unreadable_keys_error() {
+    return Error{"the keys of a shard can't be read"};
+  }
 
   void record_commit_step(GroupId id, const Operation& operation);
   void record_if_partly_lost(const Transaction& transaction);
-  [[nodiscard]] Result<void> find_keys(GroupId id, Shard& shard);
-  [[nodiscard]] Shard* newest_copy(KeyUnit unit);
+  [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, Shard& shard);
+  [[nodiscard]] Shard* shard_with_newest_copy(KeyUnit unit);
   [[nodiscard]] bool was_received_empty(GroupId owner, KeyUnit unit) const;
   [[nodiscard]] Result<void> rewrite_ownership(GroupId id, Shard& shard, const KeyUnits& lost);
   [[nodiscard]] static Result<void> count_keys(Shard& shard);
@@ -117,12 +119,12 @@ inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& grou
   if (const auto state = shard.machine.restore(*group.rows); !state) return state.error();
   shard.machine.committed();
   shard.state = group.state;
-  if (group.log.base_index != Index{}) shard.log_begins_ms = group.state.time_ms;
+  if (group.log.base_index != Index{}) shard.log_start_time_ms = group.state.time_ms;
   for (const raft::Entry& entry : group.log.entries) {
     if (entry.type != raft::EntryType::kNormal) continue;
     const Result<Operation> operation = codec::decode_operation(detail::payload(entry));
     if (!operation) return operation.error();
-    shard.log_begins_ms = std::min(shard.log_begins_ms, operation->time_ms);
+    shard.log_start_time_ms = std::min(shard.log_start_time_ms, operation->time_ms);
     record_commit_step(id, *operation);
   }
   return shard.apply(group.log.entries);
@@ -138,15 +140,16 @@ inline void RecoveredShards::record_commit_step(GroupId id, const Operation& ope
   for (const TransactionId forgotten : step->forgotten)
     transactions_[forgotten].is_committed = true;
   Transaction& transaction = transactions_[step->id];
-  if (step->kind == CommitStep::Kind::kFinish && transaction.finished.insert(id).second) {
+  if (step->kind == CommitStep::Kind::kFinish && transaction.finished_shards.insert(id).second) {
     transaction.is_committed = transaction.is_committed || step->is_committed;
-    if (!transaction.parts[id].empty() && !step->is_committed) transaction.parts.erase(id);
+    if (!transaction.surviving_parts[id].empty() && !step->is_committed)
+      transaction.surviving_parts.erase(id);
   }
   if (!step->has_commands()) return;
   transaction.time_ms = operation.time_ms;
   transaction.shards.insert({id, step->home == GroupId{} ? id : step->home});
   transaction.shards.insert(step->others.begin(), step->others.end());
-  std::vector<std::string>& keys = transaction.parts[id];
+  std::vector<std::string>& keys = transaction.surviving_parts[id];
   const auto part = read_transaction(Args(operation.arguments).subspan(1));
   if (!part || !read_write_set_of(operation).writes) return;
   for (const auto& command : part->commands) {
@@ -172,7 +175,7 @@ inline Result<void> RecoveredShards::resolve_transactions() {
     const std::shared_ptr<const Guard> guard = shard.machine.guard().current();
     for (const auto& open : guard->prepared) {
       Transaction& transaction = transactions_[open->step.id];
-      transaction.parts.try_emplace(id);
+      transaction.surviving_parts.try_emplace(id);
       add({.kind = CommitStep::Kind::kFinish,
            .id = open->step.id,
            .is_committed = transaction.is_committed});
@@ -189,9 +192,10 @@ inline void RecoveredShards::record_if_partly_lost(const Transaction& transactio
   if (!transaction.is_committed) return;
   RecoveryLosses::TornCommand torn;
   for (const GroupId id : transaction.shards) {
-    if (const auto part = transaction.parts.find(id); part != transaction.parts.end()) {
+    if (const auto part = transaction.surviving_parts.find(id);
+        part != transaction.surviving_parts.end()) {
       torn.keys.insert(torn.keys.end(), part->second.begin(), part->second.end());
-    } else if (!shards_.contains(id) || transaction.time_ms >= shards_.at(id).log_begins_ms) {
+    } else if (!shards_.contains(id) || transaction.time_ms >= shards_.at(id).log_start_time_ms) {
       torn.lost_shards.push_back(id);
     }
   }
@@ -202,32 +206,34 @@ inline void RecoveredShards::record_if_partly_lost(const Transaction& transactio
 
 // Computes which slots and databases the shard stores and serves. It scans the rows, because before
 // version 1.1 a shard did not record which keys it had received.
-inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
+inline Result<void> RecoveredShards::find_stored_and_served_keys(GroupId id, Shard& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
     const std::optional<ValueKeyParts> place = parse_value_key(row);
     if (!place) return true;
     const std::uint64_t slot = place->position >> 48;
     if (const auto database = shard.state.databases.database_of(place->number))
-      shard.stored.set(unit_of(*database, static_cast<Slot>(slot)));
-    skip_to =
-        place->number == 0 ? row_at(0, (slot + 1) << 48) : row_at(place->number + 1, slot << 48);
+      shard.stored_keys.set(unit_of(*database, static_cast<Slot>(slot)));
+    skip_to = place->number == 0 ? first_row_key_at(0, (slot + 1) << 48)
+                                 : first_row_key_at(place->number + 1, slot << 48);
     return true;
   };
   if (shard.rows.scan_with_skips(std::string(1, kValuePrefix),
                                  std::string(1, kNumberedValuePrefix + 1), visit) != Lookup::kFound)
-    return unreadable();
-  const Ownership& own = shard.own;
-  KeyUnits ever_owned = shard.stored | own.keys.units() | own.received.value_or(KeySet{}).units();
+    return unreadable_keys_error();
+  const Ownership& ownership = shard.ownership;
+  KeyUnits ever_owned =
+      shard.stored_keys | ownership.keys.units() | ownership.received.value_or(KeySet{}).units();
   const RoutingTable initial_routing(founding_map(founding_shards(routing_.map())));
-  for (KeyUnit unit = 0; unit < kUnitCount; ++unit) {
+  for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
     if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned.set(unit);
   }
-  shard.served = ever_owned & ~own.absent.units();
-  const bool awaits_move_decision = map_.move && map_.move->number == own.move && own.is_closed;
+  shard.served_keys = ever_owned & ~ownership.absent.units();
+  const bool awaits_move_decision =
+      map_.move && map_.move->number == ownership.move && ownership.is_closed;
   const GroupInfo& info = *routing_.find(id);
-  const bool differs = own.changed_in < info.changed_in ||
-                       (own.absent.units() & info.keys().units()).any() ||
-                       (shard.served & shard.stored & ~info.keys().units()).any();
+  const bool differs = ownership.changed_in < info.changed_in ||
+                       (ownership.absent.units() & info.keys().units()).any() ||
+                       (shard.served_keys & shard.stored_keys & ~info.keys().units()).any();
   if (differs && !awaits_move_decision) plan_.lagging_shards.push_back(id);
   return {};
 }
@@ -235,19 +241,20 @@ inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
 // Returns the shard with the newest complete copy of the slot or database `unit`, or null. Only one
 // move runs at a time, so the shard with the later move has the newer copy. Within a move, the
 // target wins once it has received all rows, unless the source knows that the move was cancelled.
-inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
+inline RecoveredShards::Shard* RecoveredShards::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   Shard* newest = nullptr;
   std::pair<std::uint64_t, Stage> newest_at;
   for (auto& [id, shard] : shards_) {
-    const Role role = shard.own.keys.has(unit) ? shard.own.role : Role::kIdle;
+    const Role role = shard.ownership.keys.has(unit) ? shard.ownership.role : Role::kIdle;
     std::optional<Stage> stage;
-    if (shard.served[unit]) stage = kDecided;
+    if (shard.served_keys[unit]) stage = kDecided;
     if (role == Role::kSending || role == Role::kKeeping) stage = kOld;
-    if (role == Role::kReceiving && shard.own.is_closed) stage = kComplete;
-    if (!stage || (newest != nullptr && std::pair(shard.own.move, *stage) <= newest_at)) continue;
+    if (role == Role::kReceiving && shard.ownership.is_closed) stage = kComplete;
+    if (!stage || (newest != nullptr && std::pair(shard.ownership.move, *stage) <= newest_at))
+      continue;
     newest = &shard;
-    newest_at = {shard.own.move, *stage};
+    newest_at = {shard.ownership.move, *stage};
   }
   return newest;
 }
@@ -256,41 +263,44 @@ inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
 // version 1.1, moving an empty slot or database left no trace in the receiving shard.
 inline bool RecoveredShards::was_received_empty(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
-  const Ownership& own = shards_.at(owner).own;
-  if (own.absent.has(unit) || own.move == 0 || own.changed_in < routing_.find(owner)->changed_in)
+  const Ownership& ownership = shards_.at(owner).ownership;
+  if (ownership.absent.has(unit) || ownership.move == 0 ||
+      ownership.changed_in < routing_.find(owner)->changed_in)
     return false;
   return std::ranges::none_of(shards_, [&](const auto& other) {
-    return other.second.own.move > own.move && other.second.own.keys.has(unit);
+    return other.second.ownership.move > ownership.move && other.second.ownership.keys.has(unit);
   });
 }
 
 inline Result<void> RecoveredShards::assign_keys() {
   for (auto& [id, shard] : shards_) {
-    if (Result<void> found = find_keys(id, shard); !found) return found;
-    map_.epoch = std::max(
-        {map_.epoch, shard.own.move + 1, shard.own.changed_in + 1, shard.own.rules_since + 1});
+    if (Result<void> found = find_stored_and_served_keys(id, shard); !found) return found;
+    map_.epoch = std::max({map_.epoch, shard.ownership.move + 1, shard.ownership.changed_in + 1,
+                           shard.ownership.rules_since + 1});
   }
   KeyUnits lost;
   for (const GroupInfo& owner : routing_.map().shards) {
     owner.keys().for_each([&](KeyUnit unit) {
-      Shard* shard = newest_copy(unit);
+      Shard* shard = shard_with_newest_copy(unit);
       if (shard == nullptr && was_received_empty(owner.id, unit)) shard = &shards_.at(owner.id);
-      (shard != nullptr ? shard->assigned : lost).set(unit);
+      (shard != nullptr ? shard->assigned_keys : lost).set(unit);
     });
     if (!shards_.contains(owner.id) && (lost & owner.keys().units()).any())
       plan_.losses.missing_shards.push_back(owner.id);
   }
   plan_.losses.keys = KeySet::of(lost);
   std::ranges::max_element(shards_, {}, [](const auto& each) {
-    return each.second.assigned.count();
-  })->second.assigned |= lost;
+    return each.second.assigned_keys.count();
+  })->second.assigned_keys |= lost;
   for (const auto& [id, shard] : shards_) {
     if (routing_.find(id)->is_abandoned)
-      plan_.losses.outdated = plan_.losses.outdated + KeySet::of(shard.assigned & ~lost);
+      plan_.losses.outdated_keys =
+          plan_.losses.outdated_keys + KeySet::of(shard.assigned_keys & ~lost);
   }
   const bool has_moves =
-      map_.plan || lost.any() ||
-      std::ranges::any_of(shards_, [](const auto& each) { return each.second.own.move != 0; });
+      map_.plan || lost.any() || std::ranges::any_of(shards_, [](const auto& each) {
+        return each.second.ownership.move != 0;
+      });
   if (has_moves) {
     map_.founding_shards = founding_shards(map_);
     map_.routing_epoch = map_.rules_since = map_.epoch;
@@ -308,27 +318,30 @@ inline Result<void> RecoveredShards::assign_keys() {
 // restarted node purges them.
 inline Result<void> RecoveredShards::rewrite_ownership(GroupId id, Shard& shard,
                                                        const KeyUnits& lost) {
-  const KeySet remains{KeySet::of(shard.stored & shard.assigned & lost).slots};
-  for (PurgeScanner scanner(remains); !remains.empty() && !scanner.has_all();) {
+  const KeySet remains{KeySet::of(shard.stored_keys & shard.assigned_keys & lost).slots};
+  for (PurgeScanner scanner(remains); !remains.empty() && !scanner.is_finished();) {
     MovedRows rows;
-    if (!scanner.read(shard.rows, 1 << 20, rows)) return unreadable();
+    if (!scanner.read(shard.rows, 1 << 20, rows)) return unreadable_keys_error();
     for (const MovedRow& row : rows) shard.rows.erase(row.key);
   }
   MachineState& state = shard.state;
-  for (const std::uint32_t database : KeySet::of(shard.stored & (~shard.assigned | lost)).databases)
+  for (const std::uint32_t database :
+       KeySet::of(shard.stored_keys & (~shard.assigned_keys | lost)).databases)
     state.databases[database].number = state.next_database_number++;
-  if ((shard.stored & (shard.served ^ shard.assigned)).any()) {
+  if ((shard.stored_keys & (shard.served_keys ^ shard.assigned_keys)).any()) {
     if (Result<void> counted = count_keys(shard); !counted) return counted;
   }
-  Ownership own;
-  own.absent = KeySet::of((shard.own.absent.units() | shard.served) & ~shard.assigned);
-  own.move = own.changed_in = own.rules_since = map_.epoch;
-  own.id_tag = id.value;
-  own.keys.slots = KeySet::of(shard.stored & ~shard.assigned).slots;
-  if (!own.keys.empty()) own.role = Role::kPurging;
-  if (state.cluster_version >= ClusterVersion::k1_1) own.received = KeySet::of(shard.assigned);
-  shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(own));
-  move_plans::set_keys(map_, id, KeySet::of(shard.assigned), map_.epoch);
+  Ownership ownership;
+  ownership.absent =
+      KeySet::of((shard.ownership.absent.units() | shard.served_keys) & ~shard.assigned_keys);
+  ownership.move = ownership.changed_in = ownership.rules_since = map_.epoch;
+  ownership.id_tag = id.value;
+  ownership.keys.slots = KeySet::of(shard.stored_keys & ~shard.assigned_keys).slots;
+  if (!ownership.keys.empty()) ownership.role = Role::kPurging;
+  if (state.cluster_version >= ClusterVersion::k1_1)
+    ownership.received = KeySet::of(shard.assigned_keys);
+  shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(ownership));
+  move_plans::set_keys(map_, id, KeySet::of(shard.assigned_keys), map_.epoch);
   return {};
 }
 
@@ -342,7 +355,7 @@ inline Result<void> RecoveredShards::count_keys(Shard& shard) {
     StoredValue value;
     ok = place && decode_value_row(record, value) == Lookup::kFound;
     const auto database = ok ? state.databases.database_of(place->number) : std::nullopt;
-    if (!database || !shard.assigned[unit_of(*database, slot_of(place->key))]) return ok;
+    if (!database || !shard.assigned_keys[unit_of(*database, slot_of(place->key))]) return ok;
     ++counts[*database].keys;
     if (value.expires_at_ms) ++counts[*database].expiring;
     return true;
@@ -350,7 +363,7 @@ inline Result<void> RecoveredShards::count_keys(Shard& shard) {
   if (shard.rows.scan(std::string(1, kValuePrefix), std::string(1, kNumberedValuePrefix + 1),
                       visit) != Lookup::kFound ||
       !ok)
-    return unreadable();
+    return unreadable_keys_error();
   state.key_count = state.expiring_count = 0;
   for (const auto& [database, count] : counts) {
     state.key_count += count.keys;

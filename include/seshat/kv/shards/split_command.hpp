@@ -29,10 +29,10 @@ class SplitCommand {
   // Splits a command in database 0, so that each shard gets its own keys. A command that can't be
   // split goes to the shard of its first key.
   SplitCommand(const Command& command, Args args, const RoutingTable& routing)
-      : merge_(command.merge) {
+      : merge_policy_(command.merge) {
     const auto add = [&](std::string_view key, Args words) {
       const GroupId shard = shard_of_key_.emplace_back(routing.shard_of(0, slot_of(key)));
-      Words& part = parts_.try_emplace(shard, 1, std::string(args[0])).first->second;
+      Words& part = commands_by_shard_.try_emplace(shard, 1, std::string(args[0])).first->second;
       part.insert(part.end(), words.begin(), words.end());
     };
     const auto step = static_cast<std::size_t>(command.keys.step);
@@ -48,8 +48,8 @@ class SplitCommand {
 
   // Gives each of `shards` a copy of the whole command.
   SplitCommand(const Command& command, Args args, const std::vector<GroupId>& shards)
-      : merge_(command.merge) {
-    for (const GroupId shard : shards) parts_[shard].assign(args.begin(), args.end());
+      : merge_policy_(command.merge) {
+    for (const GroupId shard : shards) commands_by_shard_[shard].assign(args.begin(), args.end());
   }
 
   // Returns whether the command affects all keys or all scripts, so that it is sent to every shard.
@@ -63,8 +63,8 @@ class SplitCommand {
   }
 
   // Returns the command that each shard must execute.
-  [[nodiscard]] std::map<GroupId, Words>& parts() { return parts_; }
-  [[nodiscard]] const std::map<GroupId, Words>& parts() const { return parts_; }
+  [[nodiscard]] std::map<GroupId, Words>& parts() { return commands_by_shard_; }
+  [[nodiscard]] const std::map<GroupId, Words>& parts() const { return commands_by_shard_; }
 
   // Returns whether this reply from one shard makes the whole command fail.
   [[nodiscard]] static bool is_failure(std::string_view reply) {
@@ -78,28 +78,28 @@ class SplitCommand {
       if (is_failure(reply)) return out.raw(reply);
     }
     if (replies.size() == 1) return out.raw(replies.begin()->second);
-    switch (merge_) {
-      case Merge::kAllSucceeded:
-      case Merge::kOneSucceeded: {
+    switch (merge_policy_) {
+      case ReplyMerge::kAllSucceeded:
+      case ReplyMerge::kOneSucceeded: {
         const auto found = std::ranges::find_if(
             replies, [](const auto& each) { return !each.second.starts_with('-'); });
         return out.raw((found != replies.end() ? found : replies.begin())->second);
       }
-      case Merge::kSum:
-        return out.integer(take_numbers(replies));
-      case Merge::kConcatenate:
-        out.array(static_cast<std::size_t>(take_numbers(replies)));
+      case ReplyMerge::kSum:
+        return out.integer(take_and_sum_numbers(replies));
+      case ReplyMerge::kConcatenate:
+        out.array(static_cast<std::size_t>(take_and_sum_numbers(replies)));
         for (const auto& [shard, elements] : replies) out.raw(elements);
         return;
-      case Merge::kByKey:
-        out.array(static_cast<std::size_t>(take_numbers(replies)));
+      case ReplyMerge::kByKey:
+        out.array(static_cast<std::size_t>(take_and_sum_numbers(replies)));
         for (const GroupId shard : shard_of_key_) out.raw(take_first_reply(replies[shard]));
         return;
-      case Merge::kLogicalAnd:
-        return merge_flags(replies, out);
-      case Merge::kRandom:
-        return merge_random(replies, out);
-      case Merge::kCursor:  // SCAN has no shard left to visit
+      case ReplyMerge::kLogicalAnd:
+        return merge_with_logical_and(replies, out);
+      case ReplyMerge::kRandom:
+        return pick_random_reply(replies, out);
+      case ReplyMerge::kCursor:  // SCAN has no shard left to visit
         return out.raw("*2\r\n$1\r\n0\r\n*0\r\n");
     }
   }
@@ -114,20 +114,20 @@ class SplitCommand {
 
  private:
   // Removes the first line of each reply, and returns the sum of the numbers in those lines.
-  static std::int64_t take_numbers(Replies& replies) {
+  static std::int64_t take_and_sum_numbers(Replies& replies) {
     std::int64_t sum = 0;
     for (auto& [shard, reply] : replies) sum += take_number(reply);
     return sum;
   }
 
-  static void merge_flags(Replies& replies, resp::Writer& out) {
-    const std::int64_t count = take_numbers(replies) / std::ssize(replies);
+  static void merge_with_logical_and(Replies& replies, resp::Writer& out) {
+    const std::int64_t count = take_and_sum_numbers(replies) / std::ssize(replies);
     out.array(static_cast<std::size_t>(count));
     for (std::int64_t i = 0; i < count; ++i)
-      out.integer(take_numbers(replies) == std::ssize(replies) ? 1 : 0);
+      out.integer(take_and_sum_numbers(replies) == std::ssize(replies) ? 1 : 0);
   }
 
-  static void merge_random(const Replies& replies, resp::Writer& out) {
+  static void pick_random_reply(const Replies& replies, resp::Writer& out) {
     std::vector<std::string_view> keys;
     for (const auto& [shard, reply] : replies) {
       if (reply.starts_with('$') && !reply.starts_with("$-")) keys.push_back(reply);
@@ -136,8 +136,8 @@ class SplitCommand {
     out.raw(keys[system_random() % keys.size()]);
   }
 
-  Merge merge_;
-  std::map<GroupId, Words> parts_;
+  ReplyMerge merge_policy_;
+  std::map<GroupId, Words> commands_by_shard_;
   std::vector<GroupId> shard_of_key_;
 };
 

@@ -66,7 +66,7 @@ class TransactionParts {
     return {needs_absent_keys_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
   }
   // Returns the merged replies of all commands. Every shard must have replied.
-  [[nodiscard]] Outcome merged() const {
+  [[nodiscard]] Outcome merged_outcome() const {
     std::map<GroupId, std::string_view> unread;
     for (const auto& [shard, part] : parts_) unread[shard] = part.replies;
     Outcome outcome{Outcome::Kind::kReply};

@@ -168,7 +168,7 @@ inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
 // Implements ACL GENPASS [bits].
 inline void gen_pass(const LocalCall& call) {
   constexpr std::int64_t kMaxBits = 4096;
-  if (call.args.size() > 3) return call.refuse_arguments();
+  if (call.args.size() > 3) return call.reply_arity_error();
   const std::optional<std::int64_t> bits =
       call.args.size() == 3 ? resp::parse_integer(call.args[2]) : 256;
   if (!bits) return call.reply().error("ERR value is not an integer or out of range");
@@ -187,7 +187,7 @@ inline void gen_pass(const LocalCall& call) {
 inline void log(const LocalCall& call) {
   AclLog& log = call.server.access.acl_log;
   resp::Writer reply = call.reply();
-  if (call.args.size() > 3) return call.refuse_arguments();
+  if (call.args.size() > 3) return call.reply_arity_error();
   std::int64_t count = 10;
   if (call.args.size() == 3) {
     if (equals_ignoring_case(call.args[2], "reset")) {
@@ -215,7 +215,7 @@ inline void log(const LocalCall& call) {
     reply.field("client-info", entry.client);
     const std::uint64_t wall_ms = call.server.wall_us() / 1000;
     reply.field("entry-id", entry.id);
-    reply.field("timestamp-created", wall_ms - (now_ms - entry.first_at_ms));
+    reply.field("timestamp-created", wall_ms - (now_ms - entry.first_denied_at_ms));
     reply.field("timestamp-last-updated", wall_ms - (now_ms - entry.at_ms));
   }
 }
@@ -227,7 +227,7 @@ inline void cat(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
   std::vector<std::string_view> names;
-  if (args.size() > 3) return call.refuse_arguments();
+  if (args.size() > 3) return call.reply_arity_error();
   if (args.size() == 2) {
     for (const std::string_view category : kCategories) names.push_back(category.substr(1));
   } else {

@@ -152,7 +152,7 @@ inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit)
   return row;
 }
 
-inline std::string_view kind_text(const RoutingTable& routing, GroupId id) {
+inline std::string_view group_kind_name(const RoutingTable& routing, GroupId id) {
   const GroupInfo* group = routing.find(id);
   if (group == nullptr || (group->has_keys() && !routing.has_one_owner())) return "shard";
   if (group->is_placed) return "spare";
@@ -192,7 +192,7 @@ inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::W
   reply.field("version", member.status ? member.status->version : "");
   write_optional_number(reply, "heard-ms-ago",
                         member.status ? std::optional(member.status_age_ms) : std::nullopt);
-  reply.field("kind", kind_text(routing, row.group));
+  reply.field("kind", group_kind_name(routing, row.group));
 }
 
 }  // namespace detail
@@ -423,8 +423,8 @@ inline void backup(const LocalCall& call) {
 
 inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
   reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
-            (info.has_high_databases ? 1 : 0));
-  if (info.has_high_databases) detail::write_boolean(reply, "high-databases", true);
+            (info.has_databases_above_15 ? 1 : 0));
+  if (info.has_databases_above_15) detail::write_boolean(reply, "high-databases", true);
   if (has_sql) detail::write_boolean(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
@@ -481,7 +481,7 @@ inline void write_call_reply(const CallReply& reply, resp::Writer& writer) {
 
 namespace detail {
 
-inline void write_step(const TraceStep& step, resp::Writer& reply) {
+inline void write_trace_step(const TraceStep& step, resp::Writer& reply) {
   reply.map(5);
   reply.field("name", step.name);
   reply.field("node", step.node.value);
@@ -501,14 +501,14 @@ inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
   reply.field("index", trace.index.value);
   reply.bulk("steps");
   reply.array(trace.steps.size());
-  for (const TraceStep& step : trace.steps) write_step(step, reply);
+  for (const TraceStep& step : trace.steps) write_trace_step(step, reply);
 }
 
 }  // namespace detail
 
 inline void trace_next(const LocalCall& call) {
-  if (call.session.next_trace == 0) call.session.next_trace = call.server.traces.new_id();
-  call.reply().integer(call.session.next_trace);
+  if (call.session.next_trace_id == 0) call.session.next_trace_id = call.server.traces.new_id();
+  call.reply().integer(call.session.next_trace_id);
 }
 
 inline void get_traces(const LocalCall& call) {

@@ -210,7 +210,7 @@ void set_flag(const LocalCall& call) {
 
 // Handles CLIENT PAUSE ms [WRITE | ALL].
 inline void pause(const LocalCall& call) {
-  if (call.args.size() > 4) return call.refuse_arguments();
+  if (call.args.size() > 4) return call.reply_arity_error();
   AccessControl::Pause what = AccessControl::Pause::kAll;
   if (call.args.size() == 4 && equals_ignoring_case(call.args[3], "write")) {
     what = AccessControl::Pause::kWrites;
@@ -240,7 +240,7 @@ inline void unpause(const LocalCall& call) {
 
 // Handles CLIENT UNBLOCK id [TIMEOUT | ERROR].
 inline void unblock(const LocalCall& call) {
-  if (call.args.size() > 4) return call.refuse_arguments();
+  if (call.args.size() > 4) return call.reply_arity_error();
   if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "timeout") &&
       !equals_ignoring_case(call.args[3], "error")) {
     return call.reply().error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");

@@ -120,8 +120,8 @@ inline void on_users_loaded(Session& session, const AccessControl& access) {
 namespace detail {
 
 // Logs the client in as `user`. The caller has already checked the password, if one is needed.
-inline void use_account(Session& session, const AccessControl& access, std::string_view user,
-                        const Account& account) {
+inline void log_in_as(Session& session, const AccessControl& access, std::string_view user,
+                      const Account& account) {
   const bool needs_password =
       user == kDefaultUser ? access.needs_password() : !account.user.has_no_password;
   const bool is_same = session.authenticated && session.user == user;
@@ -154,7 +154,7 @@ inline void auth(const LocalCall& call) {
   const std::string_view user = call.args.size() == 3 ? call.args[1] : kDefaultUser;
   const Account* account = access.log_in(user, call.args.back());
   if (account == nullptr) return call.reply().error(detail::refuse_login(call, user));
-  detail::use_account(call.session, access, user, *account);
+  detail::log_in_as(call.session, access, user, *account);
   call.reply().simple_string("OK");
 }
 
@@ -223,19 +223,19 @@ inline void hello(const LocalCall& call) {
         "protocol version at the same time");
   }
   if (options.account != nullptr) {
-    detail::use_account(call.session, call.server.access, options.user, *options.account);
+    detail::log_in_as(call.session, call.server.access, options.user, *options.account);
   }
   call.session.protocol = options.protocol;
   if (options.name) call.session.name = *options.name;
   const Topology topology = call.server.topology();
-  const bool is_master = topology.led_by(topology.self) != nullptr;
+  const bool is_master = topology.first_shard_led_by(topology.self) != nullptr;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("server", "redis");
   reply.field("version", kRedisVersion);
   reply.field("proto", options.protocol == resp::Protocol::kResp3 ? 3 : 2);
   reply.field("id", call.session.id);
-  reply.field("mode", call.server.seems_standalone(call.session) ? "standalone" : "cluster");
+  reply.field("mode", call.server.acts_as_standalone(call.session) ? "standalone" : "cluster");
   reply.field("role", is_master ? "master" : "replica");
   reply.bulk("modules");
   reply.array(0);
@@ -357,13 +357,13 @@ inline constexpr auto kTable = std::to_array<Command>({
      .since = "1.0.0", .complexity = "O(1)", .summary = "Authenticates the connection",
      .arguments = "[username@6.0.0] password"},
     {.name = "discard", .local = &discard, .arity = 1,
-     .flags = kAnyStateFlags | kFast | kAllowBusy | kRunsInMulti | kForgetsWatches,
+     .flags = kAnyStateFlags | kFast | kAllowBusy | kNotQueuedInMulti | kClearsWatches,
      .group = "transactions", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Discards the queued commands"},
     {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionFlags | kFast, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns its argument",
      .arguments = "message"},
-    {.name = "exec", .local = &exec, .arity = 1, .flags = kAnyStateFlags | kSkipSlowlog | kRunsInMulti,
+    {.name = "exec", .local = &exec, .arity = 1, .flags = kAnyStateFlags | kSkipSlowlog | kNotQueuedInMulti,
      .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
      .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},
     {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthFlags, .group = "connection",
@@ -372,13 +372,13 @@ inline constexpr auto kTable = std::to_array<Command>({
      .arguments = "[arguments: protover [AUTH username_password: username password] [SETNAME "
          "clientname]]"},
     {.name = "multi", .local = &multi, .arity = 1,
-     .flags = kAnyStateFlags | kFast | kAllowBusy | kRunsInMulti, .group = "transactions",
+     .flags = kAnyStateFlags | kFast | kAllowBusy | kNotQueuedInMulti, .group = "transactions",
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Begins a transaction: EXEC runs the commands that follow"},
     {.name = "ping", .local = &ping, .arity = -1, .flags = kFast | kConnectionCategory | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns PONG, or its argument", .arguments = "[message]"},
-    {.name = "quit", .local = &quit, .arity = -1, .flags = kNoAuthFlags | kRunsInMulti | kAllowedWhileSubscribed,
+    {.name = "quit", .local = &quit, .arity = -1, .flags = kNoAuthFlags | kNotQueuedInMulti | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Closes the connection"},
     {.name = "readonly", .local = &read_only, .arity = 1, .flags = kConnectionFlags | kFast,
@@ -387,13 +387,13 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kConnectionFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)", .summary = "Ends READONLY"},
     {.name = "reset", .local = &reset, .arity = 1,
-     .flags = kNoAuthFlags | kRunsInMulti | kForgetsWatches | kAllowedWhileSubscribed, .group = "connection",
+     .flags = kNoAuthFlags | kNotQueuedInMulti | kClearsWatches | kAllowedWhileSubscribed, .group = "connection",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Resets the state of the connection"},
-    {.name = "select", .local = &select, .arity = 2, .flags = kConnectionFlags | kFast | kSelects,
+    {.name = "select", .local = &select, .arity = 2, .flags = kConnectionFlags | kFast | kSelectsDatabase,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Chooses the database for the commands that follow", .arguments = "index"},
     {.name = "unwatch", .local = &unwatch, .arity = 1,
-     .flags = kAnyStateFlags | kFast | kAllowBusy | kForgetsWatches, .group = "transactions",
+     .flags = kAnyStateFlags | kFast | kAllowBusy | kClearsWatches, .group = "transactions",
      .since = "2.2.0", .complexity = "O(1)", .summary = "Stops watching all keys"},
 });
 // clang-format on

@@ -120,10 +120,10 @@ inline std::string unknown_subcommand_text(Args args) {
 // ---- COMMAND and its subcommands ----------------------------------------------------------------
 
 // Adapts a function from kv/command_info.hpp to the signature of a local command.
-template <auto kAnswer>
-void answer_with(const LocalCall& call) {
+template <auto kHandler>
+void as_local_command(const LocalCall& call) {
   resp::Writer reply = call.reply();
-  kAnswer(all_commands(), call.args, reply);
+  kHandler(all_commands(), call.args, reply);
 }
 
 inline void docs(const LocalCall& call) {
@@ -145,33 +145,33 @@ inline void docs(const LocalCall& call) {
 
 // clang-format off
 inline constexpr auto kCommandCommands = std::to_array<Command>({
-    {.name = "command|count", .local = &answer_with<command_info::count>,
+    {.name = "command|count", .local = &as_local_command<command_info::count>,
      .arity = 2, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(1)", .summary = "Counts the commands"},
     {.name = "command|docs", .local = &docs, .arity = -2, .flags = kConnectionFlags, .group = "server",
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Documents commands", .arguments = "[command-name ...]"},
-    {.name = "command|getkeys", .local = &answer_with<command_info::get_keys>,
+    {.name = "command|getkeys", .local = &as_local_command<command_info::get_keys>,
      .arity = -3, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command", .arguments = "command [arg ...]"},
-    {.name = "command|getkeysandflags", .local = &answer_with<command_info::get_keys_and_flags>,
+    {.name = "command|getkeysandflags", .local = &as_local_command<command_info::get_keys_and_flags>,
      .arity = -3, .flags = kConnectionFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command and what it does with them",
      .arguments = "command [arg ...]"},
-    {.name = "command|info", .local = &answer_with<command_info::info>,
+    {.name = "command|info", .local = &as_local_command<command_info::info>,
      .arity = -2, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
      .summary = "Describes commands", .arguments = "[command-name ...]"},
-    {.name = "command|list", .local = &answer_with<command_info::list>,
+    {.name = "command|list", .local = &as_local_command<command_info::list>,
      .arity = -2, .flags = kConnectionFlags, .group = "server",
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the names of the commands",
      .arguments = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "command", .local = &answer_with<command_info::all>,
+    {.name = "command", .local = &as_local_command<command_info::all>,
      .arity = -1, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
      .summary = "Describes all commands", .subcommands = kCommandCommands},

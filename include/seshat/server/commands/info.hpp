@@ -50,7 +50,7 @@ inline bool section_is_wanted(Args wanted, std::string_view section) {
 
 // Appends the INFO lines that identify the server: its versions, and standalone or cluster mode.
 inline void append_identity(const LocalCall& call, std::string_view section, std::string& out) {
-  const bool is_standalone = call.server.seems_standalone(call.session);
+  const bool is_standalone = call.server.acts_as_standalone(call.session);
   if (section == "server") {
     node_info::line(out, "redis_version", connection_commands::kRedisVersion);
     node_info::line(out, "seshat_version", kVersion);
@@ -117,9 +117,9 @@ inline void append_stats(const ServerControl& server, std::uint64_t keys_expired
   line(out, "instantaneous_ops_per_sec",
        stats.command_rate.per_sec(now_ms, stats.commands_processed));
   line(out, "instantaneous_input_kbps",
-       process_info::kilobytes(stats.input_rate.per_sec(now_ms, stats.bytes_read)));
+       process_info::format_kilobytes(stats.input_rate.per_sec(now_ms, stats.bytes_read)));
   line(out, "instantaneous_output_kbps",
-       process_info::kilobytes(stats.output_rate.per_sec(now_ms, stats.bytes_written)));
+       process_info::format_kilobytes(stats.output_rate.per_sec(now_ms, stats.bytes_written)));
   line(out, "eventloop_max_duration_us", stats.longest_iteration_us);
 }
 
@@ -142,7 +142,7 @@ inline void info(const LocalCall& call) {
 // ---- CLUSTER ------------------------------------------------------------------------------------
 
 inline void cluster_info(const LocalCall& call) {
-  if (call.server.seems_standalone(call.session))
+  if (call.server.acts_as_standalone(call.session))
     return call.reply().error("ERR This instance has cluster support disabled");
   const Topology topology = call.server.topology();
   const std::string epoch = std::to_string(topology.epoch.value);
@@ -294,7 +294,7 @@ inline bool has_address(const Topology& topology, NodeId id) {
 }
 
 // Returns the topology as cluster clients see it, and marks the caller as a cluster client.
-inline Topology topology_for(const LocalCall& call) {
+inline Topology topology_for_cluster_client(const LocalCall& call) {
   call.session.follows_moved = true;
   call.session.topology_sent_at_ms = call.server.now_ms();
   return for_cluster_clients(call.server.topology());
@@ -303,7 +303,7 @@ inline Topology topology_for(const LocalCall& call) {
 }  // namespace detail
 
 inline void cluster_nodes(const LocalCall& call) {
-  const Topology topology = detail::topology_for(call);
+  const Topology topology = detail::topology_for_cluster_client(call);
   std::string text;
   for (const ClusterNode& node : topology.nodes) {
     if (!node.host.empty()) text += detail::node_line(topology, node, call.session);
@@ -312,7 +312,7 @@ inline void cluster_nodes(const LocalCall& call) {
 }
 
 inline void cluster_slots(const LocalCall& call) {
-  const Topology topology = detail::topology_for(call);
+  const Topology topology = detail::topology_for_cluster_client(call);
   std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
   for (const ClusterShard& shard : topology.shards) {
     if (!detail::has_address(topology, shard.leader)) continue;
@@ -337,7 +337,7 @@ inline void cluster_slots(const LocalCall& call) {
 }
 
 inline void cluster_shards(const LocalCall& call) {
-  const Topology topology = detail::topology_for(call);
+  const Topology topology = detail::topology_for_cluster_client(call);
   const ClusterStatus status = call.server.cluster_status();
   resp::Writer reply = call.reply();
   reply.array(topology.shards.size());

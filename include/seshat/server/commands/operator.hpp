@@ -32,14 +32,14 @@ inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> found;
   GlobMatcher glob(GlobMatcher::kEventLoopSteps);
   for (auto& setting : call.server.settings()) {
-    const bool is_standalone = call.server.seems_standalone(call.session);
+    const bool is_standalone = call.server.acts_as_standalone(call.session);
     if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
       if (!glob.matches(pattern, setting.first, Case::kInsensitive)) continue;
       found.push_back(std::move(setting));
       break;
     }
-    if (glob.is_exhausted()) return call.reply().error(kPatternTooSlow);
+    if (glob.is_exhausted()) return call.reply().error(kPatternTooSlowError);
   }
   resp::Writer reply = call.reply();
   reply.map(found.size());
@@ -73,7 +73,7 @@ inline void config_rewrite(const LocalCall& call) {
 // and -1 selects all entries.
 inline void slow_log_get(const LocalCall& call) {
   std::int64_t count = 10;
-  if (call.args.size() > 3) return call.refuse_arguments();
+  if (call.args.size() > 3) return call.reply_arity_error();
   if (call.args.size() == 3) {
     const auto given = resp::parse_integer(call.args[2]);
     if (!given || *given < -1) {
@@ -276,7 +276,7 @@ inline void wait_aof(const LocalCall& call) {
   if (!local) return;
   if (*local < 0 || *local > 1)
     return reply.error("ERR value is out of range, value must between 0 and 1");
-  if (!arguments::at_least(reply, call.args[2], 0, arguments::kNotPositive)) return;
+  if (!arguments::parse_at_least(reply, call.args[2], 0, arguments::kNotPositive)) return;
   const auto timeout_ms = resp::parse_integer(call.args[3]);
   if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
   if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
@@ -349,7 +349,7 @@ inline void replconf(const LocalCall& call) {
     if (!is_rdb_only && !equals_ignoring_case(options[i], "capa")) {
       return call.reply().error("ERR a node of Seshat can't have replicas that are Redis servers");
     }
-    if (is_rdb_only) call.session.wants_only_dump = options[i + 1] == "1";
+    if (is_rdb_only) call.session.wants_rdb_only = options[i + 1] == "1";
   }
   call.reply().simple_string("OK");
 }

@@ -51,8 +51,8 @@ inline std::int64_t subscription_count(const Subscriber& subscriber, Subscriptio
 
 // Writes the confirmation for subscribing to or unsubscribing from `name`. `name` is nullopt if the
 // client unsubscribes from everything but has no subscriptions.
-inline void confirm(const LocalCall& call, SubscriptionKind kind,
-                    std::optional<std::string_view> name) {
+inline void write_confirmation(const LocalCall& call, SubscriptionKind kind,
+                               std::optional<std::string_view> name) {
   resp::Writer reply = call.reply();
   reply.push(3);
   reply.bulk(call.command.name);
@@ -84,14 +84,14 @@ inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
     const std::string_view problem = name_error(kind, name);
     if (!problem.empty()) return call.reply().error(problem);
   }
-  if (kind == SubscriptionKind::kShardChannel && !call.server.seems_standalone(call.session) &&
+  if (kind == SubscriptionKind::kShardChannel && !call.server.acts_as_standalone(call.session) &&
       !have_one_slot(names)) {
     return call.reply().error("CROSSSLOT Keys in request don't hash to the same slot");
   }
   Subscriptions& subscriptions = call.server.subscriptions;
   for (const std::string_view name : names) {
     subscriptions.add(call.session.id, call.session.subscriber, kind, name);
-    confirm(call, kind, name);
+    write_confirmation(call, kind, name);
   }
 }
 
@@ -100,12 +100,12 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
   Subscriber& subscriber = call.session.subscriber;
   const auto leave = [&](std::string_view name) {
     subscriptions.remove(call.session.id, subscriber, kind, name);
-    confirm(call, kind, name);
+    write_confirmation(call, kind, name);
   };
   for (const std::string_view name : call.args.subspan(1)) leave(name);
   if (call.args.size() > 1) return;
   const std::vector<std::string> names = subscriber.names(kind);
-  if (names.empty()) return confirm(call, kind, std::nullopt);
+  if (names.empty()) return write_confirmation(call, kind, std::nullopt);
   for (const std::string& name : names) leave(name);
 }
 
@@ -141,7 +141,7 @@ inline const PubSubQuery* find_query(Args args) {
 
 // Adds another node's subscriber counts to `counts`. `text` is the result of answer() on that node.
 // Malformed text is ignored, because the node may run a different release.
-inline void add_answer(std::string_view text, SubscriberCounts& counts) {
+inline void add_remote_counts(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
   if (parser.parse(text) != resp::Status::kComplete) return;
   const resp::Value value = parser.take();
@@ -180,7 +180,7 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 // ---- PUBSUB -------------------------------------------------------------------------------------
 
 // Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
-inline bool counts_subscribers(Args args) {
+inline bool is_subscriber_count_query(Args args) {
   const detail::PubSubQuery* query = detail::find_query(args);
   return query != nullptr && !(query->by_pattern && args.size() > 3);
 }
@@ -212,9 +212,9 @@ inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions,
 // Writes the reply to PUBSUB, adding up this node's counts and the other nodes' `answers`.
 inline void reply_counts(Args args, std::optional<SubscriberCounts> local_counts,
                          std::span<const std::string> answers, resp::Writer reply) {
-  if (!local_counts) return reply.error(kPatternTooSlow);
+  if (!local_counts) return reply.error(kPatternTooSlowError);
   SubscriberCounts& counts = *local_counts;
-  for (const std::string& text : answers) detail::add_answer(text, counts);
+  for (const std::string& text : answers) detail::add_remote_counts(text, counts);
   const detail::PubSubQuery& query = *detail::find_query(args);
   if (query.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
@@ -234,7 +234,7 @@ inline void reply_counts(Args args, std::optional<SubscriberCounts> local_counts
 // Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
   const detail::PubSubQuery& query = *detail::find_query(call.args);
-  if (query.by_pattern && call.args.size() > 3) return call.refuse_arguments();
+  if (query.by_pattern && call.args.size() > 3) return call.reply_arity_error();
   reply_counts(call.args, count(call.server.subscriptions, call.args), {}, call.reply());
 }
 

@@ -14,7 +14,7 @@
 // While a leader is being elected, Connection delays these commands, so that the answer is the new
 // leader. Without a majority, there is no master: null, or the flags s_down and o_down. Clients
 // that have subscribed to +switch-master get a message when the leader changes
-// (MasterChanges in server/subscriptions.hpp).
+// (SwitchMasterAnnouncer in server/subscriptions.hpp).
 //
 // Replies have the fields of Redis 7.4. Those that have no meaning here are 0.
 //
@@ -45,7 +45,7 @@ using Fields = std::vector<std::pair<std::string_view, std::string>>;
 inline const ClusterShard& shard_for_master_name(const LocalCall& call, const Topology& topology,
                                                  std::string_view name) {
   static const ClusterShard kNone;
-  const GroupId id = MasterChanges::shard_for_master_name(call.server.routing(), name);
+  const GroupId id = SwitchMasterAnnouncer::shard_for_master_name(call.server.routing(), name);
   const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
   return found == topology.shards.end() ? kNone : *found;
 }
@@ -82,8 +82,8 @@ inline void reply_fields(const Fields& fields, resp::Writer& reply) {
 }
 
 // Returns the reply fields that masters, replicas and Sentinels have in common.
-inline Fields describe(const LocalCall& call, const ClusterNode* node, std::string name,
-                       std::string flags) {
+inline Fields common_fields(const LocalCall& call, const ClusterNode* node, std::string name,
+                            std::string flags) {
   const std::string port =
       std::to_string(node == nullptr ? 0 : node->port_for(call.session.by_tls));
   return {{"name", std::move(name)},
@@ -99,7 +99,7 @@ inline Fields describe(const LocalCall& call, const ClusterNode* node, std::stri
           {"down-after-milliseconds", "0"}};
 }
 
-inline void add(Fields& fields, Fields more) {
+inline void append_fields(Fields& fields, Fields more) {
   std::ranges::move(more, std::back_inserter(fields));
 }
 
@@ -112,16 +112,16 @@ inline void reply_master(const LocalCall& call, const Topology& topology, std::s
   const std::size_t sentinels = nodes_except(topology, topology.self).size();
   const bool is_led = leader(topology, shard) != nullptr;
   Fields fields =
-      describe(call, node, std::string(name), is_led ? "master" : "master,s_down,o_down");
-  add(fields, {{"info-refresh", "0"},
-               {"role-reported", "master"},
-               {"role-reported-time", "0"},
-               {"config-epoch", std::to_string(topology.epoch.value)},
-               {"num-slaves", std::to_string(followers)},
-               {"num-other-sentinels", std::to_string(sentinels)},
-               {"quorum", std::to_string(topology.nodes.size() / 2 + 1)},
-               {"failover-timeout", "0"},
-               {"parallel-syncs", "1"}});
+      common_fields(call, node, std::string(name), is_led ? "master" : "master,s_down,o_down");
+  append_fields(fields, {{"info-refresh", "0"},
+                         {"role-reported", "master"},
+                         {"role-reported-time", "0"},
+                         {"config-epoch", std::to_string(topology.epoch.value)},
+                         {"num-slaves", std::to_string(followers)},
+                         {"num-other-sentinels", std::to_string(sentinels)},
+                         {"quorum", std::to_string(topology.nodes.size() / 2 + 1)},
+                         {"failover-timeout", "0"},
+                         {"parallel-syncs", "1"}});
   reply_fields(fields, reply);
 }
 
@@ -132,7 +132,7 @@ inline void reply_master(const LocalCall& call, const Topology& topology, std::s
 inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
-  const ClusterShard* const led = topology.led_by(topology.self);
+  const ClusterShard* const led = topology.first_shard_led_by(topology.self);
   const ClusterShard& shard =
       led != nullptr ? *led : detail::shard_for_master_name(call, topology, {});
   const ClusterNode* leader = detail::leader(topology, shard);
@@ -206,19 +206,20 @@ inline void replicas(const LocalCall& call) {
   for (const ClusterNode* node : nodes) {
     const bool is_up = detail::is_up(topology, *node);
     const std::string port = std::to_string(node->port_for(call.session.by_tls));
-    detail::Fields fields = detail::describe(call, node, node->host + ":" + port,
-                                             is_up ? "slave" : "s_down,slave,disconnected");
-    detail::add(fields, {{"info-refresh", "0"},
-                         {"role-reported", "slave"},
-                         {"role-reported-time", "0"},
-                         {"master-link-down-time", "0"},
-                         {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
-                         {"master-host", leader == nullptr ? "?" : leader->host},
-                         {"master-port", master_port},
-                         {"slave-priority", "100"},
-                         {"slave-repl-offset",
-                          std::to_string(replication_offset(status, node->id, shard.id))},
-                         {"replica-announced", "1"}});
+    detail::Fields fields = detail::common_fields(call, node, node->host + ":" + port,
+                                                  is_up ? "slave" : "s_down,slave,disconnected");
+    detail::append_fields(
+        fields,
+        {{"info-refresh", "0"},
+         {"role-reported", "slave"},
+         {"role-reported-time", "0"},
+         {"master-link-down-time", "0"},
+         {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
+         {"master-host", leader == nullptr ? "?" : leader->host},
+         {"master-port", master_port},
+         {"slave-priority", "100"},
+         {"slave-repl-offset", std::to_string(replication_offset(status, node->id, shard.id))},
+         {"replica-announced", "1"}});
     detail::reply_fields(fields, reply);
   }
 }
@@ -232,10 +233,10 @@ inline void sentinels(const LocalCall& call) {
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
     detail::Fields fields =
-        detail::describe(call, node, cluster_node_name(node->id),
-                         node->connected ? "sentinel" : "s_down,sentinel,disconnected");
-    detail::add(fields,
-                {{"last-hello-message", "0"}, {"voted-leader", "?"}, {"voted-leader-epoch", "0"}});
+        detail::common_fields(call, node, cluster_node_name(node->id),
+                              node->connected ? "sentinel" : "s_down,sentinel,disconnected");
+    detail::append_fields(
+        fields, {{"last-hello-message", "0"}, {"voted-leader", "?"}, {"voted-leader-epoch", "0"}});
     detail::reply_fields(fields, reply);
   }
 }

@@ -38,12 +38,12 @@ namespace seshat::command_docs {
 
 struct Argument {
   std::string name;
-  std::string_view type;  // Redis's name for the type, such as "key" or "integer"
+  std::string_view type;        // Redis's name for the type, such as "key" or "integer"
   std::string_view token = {};  // keyword that the client writes, such as "EX"
   std::string_view since = {};  // Redis version that added the argument
   bool is_optional = false;
   bool is_multiple = false;
-  bool repeats_token = false;  // each repetition of the argument starts with `token`
+  bool repeats_token = false;            // each repetition of the argument starts with `token`
   std::vector<Argument> arguments = {};  // nested arguments, if `type` is "oneof" or "block"
 };
 
@@ -81,34 +81,36 @@ inline std::string_view type_of(std::string_view name) {
 
 class SyntaxParser {
  public:
-  explicit SyntaxParser(std::string_view syntax) : rest_(syntax) { advance(); }
+  explicit SyntaxParser(std::string_view syntax) : unparsed_text_(syntax) { advance(); }
 
   // Parses arguments up to a closing bracket, a "|" or the end.
-  std::vector<Argument> sequence() {
+  std::vector<Argument> parse_sequence() {
     std::vector<Argument> arguments;
-    while (!word_.empty() && !is("|") && !is(")") && !is("]")) arguments.push_back(argument());
+    while (!word_.empty() && !next_word_is("|") && !next_word_is(")") && !next_word_is("]"))
+      arguments.push_back(argument());
     return arguments;
   }
 
  private:
-  [[nodiscard]] bool is(std::string_view word) const { return word_ == word; }
+  [[nodiscard]] bool next_word_is(std::string_view word) const { return word_ == word; }
   [[nodiscard]] bool starts_with_char_in(char first, char last) const {
     return !word_.empty() && word_.front() >= first && word_.front() <= last;
   }
 
   // Reads the next word: a bracket, or everything up to a bracket or space.
   void advance() {
-    rest_.remove_prefix(std::min(rest_.find_first_not_of(' '), rest_.size()));
-    const std::size_t end = std::min(rest_.find_first_of(" []()"), rest_.size());
-    word_ = rest_.substr(0, end == 0 ? 1 : end);
-    rest_.remove_prefix(word_.size());
+    unparsed_text_.remove_prefix(
+        std::min(unparsed_text_.find_first_not_of(' '), unparsed_text_.size()));
+    const std::size_t end = std::min(unparsed_text_.find_first_of(" []()"), unparsed_text_.size());
+    word_ = unparsed_text_.substr(0, end == 0 ? 1 : end);
+    unparsed_text_.remove_prefix(word_.size());
   }
 
   Argument argument() {
     Argument parsed;
-    const bool is_group = is("(");
-    if (is("[") || is_group) {
-      const bool is_optional = is("[");
+    const bool is_group = next_word_is("(");
+    if (next_word_is("[") || is_group) {
+      const bool is_optional = next_word_is("[");
       advance();
       parsed = argument();
       parsed.is_optional = parsed.is_optional || is_optional;
@@ -116,7 +118,7 @@ class SyntaxParser {
     } else {
       parsed = parse_unbracketed();
     }
-    if (is("...")) {
+    if (next_word_is("...")) {
       parsed.is_multiple = true;
       parsed.repeats_token = is_group && !parsed.token.empty();
       advance();
@@ -139,7 +141,7 @@ class SyntaxParser {
     const std::string_view word = take_word(parsed);
     if (is_group) {
       parsed.name = word;
-      group(parsed);
+      parse_group(parsed);
       return parsed;
     }
     const std::size_t equals = word.find('=');
@@ -152,12 +154,12 @@ class SyntaxParser {
     return parsed;
   }
 
-  void group(Argument& parsed) {
-    parsed.arguments = sequence();
-    parsed.type = is("|") ? "oneof" : "block";
-    while (is("|")) {
+  void parse_group(Argument& parsed) {
+    parsed.arguments = parse_sequence();
+    parsed.type = next_word_is("|") ? "oneof" : "block";
+    while (next_word_is("|")) {
       advance();
-      std::ranges::move(sequence(), std::back_inserter(parsed.arguments));
+      std::ranges::move(parse_sequence(), std::back_inserter(parsed.arguments));
     }
   }
 
@@ -172,13 +174,13 @@ class SyntaxParser {
     return word.substr(0, at);
   }
 
-  std::string_view rest_;
+  std::string_view unparsed_text_;
   std::string_view word_;  // the next word to parse; empty at the end
 };
 
 inline std::string usage_of(const Argument& argument);
 
-inline std::string joined(const std::vector<Argument>& arguments, std::string_view separator) {
+inline std::string join_usages(const std::vector<Argument>& arguments, std::string_view separator) {
   std::string text;
   for (const Argument& argument : arguments) {
     if (!text.empty()) text += separator;
@@ -191,7 +193,7 @@ inline std::string usage_of(const Argument& argument) {
   const bool is_choice = argument.type == "oneof";
   std::string text = argument.name;
   if (is_choice || argument.type == "block") {
-    text = joined(argument.arguments, is_choice ? " | " : " ");
+    text = join_usages(argument.arguments, is_choice ? " | " : " ");
   }
   const bool is_bare = argument.is_optional && !argument.is_multiple && argument.token.empty();
   if (is_choice && !is_bare) text = "(" + text + ")";
@@ -209,11 +211,11 @@ inline std::string usage_of(const Argument& argument) {
 }  // namespace detail
 
 inline std::vector<Argument> parse_syntax(std::string_view syntax) {
-  return detail::SyntaxParser(syntax).sequence();
+  return detail::SyntaxParser(syntax).parse_sequence();
 }
 
 inline std::string usage_of(const std::vector<Argument>& arguments) {
-  return detail::joined(arguments, " ");
+  return detail::join_usages(arguments, " ");
 }
 
 }  // namespace seshat::command_docs

@@ -61,7 +61,8 @@ class Admission {
       waits_for_ = why_delayed(*command_, args);
       const bool may_publish = command_->has(kPublishes) || command_->has(kScripting) ||
                                command_->kind == CommandKind::kExec;
-      if (may_publish && waits_for_ == WaitsFor::kNothing) waits_for_ = order_messages(*command_);
+      if (may_publish && waits_for_ == WaitsFor::kNothing)
+        waits_for_ = keep_publish_order(*command_);
     }
     if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
     if (waits_for_ != WaitsFor::kNothing) return Answer::kWait;
@@ -81,7 +82,7 @@ class Admission {
       case WaitsFor::kReplies:
         return !requests_.replies.empty();
       case WaitsFor::kSlowWrites:
-        return !requests_.slow_writes.has_room(*command_);
+        return !requests_.slow_write_limiter.has_room(*command_);
       case WaitsFor::kPause:
         return true;
     }
@@ -111,31 +112,31 @@ class Admission {
     if (requests_.reads_in_flight > 0) {
       // A read waits for an earlier WATCH, so that it can't return older data than WATCH saw.
       const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
-      if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
+      if (may_write || command.has(kClearsWatches) || follows_watch) return WaitsFor::kReads;
     }
     if (command.has(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
-    if (may_write && !requests_.slow_writes.has_room(command) && !session_.queues(command)) {
+    if (may_write && !requests_.slow_write_limiter.has_room(command) && !session_.queues(command)) {
       return WaitsFor::kSlowWrites;
     }
     const bool is_delayed =
-        (access_.delays(may_write) && access_.delays(writes(command))) ||
-        ((may_write || access_.awaits_leader) && awaits_group(command, args, may_write)) ||
+        (access_.delays(may_write) && access_.delays(counts_as_write(command))) ||
+        ((may_write || access_.awaits_leader) && must_wait_for_group(command, args, may_write)) ||
         ((command.has(kScripting) || session_.transaction.active()) &&
          store_.pause_for_version()) ||
         (command.has(kPublishes) && !server_.may_publish()) ||
-        (subscribes(command) && !server_.subscribe_to_other_nodes()) ||
+        (adds_subscription(command) && !server_.subscribe_to_other_nodes()) ||
         (command.has(kNeedsChangeReports) && !enable_change_reports());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
   }
   // Returns whether CLIENT PAUSE WRITE treats the command as a write.
-  [[nodiscard]] bool writes(const Command& command) const {
+  [[nodiscard]] bool counts_as_write(const Command& command) const {
     if (command.kind != CommandKind::kExec) return command.is_write();
     return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
       return queued.command->is_write() || queued.command->has(kPublishes);
     });
   }
 
-  [[nodiscard]] bool subscribes(const Command& command) const {
+  [[nodiscard]] bool adds_subscription(const Command& command) const {
     if (command.kind != CommandKind::kExec) return command.has(kSubscribes);
     return std::ranges::any_of(session_.transaction.commands(),
                                [](const auto& queued) { return queued.command->has(kSubscribes); });
@@ -144,7 +145,7 @@ class Admission {
   struct PublishTimes {
     bool with_entry = false;  // when the log entry is applied (PUBLISH in a script)
     bool with_reply = false;  // when the reply is built (PUBLISH in a transaction)
-    bool at_once = false;  // as soon as the request runs (plain PUBLISH)
+    bool at_once = false;     // as soon as the request runs (plain PUBLISH)
   };
   [[nodiscard]] PublishTimes publish_times_of(const Command& command) const {
     if (session_.queues(command)) return {};
@@ -163,23 +164,24 @@ class Admission {
   }
   // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
   // `command` could overtake those of an earlier request.
-  [[nodiscard]] WaitsFor order_messages(const Command& command) {
-    if (requests_.replies.empty()) unsent_messages_ = {};
+  [[nodiscard]] WaitsFor keep_publish_order(const Command& command) {
+    if (requests_.replies.empty()) pending_publish_times_ = {};
     const PublishTimes next = publish_times_of(command);
-    const bool overtakes =
-        (next.at_once && (unsent_messages_.with_entry || unsent_messages_.with_reply)) ||
-        (next.with_entry && unsent_messages_.with_reply);
+    const bool overtakes = (next.at_once && (pending_publish_times_.with_entry ||
+                                             pending_publish_times_.with_reply)) ||
+                           (next.with_entry && pending_publish_times_.with_reply);
     if (overtakes) return WaitsFor::kReplies;
-    unsent_messages_.with_entry = unsent_messages_.with_entry || next.with_entry;
-    unsent_messages_.with_reply = unsent_messages_.with_reply || next.with_reply;
+    pending_publish_times_.with_entry = pending_publish_times_.with_entry || next.with_entry;
+    pending_publish_times_.with_reply = pending_publish_times_.with_reply || next.with_reply;
     return WaitsFor::kNothing;
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
   // electing a leader.
-  [[nodiscard]] bool awaits_group(const Command& command, Args args, bool may_write) const {
+  [[nodiscard]] bool must_wait_for_group(const Command& command, Args args, bool may_write) const {
     const auto awaits = [&](const Route& to) {
       return (may_write && store_.pause_if_full(to.group)) ||
-             (access_.awaits_leader && store_.awaits_leader(to.group) && needs_leader(command, to));
+             (access_.awaits_leader && store_.awaits_leader(to.group) &&
+              must_wait_for_leader(command, to));
     };
     const RoutingTable& routing = requests_.routing;
     if (routing.scope_of(0) == KeyScope::Kind::kAll) return awaits({routing.shard_of(0, 0)});
@@ -200,7 +202,7 @@ class Admission {
   // Returns whether the request must wait until its group has elected a leader. A client that can
   // be redirected does not wait, because it retries by itself. SENTINEL commands wait, so that they
   // report the new leader.
-  [[nodiscard]] bool needs_leader(const Command& command, const Route& to) const {
+  [[nodiscard]] bool must_wait_for_leader(const Command& command, const Route& to) const {
     if (command.group == "sentinel") return true;
     const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
                               (command.is_read() && !session_.read_only);
@@ -213,7 +215,7 @@ class Admission {
     for (const GroupId shard : requests_.routing.shards()) {
       all_enabled = store_.reports().report_changed_keys(shard) && all_enabled;
     }
-    if (!all_enabled) server_.tracked_keys.awaits_reports = true;
+    if (!all_enabled) server_.tracked_keys.awaits_key_change_reports = true;
     return all_enabled;
   }
   // Returns whether the request must wait until this node has loaded the cluster's ACL users. Until
@@ -251,7 +253,7 @@ class Admission {
   const Command* command_ = nullptr;
   std::string reply_;  // error or HELP text for the last request; its buffer is reused
   WaitsFor waits_for_ = WaitsFor::kNothing;
-  PublishTimes unsent_messages_;  // when requests in flight may still publish messages
+  PublishTimes pending_publish_times_;  // when requests in flight may still publish messages
 };
 
 }  // namespace seshat

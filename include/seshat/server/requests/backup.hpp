@@ -30,15 +30,16 @@
 namespace seshat {
 
 // Converts the records of a backup to the bytes that SYNC sends.
-class SyncFile {
+class SyncRdbEncoder {
  public:
-  explicit SyncFile(const backup::Info& info)
-      : bytes_("$EOF:" + mark_ + "\r\n"), writer_(info, [this](std::string_view bytes) {
-          bytes_ += bytes;
+  explicit SyncRdbEncoder(const backup::Info& info)
+      : pending_output_("$EOF:" + eof_marker_ + "\r\n"),
+        writer_(info, [this](std::string_view bytes) {
+          pending_output_ += bytes;
           return Result<void>();
         }) {}
-  SyncFile(const SyncFile&) = delete;
-  SyncFile& operator=(const SyncFile&) = delete;
+  SyncRdbEncoder(const SyncRdbEncoder&) = delete;
+  SyncRdbEncoder& operator=(const SyncRdbEncoder&) = delete;
 
   // Converts `records` and returns the next bytes to send. Empty `records` end the file.
   [[nodiscard]] Result<std::string> add(std::string_view records) {
@@ -51,16 +52,16 @@ class SyncFile {
     }
     if (is_end) {
       if (Result<void> finished = writer_.finish(); !finished) return finished.error();
-      bytes_ += mark_;
+      pending_output_ += eof_marker_;
     }
-    return std::exchange(bytes_, {});
+    return std::exchange(pending_output_, {});
   }
 
  private:
   // The end-of-file marker. It is random so that no client can store it in a value, which would
   // make the file appear to end early.
-  const std::string mark_ = random_id();
-  std::string bytes_;  // output that add() has not returned yet
+  const std::string eof_marker_ = random_id();
+  std::string pending_output_;  // output that add() has not returned yet
   backup::RdbWriter writer_;
 };
 
@@ -85,12 +86,13 @@ class BackupReplies {
             },
             done);
       case admin_commands::BackupStep::kRead:
-        return store_.backups().read(id_, [&reply, done](const Result<std::string>& records) {
-          records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
-          done();
-        });
+        return store_.backups().read(
+            backup_id_, [&reply, done](const Result<std::string>& records) {
+              records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
+              done();
+            });
       case admin_commands::BackupStep::kUsers:
-        store_.backups().include_users(id_);
+        store_.backups().include_users(backup_id_);
         reply.writer().simple_string("OK");
         return done();
       case admin_commands::BackupStep::kDone:
@@ -102,22 +104,23 @@ class BackupReplies {
     }
   }
 
-  // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call send_more()
+  // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call send_next_rdb_chunk()
   // for as long as is_syncing() returns true.
   void sync(QueuedReply& reply, const Done& done) {
     begin(
-        reply, [this](const backup::Info& info) { file_ = std::make_unique<SyncFile>(info); },
+        reply,
+        [this](const backup::Info& info) { sync_file_ = std::make_unique<SyncRdbEncoder>(info); },
         done);
   }
-  [[nodiscard]] bool is_syncing() const { return file_ != nullptr; }
+  [[nodiscard]] bool is_syncing() const { return sync_file_ != nullptr; }
   // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
   // end-of-file marker, so that the client notices.
-  void send_more(QueuedReply& reply, const Done& done) {
-    store_.backups().read(id_, [this, &reply, done](const Result<std::string>& records) {
-      Result<std::string> bytes = records ? file_->add(*records) : records.error();
+  void send_next_rdb_chunk(QueuedReply& reply, const Done& done) {
+    store_.backups().read(backup_id_, [this, &reply, done](const Result<std::string>& records) {
+      Result<std::string> bytes = records ? sync_file_->add(*records) : records.error();
       if (!bytes || records->empty()) {
         end();
-        file_.reset();
+        sync_file_.reset();
       }
       if (bytes) reply.reply = *std::move(bytes);
       done();
@@ -126,7 +129,7 @@ class BackupReplies {
 
   // Ends the backup because the connection has closed.
   void close() {
-    is_closed_ = true;
+    is_connection_closed_ = true;
     end();
   }
 
@@ -138,13 +141,13 @@ class BackupReplies {
     store_.backups().begin([this, &reply, on_begin, done](const Result<BackupStart>& start) {
       if (start) {
         end();  // another request may have begun a backup in the meantime
-        id_ = start->id;
-        taken_at_ms_ = start->info.taken_at_ms;
+        backup_id_ = start->id;
+        backup_taken_at_ms_ = start->info.taken_at_ms;
         on_begin(start->info);
       } else {
         reply.writer().error(start.error().text);
       }
-      if (is_closed_) end();
+      if (is_connection_closed_) end();
       done();
     });
   }
@@ -154,23 +157,23 @@ class BackupReplies {
       admin_commands::write_call_reply(noted, writer);
       done();
     };
-    if (taken_at_ms_ == 0)
+    if (backup_taken_at_ms_ == 0)
       return answer({CallStatus::kRefused, "this connection has begun no backup"});
     end();
     if (store_.cluster_version() < ClusterVersion::k1_1) return answer({CallStatus::kAccepted});
-    store_.administer({.action = AdminAction::kNoteBackup, .node = {}, .backup_ms = taken_at_ms_},
-                      answer);
+    store_.administer(
+        {.action = AdminAction::kNoteBackup, .node = {}, .backup_ms = backup_taken_at_ms_}, answer);
   }
 
   void end() {
-    if (id_ != 0) store_.backups().end(std::exchange(id_, 0));
+    if (backup_id_ != 0) store_.backups().end(std::exchange(backup_id_, 0));
   }
 
   ReplicatedStore& store_;
-  std::uint64_t id_ = 0;            // id of the current backup; 0: there is none
-  std::unique_ptr<SyncFile> file_;  // null unless SYNC is sending a file
-  std::uint64_t taken_at_ms_ = 0;
-  bool is_closed_ = false;
+  std::uint64_t backup_id_ = 0;                // id of the current backup; 0: there is none
+  std::unique_ptr<SyncRdbEncoder> sync_file_;  // null unless SYNC is sending a file
+  std::uint64_t backup_taken_at_ms_ = 0;
+  bool is_connection_closed_ = false;
 };
 
 }  // namespace seshat

@@ -43,16 +43,16 @@ namespace seshat {
 
 // An ACL SETUSER or ACL DELUSER request. Later requests of the connection wait for it, because they
 // may log in as the changed user.
-class UsersRequest final : public LoggedRequest {
+class AclChangeRequest final : public LoggedRequest {
  public:
-  UsersRequest(Requests& connection_requests, const Command* request_command)
+  AclChangeRequest(Requests& connection_requests, const Command* request_command)
       : LoggedRequest(connection_requests, request_command) {
     ++requests.session_changes_in_flight;
   }
 
-  void readable() override { finish_change(); }
+  void readable() override { reload_users_and_finish(); }
   void failed(Refusal refusal) override {
-    is_applied_ ? finish_change() : LoggedRequest::failed(refusal);
+    is_applied_on_leader_ ? reload_users_and_finish() : LoggedRequest::failed(refusal);
   }
   void on_finish() override {
     --requests.session_changes_in_flight;
@@ -65,23 +65,23 @@ class UsersRequest final : public LoggedRequest {
   void answer(const Outcome& outcome) override {
     resp::Writer to = writer();
     kv::reply_outcome(outcome, command, to);
-    if (mark.forwarded_id == 0) return finish_change();
-    is_applied_ = true;
+    if (mark.forwarded_id == 0) return reload_users_and_finish();
+    is_applied_on_leader_ = true;
     requests.host.store().read(route.group, requests.last_write(route.group), true, *this);
   }
-  void finish_change() {
+  void reload_users_and_finish() {
     requests.host.renew_users();
     requests.finish(*this);
   }
 
-  bool is_applied_ = false;  // whether the leader has applied the ACL change
+  bool is_applied_on_leader_ = false;  // whether the leader has applied the ACL change
 };
 
 class Executor {
  public:
   explicit Executor(Requests& requests) : requests_(requests), backups_(requests.host.store()) {
-    requests.run_in_parts = [this](Request& replaced, Args args) {
-      run_parts(*replaced.command, args, &replaced);
+    requests.rerun_as_multi_shard = [this](Request& replaced, Args args) {
+      run_multi_shard(*replaced.command, args, &replaced);
     };
   }
   Executor(const Executor&) = delete;
@@ -119,16 +119,16 @@ class Executor {
         if (const auto step = admin_commands::backup_step(args)) return run_backup(command, *step);
         break;
       case CommandKind::kSync:
-        if (session.wants_only_dump) return run_sync(command);
+        if (session.wants_rdb_only) return run_sync(command);
         break;
       case CommandKind::kCountSubscribers:
-        if (pubsub_commands::counts_subscribers(args) && requests_.forwards()) {
+        if (pubsub_commands::is_subscriber_count_query(args) && requests_.forwards()) {
           return count_subscribers(command, args);
         }
         break;
       case CommandKind::kLocal:
         if (command.has(kSubscribes) && command.keys.first != 0 &&
-            is_channel_elsewhere(requests_.host.store(), session, args[1])) {
+            is_channel_on_other_node(requests_.host.store(), session, args[1])) {
           const Slot slot = slot_of(args[1]);
           return requests_.reply_error(requests_.refusal_text(
               {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
@@ -166,7 +166,7 @@ class Executor {
   [[nodiscard]] bool is_syncing() const { return backups_.is_syncing(); }
   void continue_sync() {
     Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
-    backups_.send_more(request, [this, &request] {
+    backups_.send_next_rdb_chunk(request, [this, &request] {
       if (!backups_.is_syncing()) requests_.session.close_after_reply = true;
       requests_.finish(request);
     });
@@ -190,7 +190,7 @@ class Executor {
     };
     if (command.kind == CommandKind::kExec && session.transaction.has_work()) {
       for (const auto& [queued, words] : session.transaction.commands()) {
-        if (queued->has(kSelects))
+        if (queued->has(kSelectsDatabase))
           database = connection_commands::selectable_database(session, words[1]).value_or(database);
         show_one(*queued, std::vector<std::string_view>(words.begin(), words.end()));
       }
@@ -202,9 +202,9 @@ class Executor {
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
     for (const auto& [queued, words] : session.transaction.commands()) {
-      if (queued->has(kSelects))
+      if (queued->has(kSelectsDatabase))
         database = connection_commands::selectable_database(session, words[1]).value_or(database);
-      if (!may_be_audited(*queued) || queued->keys.count_at != 0) continue;
+      if (!may_be_audited(*queued) || queued->keys.numkeys_at != 0) continue;
       audit(requests_.host.control(), session, database, *queued,
             std::vector<std::string_view>(words.begin(), words.end()));
     }
@@ -218,10 +218,10 @@ class Executor {
   }
   void run_read(const Command& command, Args args) {
     if (Router::is_for_all_shards(requests_.routing, command, requests_.session.database))
-      return run_parts(command, args);
-    if (command.kind == CommandKind::kWatch && !reads_.check_watch(args.size() - 1)) return;
+      return run_multi_shard(command, args);
+    if (command.kind == CommandKind::kWatch && !reads_.check_watch_allowed(args.size() - 1)) return;
     const std::optional<Route> to = requests_.route(command, args);
-    if (to) to->groups != 0 ? run_parts(command, args) : reads_.run(command, args, *to);
+    if (to) to->groups != 0 ? run_multi_shard(command, args) : reads_.run(command, args, *to);
   }
   void run_write(const Command& command, Args args) {
     if (const Command* reads = kv::read_only_variant(command, args)) return run_read(*reads, args);
@@ -253,14 +253,14 @@ class Executor {
     if (!problem.empty()) {
       return requests_.reply_at_once([&](std::string& out) { out += problem; });
     }
-    if (!to) return run_parts(command, args);
+    if (!to) return run_multi_shard(command, args);
     propose(command, args, *to);
   }
   void propose(const Command& command, Args args, const Route& to) {
     command.has(kScripting) ? transactions_.run_script(command, args, to)
                             : writes_.run(command, args, to);
   }
-  void run_parts(const Command& command, Args args, Request* replaced = nullptr) {
+  void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
     const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
       part_command.is_read() ? reads_.run(part_command, words, to)
                              : propose(part_command, words, to);
@@ -322,7 +322,7 @@ class Executor {
     Operation operation;
     operation.type = OperationType::kUsers;
     operation.arguments.assign(arguments.begin(), arguments.end());
-    auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
+    auto& request = requests_.add<AclChangeRequest>(&command, TransactionQueue::size_of(args));
     request.route = {
         .group = kFirstDataGroup,
         .is_forwarded = !requests_.routing.has_one_owner() || requests_.session.is_forwarded,

@@ -98,16 +98,16 @@ class MultiShardRequest final : public Request, private RequestPart {
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
 
   // ---- RequestPart, for the request that this one replaces
-  [[nodiscard]] Request& parent_request() const override { return *replaced_; }
+  [[nodiscard]] Request& parent_request() const override { return *replaced_request_; }
   [[nodiscard]] bool may_be_queued() const override { return true; }
   void done(std::string part_reply, std::optional<Refusal> refusal) override {
-    replaced_->reply = std::move(part_reply);
-    replaced_->refused = refusal;
-    requests.finish(*replaced_);
+    replaced_request_->reply = std::move(part_reply);
+    replaced_request_->refused = refusal;
+    requests.finish(*replaced_request_);
   }
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
-  [[nodiscard]] bool is_versioned() const { return command->reach == Reach::kEachKey; }
+  [[nodiscard]] bool is_versioned_read() const { return command->reach == Reach::kEachKey; }
   void run();
   void run_parts();
   // ---- Dividing
@@ -115,12 +115,13 @@ class MultiShardRequest final : public Request, private RequestPart {
   // Returns whether the request covers only the shards that this node leads. This applies to
   // database-wide reads by Redis Cluster clients, which query every master. Writes go to all
   // shards, because the client could miss a shard whose leader is changing.
-  [[nodiscard]] bool is_for_own_shards() const {
+  [[nodiscard]] bool covers_only_shards_led_here() const {
     return command->reach == Reach::kDatabase && command->is_read() && !requests.forwards();
   }
   [[nodiscard]] std::optional<GroupId> shard_without_master() const {
     for (const GroupId shard : routing().shards()) {
-      if (is_for_own_shards() && !requests.host.store().leads(shard).has_value()) return shard;
+      if (covers_only_shards_led_here() && !requests.host.store().leads(shard).has_value())
+        return shard;
     }
     return std::nullopt;
   }
@@ -128,7 +129,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   [[nodiscard]] std::vector<GroupId> remaining_groups() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
   [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit from) const;
-  void end_scan_of_range();
+  void clamp_scan_to_slot_range();
 
   // ---- Merging
   void part_done(Part& part, std::string part_reply);
@@ -138,9 +139,9 @@ class MultiShardRequest final : public Request, private RequestPart {
   void merge(SplitCommand::Replies replies);
 
   const RunPart run_part_;
-  Request* replaced_ = nullptr;
+  Request* replaced_request_ = nullptr;
   std::deque<Part> parts_;
-  std::optional<SplitCommand> split_;
+  std::optional<SplitCommand> split_command_;
   std::map<GroupId, std::string>
       first_round_replies_;  // each shard's first reply, for a command that reads twice
 
@@ -148,8 +149,8 @@ class MultiShardRequest final : public Request, private RequestPart {
   std::map<GroupId, KeySet>
       written_shards_;  // shards that have executed the write, and the keys they owned
   std::size_t unfinished_parts_ = 0;
-  std::size_t reply_bytes_ = 0;    // total size of the shards' replies
-  KeyUnit scan_end_ = kSlotCount;  // first slot after the range that SCAN is reading
+  std::size_t reply_bytes_ = 0;         // total size of the shards' replies
+  KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
 };
 
 // =================================================================================================
@@ -159,7 +160,7 @@ class MultiShardRequest final : public Request, private RequestPart {
 inline void MultiShardRequest::begin(Args words, Request* replaced) {
   args.assign(words.begin(), words.end());
   if (replaced != nullptr) {
-    replaced_ = replaced;
+    replaced_request_ = replaced;
 
     protocol = replaced->protocol;
     part = this;
@@ -181,13 +182,13 @@ inline void MultiShardRequest::run() {
   }
   const auto words = [this] { return std::vector<std::string_view>(args.begin(), args.end()); };
   if (key_scope::is_divisible(*command)) {
-    split_.emplace(*command, words(), routing());
+    split_command_.emplace(*command, words(), routing());
   } else {
     const std::vector<GroupId> groups =
-        command->merge == Merge::kCursor ? choose_shard_to_scan() : remaining_groups();
-    split_.emplace(*command, words(), groups);
+        command->merge == ReplyMerge::kCursor ? choose_shard_to_scan() : remaining_groups();
+    split_command_.emplace(*command, words(), groups);
   }
-  for (const auto& [group, part_words] : split_->parts()) {
+  for (const auto& [group, part_words] : split_command_->parts()) {
     Part& added = parts_.emplace_back(*this, group);
     if (command->is_write()) added.keys = routing().find(group)->keys();
     route.groups |= std::uint64_t{1} << group.value;
@@ -200,14 +201,14 @@ inline void MultiShardRequest::run_parts() {
   // The extra 1 keeps the request from finishing before all sub-requests have been started.
   unfinished_parts_ = parts_.size() + 1;
   for (Part& each : parts_) {
-    const SplitCommand::Words& part_words = split_->parts().at(each.group);
+    const SplitCommand::Words& part_words = split_command_->parts().at(each.group);
     std::vector<std::string_view> words(part_words.begin(), part_words.end());
     const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
     // The second of the two reads needs only the version of the keys, so it names no command.
     if (!first_round_replies_.empty()) words[0] = "";
-    if (is_versioned()) words.insert(words.begin(), versioned_read::kCommand.name);
-    requests.begin_part(each);
-    run_part_(is_versioned() ? versioned_read::kCommand : *command, words,
+    if (is_versioned_read()) words.insert(words.begin(), versioned_read::kCommand.name);
+    requests.begin_sub_request(each);
+    run_part_(is_versioned_read() ? versioned_read::kCommand : *command, words,
               {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
   }
   count_finished_part();
@@ -234,32 +235,32 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
-  if (!is_for_own_shards()) return shards;
+  if (!covers_only_shards_led_here()) return shards;
   const ReplicatedStore& store = requests.host.store();
   const std::uint64_t slot_map_age_ms =
       requests.host.control().now_ms() -
       std::max(requests.session.connected_at_ms, requests.session.topology_sent_at_ms);
   std::erase_if(shards, [&](GroupId shard) {
     return store.leads(shard) != true &&
-           !(command->merge == Merge::kCursor && store.was_master(shard, slot_map_age_ms));
+           !(command->merge == ReplyMerge::kCursor && store.was_master(shard, slot_map_age_ms));
   });
   return shards;
 }
 
-// Returns the shard in which SCAN continues (none if no slot is left), and sets scan_end_. SCAN
+// Returns the shard in which SCAN continues (none if no slot is left), and sets scan_end_slot_. SCAN
 // finishes a slot range that it has begun, even if the shard's leader has changed. The cursor is
 // validated later, by the shard.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
-      key_commands::place_of(number.value_or(0)).position >> key_commands::kHashBits;
+      key_commands::decode_cursor(number.value_or(0)).position >> key_commands::kHashBits;
   const std::optional<Slot> slot =
       number == 0U ? next_slot_to_scan(0)
                    : static_cast<Slot>(std::min<std::uint64_t>(at, kSlotCount - 1));
   if (!slot) return {};
-  if (number == 0U) args[1] = std::to_string(key_commands::cursor_at(*slot));
+  if (number == 0U) args[1] = std::to_string(key_commands::cursor_at_slot(*slot));
   const GroupId shard = routing().shard_of(0, *slot);
-  scan_end_ = KeySet{routing().find(shard)->slots}.range_from(*slot)->last + 1U;
+  scan_end_slot_ = KeySet{routing().find(shard)->slots}.first_range_from(*slot)->last + 1U;
   return {shard};
 }
 
@@ -277,18 +278,19 @@ inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) co
 // Handles a SCAN reply that has reached the end of the current slot range: drops the keys beyond
 // the range, and points the cursor at the next slot to scan. The shard's own cursor would skip the
 // slots of other shards.
-inline void MultiShardRequest::end_scan_of_range() {
+inline void MultiShardRequest::clamp_scan_to_slot_range() {
   resp::ReplyParser parser(resp::Limits::none());
   raft::require(parser.parse(reply) == resp::Status::kComplete,
                 "the reply of a part is incomplete");
   resp::Value page = parser.take();
   const std::uint64_t cursor = parse_number<std::uint64_t>(page.elements[0].text).value_or(0);
-  if (cursor != 0 && key_commands::place_of(cursor).position >> key_commands::kHashBits < scan_end_)
+  if (cursor != 0 &&
+      key_commands::decode_cursor(cursor).position >> key_commands::kHashBits < scan_end_slot_)
     return;
   std::erase_if(page.elements[1].elements,
-                [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_; });
-  const std::optional<Slot> next = next_slot_to_scan(scan_end_);
-  page.elements[0].text = std::to_string(next ? key_commands::cursor_at(*next) : 0);
+                [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_slot_; });
+  const std::optional<Slot> next = next_slot_to_scan(scan_end_slot_);
+  page.elements[0].text = std::to_string(next ? key_commands::cursor_at_slot(*next) : 0);
   reply.clear();
   resp::Writer to = writer();
   resp::write(to, page);
@@ -301,7 +303,7 @@ inline void MultiShardRequest::part_done(Part& part, std::string part_reply) {
   reply_bytes_ += part_reply.size();
   if (reply_bytes_ <= requests.host.max_reply_bytes()) {
     part.reply = std::move(part_reply);
-    requests.replies.set_memory(*this, reply_bytes_);
+    requests.replies.set_memory_usage(*this, reply_bytes_);
   }
   count_finished_part();
 }
@@ -324,7 +326,7 @@ inline void MultiShardRequest::count_finished_part() {
   SplitCommand::Replies replies;
   for (const Part& each : parts_) replies[each.group] = each.reply;
   const auto is_error = [](const Part& each) { return each.reply.starts_with('-'); };
-  if (is_versioned() && std::ranges::none_of(parts_, is_error)) return compare_versions();
+  if (is_versioned_read() && std::ranges::none_of(parts_, is_error)) return compare_versions();
   merge(std::move(replies));
 }
 
@@ -368,9 +370,9 @@ inline void MultiShardRequest::compare_versions() {
 // becomes OK if an earlier attempt, or another master, may have deleted the library.
 inline void MultiShardRequest::merge(SplitCommand::Replies replies) {
   resp::Writer to = writer();
-  split_->merge(std::move(replies), to);
-  if (command->merge == Merge::kCursor && !reply.starts_with('-')) end_scan_of_range();
-  if (command->merge == Merge::kOneSucceeded && SplitCommand::is_library_not_found(reply) &&
+  split_command_->merge(std::move(replies), to);
+  if (command->merge == ReplyMerge::kCursor && !reply.starts_with('-')) clamp_scan_to_slot_range();
+  if (command->merge == ReplyMerge::kOneSucceeded && SplitCommand::is_library_not_found(reply) &&
       (!requests.forwards() || !written_shards_.empty()))
     reply = "+OK\r\n";
   if (reply.starts_with('-') && !written_shards_.empty())

@@ -52,7 +52,7 @@ struct RemoteRead {
   Slot slot = 0;
   KeyScope scope;
   std::string permissions;  // the user's ACL rules; set only for scripts
-  bool may_wait = false;  // the command may block, like XREAD BLOCK
+  bool may_wait = false;    // the command may block, like XREAD BLOCK
   bool has_waited = false;  // this is a retry of a blocked read
   std::uint64_t routing_epoch = 0;
   bool tracks_keys = false;
@@ -80,7 +80,8 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
       audit(server, *writer, writer->database, *command, {});
   };
   CalledCommands::read(report, count, [&](std::uint32_t database, std::string_view arguments) {
-    if (server.monitor.is_on()) server.monitor.show_call(server.wall_us(), database, arguments);
+    if (server.monitor.is_on())
+      server.monitor.show_script_call(server.wall_us(), database, arguments);
   });
 }
 
@@ -121,13 +122,13 @@ class Reads {
   void run(const Command& command, Args args, const Route& to);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because it would delay heartbeats. For a script, `report` receives the called
-  // commands and their keys. ReadCall explains `next_args` and `has_waited`, and ReadTimes explains
+  // commands and their keys. ReadCall explains `retry_args` and `has_waited`, and ReadTimes explains
   // `is_fresh`.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
-                                      std::vector<std::string>* next_args = nullptr,
+                                      std::vector<std::string>* retry_args = nullptr,
                                       bool has_waited = false, bool is_fresh = false,
-                                      Index last_lock = Guard::kAllLocks,
+                                      Index last_lock = Guard::kMaxLockIndex,
                                       std::string* report = nullptr);
   // Calls look_up_cached() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup answer_at_once(const Command& command, const Route& route, Args args) {
@@ -136,18 +137,18 @@ class Reads {
     if (!tracking) return look_up_cached(command, route, args, reply);
     std::string report;
     const Lookup lookup = look_up_cached(command, route, args, reply, nullptr, false, false,
-                                         Guard::kAllLocks, &report);
+                                         Guard::kMaxLockIndex, &report);
     if (lookup == Lookup::kFound) requests_.remember_script_keys(tracking, report);
     return lookup;
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
-  [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
+  [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
   [[nodiscard]] const DatabaseNumbers& databases(GroupId group);
   // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to databases(), or
   // null if they are not recorded.
   [[nodiscard]] KeyUses* key_uses() const { return key_uses_; }
 
-  [[nodiscard]] bool check_watch(std::size_t keys);
+  [[nodiscard]] bool check_watch_allowed(std::size_t keys);
 
  private:
   Requests& requests_;
@@ -176,12 +177,12 @@ class ReadRequest : public Request {
   // Executes the read on another thread, so that the event loop does not wait for the disk. Starts
   // with a small work budget, and retries with a large budget or on a snapshot if necessary.
   void read_from_disk() {
-    read_from_disk(command->has(kScripting) ? DiskRead::kLive : DiskRead::kBrief);
+    read_from_disk(command->has(kScripting) ? DiskRead::kManyLookups : DiskRead::kFewLookups);
   }
   void read_from_disk(DiskRead view);
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
-  void wait_for_time(OperationType type = OperationType::kTime);
+  void advance_time_and_retry(OperationType type = OperationType::kTime);
 
   // Asks the store to report keys that gain elements, so that a blocking read can be woken. If
   // reporting was off, it is reliable only after the next log entry has been applied.
@@ -201,9 +202,9 @@ class ReadRequest : public Request {
   std::string script_report_;  // a script's calls and keys; set only for CLIENT TRACKING
 
  private:
-  // The maximum number of calls of wait_for_time(). A limit is needed because more keys may expire
+  // The maximum number of calls of advance_time_and_retry(). A limit is needed because more keys may expire
   // during each wait.
-  static constexpr int kMaxWaitsForTime = 16;
+  static constexpr int kMaxTimeAdvances = 16;
 
   // The kind of asynchronous operation that the read is waiting for.
   enum class PendingOperation : std::uint8_t {
@@ -220,30 +221,30 @@ class ReadRequest : public Request {
   }
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
-  [[nodiscard]] bool pass_guard();
-  void wait_for_guard();
-  [[nodiscard]] bool read_closed_keys(const ReadWriteSet& used);
+  [[nodiscard]] bool check_keys_available();
+  void wait_for_available_keys();
+  [[nodiscard]] bool try_read_migrating_keys(const ReadWriteSet& used);
   [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
   // Blocks a read that has found nothing. If the store does not report key changes yet, first
   // commits a log entry and reads again. The entry can't precede the first read, because XREAD must
   // resolve the id "$" without delay.
-  void found_nothing() { lacks_key_reports_ ? wait_for_time() : begin_waiting(); }
+  void block_on_empty_result() { lacks_key_reports_ ? advance_time_and_retry() : begin_waiting(); }
   // Finishes the request with its reply, unless a blocking read has found nothing or WATCH must be
   // repeated.
-  void reply_found() {
-    if (is_watch() && begin_keeping_removals()) return;
+  void finish_or_block() {
+    if (is_watch() && start_recording_deletions()) return;
     if (may_wait() && is_null(reply)) {
       reply.clear();
-      if (!next_args_.empty()) args = std::exchange(next_args_, {});
-      guard_wait_count_ = 0;
-      return found_nothing();
+      if (!retry_args_.empty()) args = std::exchange(retry_args_, {});
+      lock_wait_count_ = 0;
+      return block_on_empty_result();
     }
     requests.note(*this, RequestEvent::Kind::kReply);
     requests.finish(*this);
   }
-  [[nodiscard]] bool begin_keeping_removals();
+  [[nodiscard]] bool start_recording_deletions();
   // Completes WATCH: stores the key versions from `reply` in the session, and replies OK.
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
@@ -259,18 +260,20 @@ class ReadRequest : public Request {
   }
 
   Reads& reads_;
-  std::vector<std::string> next_args_;   // arguments for the next attempt of a blocking read
-  std::uint64_t disk_read_replica_ = 0;  // id of the local replica when the disk read began
+  std::vector<std::string> retry_args_;     // arguments for the next attempt of a blocking read
+  std::uint64_t disk_read_replica_id_ = 0;  // id of the local replica when the disk read began
   PendingOperation pending_operation_ = PendingOperation::kTimeEntry;
-  int time_wait_count_ = 0;
+  int time_advance_count_ = 0;
   // The id of a key migration whose target shard was not serving the keys when this read began.
-  std::uint64_t undecided_move_ = 0;
+  std::uint64_t unfinished_move_id_ = 0;
 
   std::shared_ptr<const Guard> guard_;  // the shard's key ownership and locks, as last checked
-  Index last_lock_ = Guard::kAllLocks;  // the read ignores locks taken after this log index
-  int guard_wait_count_ = 0;
-  std::uint64_t guard_deadline_ms_ = 0;
-  bool is_fresh_ = false;  // whether replicated time has advanced since the request arrived
+  Index last_lock_index_ =
+      Guard::kMaxLockIndex;  // the read ignores locks taken after this log index
+  int lock_wait_count_ = 0;
+  std::uint64_t lock_wait_deadline_ms_ = 0;
+  bool has_time_advanced_ =
+      false;  // whether replicated time has advanced since the request arrived
   bool lacks_key_reports_ = false;
 };
 
@@ -290,8 +293,8 @@ inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
 // value.
 inline void free_large_buffer(ReadScratch& scratch) {
-  constexpr std::size_t kKeptSizeBytes = 4096;
-  if (scratch.record.capacity() > kKeptSizeBytes) std::string().swap(scratch.record);
+  constexpr std::size_t kMaxRetainedBytes = 4096;
+  if (scratch.record.capacity() > kMaxRetainedBytes) std::string().swap(scratch.record);
 }
 
 inline int first_key_of(const Command& command) {
@@ -302,14 +305,14 @@ inline int first_key_of(const Command& command) {
 // taken after it began, because one of its keys may already show a write that followed the locking
 // transaction. Other reads ignore those locks, and are ordered before the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
-  return !used.is_one_key() && !used.has_all && command.kind != CommandKind::kWatch &&
-         command.waits == nullptr && &command != &versioned_read::kCommand;
+  return !used.is_one_key() && !used.uses_all_keys && command.kind != CommandKind::kWatch &&
+         command.block_timeout == nullptr && &command != &versioned_read::kCommand;
 }
 
 // Returns whether a read must be repeated because keys were moved or locked while it ran. `guard`
 // holds the shard's key ownership and locks from before the read.
-inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
-                        Args args, const Route& route) {
+inline bool is_read_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
+                             Args args, const Route& route) {
   if (shared.has_moved_since(guard)) return true;
   const ReadWriteSet used = read_write_set_of(command, args, route.database, route.scope);
   return needs_atomic_view(command, used) && shared.was_locked_since(guard, used);
@@ -336,7 +339,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   const bool is_readable =
       host.store().readable(to.group, requests_.last_write(to.group), requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
-  const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args);
+  const std::optional<std::uint64_t> wait_ms = blocking_timeout_ms(requests_, command, args);
   // The usual case: everything is in memory, and the reply goes straight to the output.
   const bool is_plain_read = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
   if (!is_watch && !wait_ms) requests_.remember_keys(command, args);
@@ -356,22 +359,22 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   request.route = to;
   request.script_tracking = requests_.track_script(command);
   request.args.assign(args.begin(), args.end());
-  requests_.replies.set_memory(request, args_bytes);
+  requests_.replies.set_memory_usage(request, args_bytes);
   ++requests_.reads_in_flight;
   if (is_watch) ++requests_.watches_in_flight;
   if (waiting != nullptr) {
     waiting->begin(*wait_ms);
     request.enable_key_reports();
   } else {
-    requests_.keep_before_messages(request);
+    requests_.order_before_invalidations(request);
   }
   // If the in-memory lookup above has missed, go straight to the disk.
-  if (lookup == Lookup::kNotInMemory && host.has_memory()) return request.read_from_disk();
+  if (lookup == Lookup::kNotInMemory && host.has_free_memory()) return request.read_from_disk();
   is_readable ? request.readable() : request.wait_until_readable();
 }
 
 // Returns whether the client may watch `keys` more keys. If not, replies with an error.
-inline bool Reads::check_watch(std::size_t keys) {
+inline bool Reads::check_watch_allowed(std::size_t keys) {
   TransactionQueue& transaction = requests_.session.transaction;
   if (transaction.active()) {
     requests_.reply_error("ERR WATCH inside MULTI is not allowed");
@@ -380,16 +383,16 @@ inline bool Reads::check_watch(std::size_t keys) {
   if (transaction.may_watch(keys)) return true;
   transaction.fail_watch();
   requests_.reply_error("ERR too many watched keys: at most " +
-                        std::to_string(TransactionQueue::kMaxWatched) + " on a connection");
+                        std::to_string(TransactionQueue::kMaxWatchedKeys) + " on a connection");
   return false;
 }
 
 inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
-                                    resp::Writer& reply, std::vector<std::string>* next_args,
+                                    resp::Writer& reply, std::vector<std::string>* retry_args,
                                     bool has_waited, bool is_fresh, Index last_lock,
                                     std::string* report) {
   ConnectionHost& host = requests_.host;
-  const GroupTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
+  const LazyReadTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_exceeded = false;
   const DatabaseNumbers& numbers = databases(route.group);
@@ -399,7 +402,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   if (!guard.admits_all_keys(route.routing_epoch) &&
       guard.check(read_write_set_of(command, args, route.database, route.scope),
                   route.routing_epoch, last_lock) != Guard::Verdict::kFree)
-    return Lookup::kGuarded;
+    return Lookup::kLockedOrMoved;
   // Update the access times of the keys. For a script, the commands that it calls update them.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     record_key_uses(key_uses_, command, args, number);
@@ -411,7 +414,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
   call.database = route.database;
   call.number = number;
-  call.next_args = next_args;
+  call.retry_args = retry_args;
   call.has_waited = has_waited;
   call.uses = key_uses_;
   call.numbers = &numbers;
@@ -425,9 +428,9 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   }
   Lookup lookup = command.read(call, reply);
   if (guard_->has_changed_since(guard) &&
-      read_detail::is_outdated(*guard_, guard, command, args, route)) {
+      read_detail::is_read_outdated(*guard_, guard, command, args, route)) {
     reply.cut_back(begin);
-    lookup = Lookup::kGuarded;
+    lookup = Lookup::kLockedOrMoved;
   } else if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
     reply.cut_back(begin);
     lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
@@ -442,7 +445,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   return lookup;
 }
 
-inline bool Reads::are_absent(const Route& route, const std::vector<std::string>& keys) {
+inline bool Reads::are_keys_absent(const Route& route, const std::vector<std::string>& keys) {
   constexpr std::size_t kMaxKeys = 128;  // checking more keys would delay the event loop
   if (keys.size() > kMaxKeys) return false;
   const DatabaseNumbers& numbers = databases(route.group);
@@ -475,17 +478,17 @@ inline void ReadRequest::done(const Outcome& outcome) {
   if (requests.is_disconnected) return requests.finish(*this);
   switch (pending_operation_) {
     case PendingOperation::kTimeEntry:
-      is_fresh_ = true;
+      has_time_advanced_ = true;
       lacks_key_reports_ = false;
       return wait_until_readable();
     case PendingOperation::kRemoteRead:
-      is_fresh_ = false;
+      has_time_advanced_ = false;
       return handle_remote_reply(outcome.reply);
     case PendingOperation::kLoggedRead:
       return finish_logged_read(*this, outcome);
     case PendingOperation::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return failed(Refusal::kRetry);
-      undecided_move_ = guard_->ownership->move;
+      unfinished_move_id_ = guard_->ownership->move;
       return readable();
   }
 }
@@ -494,37 +497,37 @@ inline void ReadRequest::readable() {
   if (requests.is_disconnected) return requests.finish(*this);
 
   if (replica_number() == 0) return read_remotely();
-  if (!requests.host.has_memory()) {
+  if (!requests.host.has_free_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
-  if (!pass_guard()) return;
-  if (command->kind == CommandKind::kScan) return read_from_disk(DiskRead::kFrozen);
+  if (!check_keys_available()) return;
+  if (command->kind == CommandKind::kScan) return read_from_disk(DiskRead::kSnapshotScan);
   requests.note(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
-  switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
-                                has_waited(), is_fresh_, last_lock_,
+  switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &retry_args_ : nullptr,
+                                has_waited(), has_time_advanced_, last_lock_index_,
                                 script_tracking ? &script_report_ : nullptr)) {
-    case Lookup::kGuarded:
-      next_args_.clear();
-      return wait_for_guard();
+    case Lookup::kLockedOrMoved:
+      retry_args_.clear();
+      return wait_for_available_keys();
     case Lookup::kNotInMemory:
       return read_from_disk();
-    case Lookup::kDue:
-      return wait_for_time();
+    case Lookup::kExpiryPending:
+      return advance_time_and_retry();
     case Lookup::kFailed:
       to.error("ERR storage failure");
       break;
     default:
       break;
   }
-  reply_found();
+  finish_or_block();
 }
 
 // Returns true if the read may run now: its keys are in this shard and unlocked, and no earlier
 // request of the connection awaits a retry. The order matters during a leadership transfer, when
 // the leader refuses writes but still serves reads.
-inline bool ReadRequest::pass_guard() {
+inline bool ReadRequest::check_keys_available() {
   guard_ = requests.host.store().guard(route.group).current();
   if (requests.has_queued_before(*this)) {
     wait_for(WaitReason::kEarlierRequest);
@@ -534,14 +537,14 @@ inline bool ReadRequest::pass_guard() {
   const ReadWriteSet used =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
-  if (guard_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
-    last_lock_ = guard_->newest_lock();
-  const Guard::Verdict verdict = guard_->check(used, route.routing_epoch, last_lock_);
+  if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
+    last_lock_index_ = guard_->newest_lock_index();
+  const Guard::Verdict verdict = guard_->check(used, route.routing_epoch, last_lock_index_);
   if (verdict == Guard::Verdict::kFree) return true;
   if (verdict == Guard::Verdict::kMoved || route.routing_epoch < requests.routing.routing_epoch()) {
     failed(Refusal::kRetry);
-  } else if (!read_closed_keys(used)) {
-    wait_for_guard();
+  } else if (!try_read_migrating_keys(used)) {
+    wait_for_available_keys();
   }
   return false;
 }
@@ -552,13 +555,13 @@ inline bool ReadRequest::pass_guard() {
 // XREAD must resolve the id "$" at once, or it would miss entries. Frozen keys are identical in
 // both shards until the target shard starts serving them. To verify that it has not started, this
 // function sends the target an empty batch of migrated rows, which a serving shard refuses.
-inline bool ReadRequest::read_closed_keys(const ReadWriteSet& used) {
+inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *guard_->ownership;
   const auto is_moving = [&](ReadWriteSet::Key key) { return own.keys.has(key.unit); };
   if (!may_wait() || has_waited() || !own.is_closed || !std::ranges::all_of(used.keys, is_moving))
     return false;
   const bool is_target = own.role == Ownership::Role::kReceiving;
-  if (is_target ? route.routing_epoch > own.move : undecided_move_ == own.move) {
+  if (is_target ? route.routing_epoch > own.move : unfinished_move_id_ == own.move) {
     read_from_disk();
     return true;
   }
@@ -575,21 +578,21 @@ inline bool ReadRequest::read_closed_keys(const ReadWriteSet& used) {
 // Retries the read when the shard's locks or key ownership have changed, or sends it through the
 // Raft log. The wait is kept short, because reads from other nodes may be queued behind this read
 // (cluster/forwarding.hpp).
-inline void ReadRequest::wait_for_guard() {
+inline void ReadRequest::wait_for_available_keys() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
-  if (guard_wait_count_++ == 0) guard_deadline_ms_ = now_ms + kMaxWaitMs;
+  if (lock_wait_count_++ == 0) lock_wait_deadline_ms_ = now_ms + kMaxWaitMs;
   const ReadWriteSet used =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
-  const bool is_logged = guard_wait_count_ > 1 && read_detail::needs_atomic_view(*command, used) &&
+  const bool is_logged = lock_wait_count_ > 1 && read_detail::needs_atomic_view(*command, used) &&
                          (command->flags & (kNoMulti | kScripting)) == 0 &&
                          command->kind != CommandKind::kScan;
   if (is_logged) {
     pending_operation_ = PendingOperation::kLoggedRead;
     return read_through_log(*this);
   }
-  if (now_ms > guard_deadline_ms_) return failed(Refusal::kRetry);
+  if (now_ms > lock_wait_deadline_ms_) return failed(Refusal::kRetry);
   requests.host.store().await_change(route.group, [this] { wait_until_readable(); });
 }
 
@@ -597,14 +600,14 @@ inline void ReadRequest::restart() {
   const std::vector<std::string_view> words(args.begin(), args.end());
   Router router(requests.routing, requests.session, route.database);
   if (!reroute(router.add(*command, words))) return;
-  guard_wait_count_ = time_wait_count_ = 0;
-  last_lock_ = Guard::kAllLocks;
-  disk_read_replica_ = 0;
-  is_fresh_ = false;
+  lock_wait_count_ = time_advance_count_ = 0;
+  last_lock_index_ = Guard::kMaxLockIndex;
+  disk_read_replica_id_ = 0;
+  has_time_advanced_ = false;
   if (route.groups != 0 || Router::is_for_all_shards(requests.routing, *command, route.database)) {
     if (!runs_alone()) return wait_for(WaitReason::kEarlierRequest);
     set_state(State::kReplaced);
-    return requests.run_in_parts(*this, words);
+    return requests.rerun_as_multi_shard(*this, words);
   }
   if (may_wait()) enable_key_reports();
   wait_until_readable();
@@ -612,7 +615,7 @@ inline void ReadRequest::restart() {
 
 inline Budget ReadRequest::budget_for(DiskRead view) const {
   const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
-  if (view != DiskRead::kBrief)
+  if (view != DiskRead::kFewLookups)
     return {reply_bytes, std::max(read_detail::kMaxBytesOnPool,
                                   requests.host.limits().max_steps_per_read * kWorkPerStep)};
   const std::uint64_t brief_bytes =
@@ -629,8 +632,8 @@ inline Budget ReadRequest::budget_for(DiskRead view) const {
 // have seen an empty map.
 inline void ReadRequest::read_from_disk(DiskRead view) {
   if (replica_number() == 0) return read_remotely();
-  if (guard_ == nullptr && !pass_guard()) return;
-  if (disk_read_replica_ == 0) disk_read_replica_ = replica_number();
+  if (guard_ == nullptr && !check_keys_available()) return;
+  if (disk_read_replica_id_ == 0) disk_read_replica_id_ = replica_number();
   requests.note(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
@@ -648,14 +651,14 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     ReadScratch scratch;
     const LimitedMap limited(map, budget.work_bytes);
     ReadCall call{limited, words, route.slot, scratch,
-                  ReadTimes{times.state_ms, times.now_ms, is_fresh_}};
+                  ReadTimes{times.state_ms, times.now_ms, has_time_advanced_}};
     CalledCommands called(is_monitored, script_tracking.has_value());
     call.called = &called;
     call.first_key = read_detail::first_key_of(*command);
-    call.budget = view == DiskRead::kBrief ? budget : Budget{budget.memory_bytes};
+    call.budget = view == DiskRead::kFewLookups ? budget : Budget{budget.memory_bytes};
     call.database = route.database;
     call.number = numbers.number(route.database);
-    call.next_args = may_wait() ? &next_args_ : nullptr;
+    call.retry_args = may_wait() ? &retry_args_ : nullptr;
     call.has_waited = has_waited();
     call.uses = uses;
     call.numbers = &numbers;
@@ -663,7 +666,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     call.scope = route.scope;
     call.max_memory_bytes = limits.max_memory_bytes;
     call.max_steps = limits.max_steps_per_read;
-    call.is_frozen = view == DiskRead::kFrozen;
+    call.reads_snapshot = view == DiskRead::kSnapshotScan;
     call.absent = &guard_->ownership->absent;
     const Lookup lookup = command->read(call, to);
     if (!is_scan && !numbers.is_unchanged(version)) {
@@ -671,13 +674,14 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
       std::this_thread::yield();
       return store.post([this, view] { read_from_disk(view); });
     }
-    if (view == DiskRead::kBrief && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
+    if (view == DiskRead::kFewLookups && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
       to.cut_back(begin);
-      return store.post([this] { read_from_disk(DiskRead::kLive); });
+      return store.post([this] { read_from_disk(DiskRead::kManyLookups); });
     }
-    if (lookup == Lookup::kDue) return store.post([this] { wait_for_time(); });
-    if (lookup == Lookup::kNotInMemory && view == DiskRead::kLive && !limited.is_exceeded()) {
-      return store.post([this] { read_from_disk(DiskRead::kFrozen); });
+    if (lookup == Lookup::kExpiryPending) return store.post([this] { advance_time_and_retry(); });
+    if (lookup == Lookup::kNotInMemory && view == DiskRead::kManyLookups &&
+        !limited.is_exceeded()) {
+      return store.post([this] { read_from_disk(DiskRead::kSnapshotScan); });
     }
     if (lookup != Lookup::kFound) {
       to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
@@ -688,7 +692,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
       requests.host.control().stats.keyspace_misses += misses;
       record_script_calls(requests.host.control(), report);
       if (script_tracking) script_report_ = report;
-      reply_found();
+      finish_or_block();
     });
   };
   store.read_from_disk(route.group, is_scan ? DiskRead::kScan : view, std::move(work));
@@ -697,19 +701,19 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
 // Returns whether the result of a disk read is still valid. If not, restarts the read.
 inline bool ReadRequest::confirm_disk_read() {
   const SharedGuard& shared = requests.host.store().guard(route.group);
-  const bool is_outdated =
+  const bool is_read_outdated =
       shared.has_changed_since(*guard_) &&
-      read_detail::is_outdated(shared, *guard_, *command,
-                               std::vector<std::string_view>(args.begin(), args.end()), route);
-  if (std::exchange(disk_read_replica_, 0) == replica_number() && !is_outdated) return true;
+      read_detail::is_read_outdated(shared, *guard_, *command,
+                                    std::vector<std::string_view>(args.begin(), args.end()), route);
+  if (std::exchange(disk_read_replica_id_, 0) == replica_number() && !is_read_outdated) return true;
   reply.clear();
-  next_args_.clear();
-  is_outdated ? wait_for_guard() : wait_until_readable();
+  retry_args_.clear();
+  is_read_outdated ? wait_for_available_keys() : wait_until_readable();
   return false;
 }
 
-inline void ReadRequest::wait_for_time(OperationType type) {
-  if (++time_wait_count_ > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
+inline void ReadRequest::advance_time_and_retry(OperationType type) {
+  if (++time_advance_count_ > kMaxTimeAdvances) return failed(Refusal::kNotLeader);
   requests.note(*this, RequestEvent::Kind::kExpire);
   Operation operation;
   operation.type = type;
@@ -734,11 +738,11 @@ inline void ReadRequest::handle_remote_reply(std::string_view answer) {
   if (!taken.reply.empty()) {
     reply = std::move(taken.reply);
     script_report_ = std::move(taken.called);
-    return reply_found();
+    return finish_or_block();
   }
   if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
   args = std::move(taken.args);
-  found_nothing();
+  block_on_empty_result();
 }
 
 inline void ReadRequest::failed(Refusal refusal) {
@@ -767,14 +771,14 @@ inline void ReadRequest::on_finish() {
 
 // Proposes that the replicas start to record removed keys, and then repeats WATCH. The record is
 // needed as soon as a client watches an absent key. Returns false if nothing was proposed.
-inline bool ReadRequest::begin_keeping_removals() {
-  if (!reply.starts_with('*') || time_wait_count_ >= kMaxWaitsForTime) return false;
+inline bool ReadRequest::start_recording_deletions() {
+  if (!reply.starts_with('*') || time_advance_count_ >= kMaxTimeAdvances) return false;
   const auto is_unsure = [](const WatchedKey& watched) {
-    return !watched.token.is_present && watched.token.seen_at == Index{};
+    return !watched.token.is_present && watched.token.watch_index == Index{};
   };
   if (std::ranges::none_of(watched_keys(args, reply), is_unsure)) return false;
   reply.clear();
-  wait_for_time(OperationType::kKeepRemovals);
+  advance_time_and_retry(OperationType::kKeepRemovals);
   return true;
 }
 

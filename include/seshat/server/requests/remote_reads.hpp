@@ -43,7 +43,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
       return waiter.failed(Refusal::kNotLeader);
     }
     ConnectionHost& host = *this;
-    const std::uint64_t id = ++last_id_;
+    const std::uint64_t id = ++last_client_id_;
     Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
     auto& request = client.requests.add<ServedRead>(command, 0, 0, client);
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
@@ -53,9 +53,9 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     request.readable();
   }
   // Frees the state of answered reads. Call it in each iteration of the event loop.
-  void forget_answered() {
-    for (const std::uint64_t id : answered_) clients_.erase(id);
-    answered_.clear();
+  void free_answered_reads() {
+    for (const std::uint64_t id : answered_client_ids_) clients_.erase(id);
+    answered_client_ids_.clear();
   }
 
  private:
@@ -107,14 +107,14 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
   [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
   [[nodiscard]] ServerControl& control() override { return server_.control(); }
   [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
-  [[nodiscard]] bool has_memory() const override { return server_.has_memory(); }
+  [[nodiscard]] bool has_free_memory() const override { return server_.has_free_memory(); }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return server_.max_reply_bytes(); }
-  void schedule_connection(std::uint64_t id) override { answered_.push_back(id); }
+  void schedule_connection(std::uint64_t id) override { answered_client_ids_.push_back(id); }
 
   ConnectionHost& server_;
   std::map<std::uint64_t, Client> clients_;
-  std::uint64_t last_id_ = 0;
-  std::vector<std::uint64_t> answered_;
+  std::uint64_t last_client_id_ = 0;
+  std::vector<std::uint64_t> answered_client_ids_;
 };
 
 }  // namespace seshat

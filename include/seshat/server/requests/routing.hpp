@@ -87,26 +87,27 @@ class Router {
   Router& add(const Command& command, Args args) {
     add_keys(command, args, true);
     if (command.reach != Reach::kKeys && !SplitCommand::is_broadcast_command(command))
-      add_reach(command, args);
+      add_command_scope(command, args);
     return *this;
   }
   // Adds the watched keys and all queued commands of a transaction.
   Router& add(const TransactionQueue& transaction) {
-    for (const WatchedKey& watched : transaction.watched()) add_watched(watched.key, watched.token);
+    for (const WatchedKey& watched : transaction.watched())
+      add_watched_key(watched.key, watched.token);
     std::uint32_t database = session_.database;
     for (const auto& [command, words] : transaction.commands()) {
-      if (command->has(kSelects)) {
+      if (command->has(kSelectsDatabase)) {
         database = connection_commands::selectable_database(session_, words[1]).value_or(database);
       }
       const std::vector<std::string_view> args(words.begin(), words.end());
-      if (command->accesses_keys()) add_queued(database, *command, args);
+      if (command->accesses_keys()) add_queued_command(database, *command, args);
     }
     return *this;
   }
   Router& add(const TransactionRecord& transaction) {
-    for (const auto& [key, token] : transaction.watched) add_watched(key, token);
+    for (const auto& [key, token] : transaction.watched) add_watched_key(key, token);
     for (const auto& [database, args] : transaction.commands)
-      add_queued(database, *kv::find(args), args);
+      add_queued_command(database, *kv::find(args), args);
     return *this;
   }
 
@@ -124,7 +125,7 @@ class Router {
   }
   [[nodiscard]] Route route() const {
     using Kind = KeyScope::Kind;
-    const Slot slot = slot_.value_or(0);
+    const Slot slot = first_slot_.value_or(0);
     Route to{routing_.shard_of(database_, slot),
              slot,
              database_,
@@ -135,27 +136,27 @@ class Router {
     // Forward requests for a migrating slot instead of redirecting them. Nodes learn of a migration
     // at different times, so they would redirect the client to each other.
     const std::optional<Move>& move = routing_.map().move;
-    if (database_ != 0 || !slot_ || other_groups_ != 0 || (move && move->keys.has(slot)))
+    if (database_ != 0 || !first_slot_ || other_shards_mask_ != 0 || (move && move->keys.has(slot)))
       to.is_forwarded = true;
     if (to.scope.kind == Kind::kDatabase) return to;
-    if (!slot_) to.group = kFirstDataGroup;
-    to.scope = !slot_               ? KeyScope{Kind::kNone}
-               : other_groups_ != 0 ? KeyScope{Kind::kEachSlot}
-                                    : KeyScope{Kind::kSlot, slot};
-    const std::uint64_t groups = other_groups_ | std::uint64_t{1} << to.group.value;
+    if (!first_slot_) to.group = kFirstDataGroup;
+    to.scope = !first_slot_              ? KeyScope{Kind::kNone}
+               : other_shards_mask_ != 0 ? KeyScope{Kind::kEachSlot}
+                                         : KeyScope{Kind::kSlot, slot};
+    const std::uint64_t groups = other_shards_mask_ | std::uint64_t{1} << to.group.value;
     if (!std::has_single_bit(groups)) to.groups = groups;
     return to;
   }
 
  private:
-  void add_watched(std::string_view key, const WatchToken& token) {
+  void add_watched_key(std::string_view key, const WatchToken& token) {
     add_database(token.database);
     add_slot(slot_of(key));
   }
-  void add_queued(std::uint32_t database, const Command& command, Args args) {
+  void add_queued_command(std::uint32_t database, const Command& command, Args args) {
     add_database(database);
     add_keys(command, args, false);
-    add_reach(command, args);
+    add_command_scope(command, args);
   }
   // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI: within a
   // transaction, one shard can't know whether the keys in the other shards exist.
@@ -169,7 +170,7 @@ class Router {
       if (!is_outside_multi || command.name != "msetnx") error_if_sharded_ = key_scope::kCrossSlot;
     });
   }
-  void add_reach(const Command& command, Args args) {
+  void add_command_scope(const Command& command, Args args) {
     if (command.reach == Reach::kSlot) add_slot_from_text(args[2]);
     if (const auto why = key_scope::shard_scope_error(command, args, true); !why.empty())
       return void(error_if_many_shards_ = why);
@@ -182,8 +183,9 @@ class Router {
     database_ = database;
   }
   void add_slot(Slot slot) {
-    if (!slot_) slot_ = slot;
-    if (slot != *slot_) other_groups_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
+    if (!first_slot_) first_slot_ = slot;
+    if (slot != *first_slot_)
+      other_shards_mask_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
   // Adds the slot whose number is `text`. Ignores an invalid number, which the command refuses.
   void add_slot_from_text(std::string_view text) {
@@ -194,9 +196,10 @@ class Router {
   const RoutingTable& routing_;
   const Session& session_;
   std::uint32_t database_;
-  std::optional<Slot> slot_;
+  std::optional<Slot> first_slot_;
   bool has_database_ = false;
-  std::uint64_t other_groups_ = 0;  // bitmask of the shards of all slots other than slot_
+  std::uint64_t other_shards_mask_ =
+      0;  // bitmask of the shards of all slots other than first_slot_
   // The error that the request gets if database 0 is sharded, or an empty string.
   std::string_view error_if_sharded_;
   // The error that the request gets if the cluster has several shards, or an empty string.
@@ -206,8 +209,9 @@ class Router {
 // Returns whether SSUBSCRIBE to `channel` must be redirected to another node. As in Redis Cluster,
 // a shard channel belongs to the master of its slot. Without the redirect, a client that
 // resubscribes at a new master would be subscribed twice.
-[[nodiscard]] inline bool is_channel_elsewhere(const ReplicatedStore& store, const Session& session,
-                                               std::string_view channel) {
+[[nodiscard]] inline bool is_channel_on_other_node(const ReplicatedStore& store,
+                                                   const Session& session,
+                                                   std::string_view channel) {
   return store.routing().is_sharded(session.database) && !session.is_forwarded &&
          store.redirects(store.routing().shard_of(0, slot_of(channel)), true);
 }

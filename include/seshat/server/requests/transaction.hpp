@@ -45,7 +45,7 @@ class TransactionRequest final : public LoggedRequest {
         commands_(std::move(commands)),
         changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
           // AUTH and HELLO, which change the session, are recognized by their flag kNoAuth.
-          return (queued.command->flags & (kSelects | kNoAuth | kRepliesWithPush)) != 0;
+          return (queued.command->flags & (kSelectsDatabase | kNoAuth | kRepliesWithPush)) != 0;
         })) {
     if (changes_session_) ++requests.session_changes_in_flight;
   }
@@ -53,17 +53,17 @@ class TransactionRequest final : public LoggedRequest {
   [[nodiscard]] const Commands& commands() const { return commands_; }
   // Records the shard of each watched key. The version that WATCH saw is valid only in that shard,
   // so a key that moves to another shard counts as changed.
-  void note_watched(const std::vector<WatchedKey>& watched) {
+  void record_watched_key_shards(const std::vector<WatchedKey>& watched) {
     for (const auto& [key, token, group] : watched)
-      watched_.emplace_back(unit_of(token.database, slot_of(key)), group);
+      watched_key_shards_.emplace_back(unit_of(token.database, slot_of(key)), group);
   }
-  [[nodiscard]] bool has_watched_moved() const {
-    return std::ranges::any_of(watched_, [this](const auto& each) {
+  [[nodiscard]] bool has_watched_key_moved() const {
+    return std::ranges::any_of(watched_key_shards_, [this](const auto& each) {
       return requests.routing.shard_of(each.first) != each.second;
     });
   }
   void restart() override {
-    if (has_watched_moved()) return answer({Outcome::Kind::kNone});
+    if (has_watched_key_moved()) return answer({Outcome::Kind::kNone});
     LoggedRequest::restart();
   }
 
@@ -74,7 +74,7 @@ class TransactionRequest final : public LoggedRequest {
   }
   void answer(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply) {
-      reply_all(outcome.reply);
+      build_exec_reply(outcome.reply);
     } else {
       resp::Writer to = writer();
       kv::reply_outcome(outcome, command, to, requests.host.limits());
@@ -99,11 +99,11 @@ class TransactionRequest final : public LoggedRequest {
   }
   // Builds the reply of EXEC. `replies` holds the replies of the commands that access keys. Local
   // commands, such as PING, run now.
-  void reply_all(std::string_view replies) {
+  void build_exec_reply(std::string_view replies) {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
-    constexpr std::size_t kMaxLocalBytes = 8 << 20;
-    // Bytes charged against kMaxLocalBytes for each slow command. CONFIG GET, for example, can take
+    constexpr std::size_t kMaxLocalReplyBytes = 8 << 20;
+    // Bytes charged against kMaxLocalReplyBytes for each slow command. CONFIG GET, for example, can take
     // a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
@@ -115,7 +115,7 @@ class TransactionRequest final : public LoggedRequest {
       resp::Writer to = writer();
       if (queued->accesses_keys()) {
         kv::reply_resp3(take_first_reply(replies), queued, to);
-      } else if (local_bytes > kMaxLocalBytes) {
+      } else if (local_bytes > kMaxLocalReplyBytes) {
         to.error("ERR transaction too large: this command was not run");
       } else {
         run_local(*queued, words);
@@ -147,7 +147,7 @@ class TransactionRequest final : public LoggedRequest {
   }
 
   Commands commands_;
-  std::vector<std::pair<KeyUnit, GroupId>> watched_;
+  std::vector<std::pair<KeyUnit, GroupId>> watched_key_shards_;
   // Whether the transaction may change the database, user, protocol or subscriptions of the
   // session.
   const bool changes_session_;
@@ -191,30 +191,30 @@ class Transactions {
     TransactionQueue transaction = std::exchange(session.transaction, {});
     const std::optional<Route> to = requests_.route(transaction);
     if (!to) return;
-    const std::string denied = denial_in(transaction);
+    const std::string denied = permission_error_for(transaction);
     if (!denied.empty()) return requests_.reply_error(denied);
     const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
     const bool needs_entry = !transaction.watched().empty() ||
                              std::ranges::any_of(transaction.commands(), accesses_keys);
     std::vector<std::string> numbers;
     Operation operation = operation_of(transaction, *to, numbers);
-    if (needs_entry && !requests_.check_lua(operation.type)) return;
+    if (needs_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
     const std::size_t size_bytes = transaction.size_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
     const std::size_t values = values_in_replies(transaction);  // must precede take_commands()
     auto& request =
         requests_.add<TransactionRequest>(&exec, size_bytes, values, transaction.take_commands());
-    requests_.replies.set_memory(request, memory_bytes);
+    requests_.replies.set_memory_usage(request, memory_bytes);
     request.route = *to;
     if (!needs_entry) return request.answer({Outcome::Kind::kReply, 0, {}});
-    request.note_watched(transaction.watched());
-    if (request.has_watched_moved()) return request.answer({Outcome::Kind::kNone});
+    request.record_watched_key_shards(transaction.watched());
+    if (request.has_watched_key_moved()) return request.answer({Outcome::Kind::kNone});
     for (const auto& [queued, words] : request.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
       if (queued->accesses_keys()) requests_.remember_keys(*queued, args);
       if (!request.script_tracking) request.script_tracking = requests_.track_script(*queued);
     }
-    requests_.keep_before_messages(request);
+    requests_.order_before_invalidations(request);
     request.propose(std::move(operation));
   }
   // Executes a script. Most scripts that only read are answered without a log entry.
@@ -228,18 +228,18 @@ class Transactions {
     script.queue(command, args);
     std::vector<std::string> numbers;
     Operation operation = operation_of(script, to, numbers);
-    if (!requests_.check_lua(operation.type)) return;
+    if (!requests_.require_lua_on_all_nodes(operation.type)) return;
     auto& request = requests_.add<WriteRequest>(&command, script.size_bytes(), 1);
     request.route = to;
     request.script_tracking = requests_.track_script(command);
-    requests_.keep_before_messages(request);
+    requests_.order_before_invalidations(request);
     request.propose(std::move(operation));
   }
 
  private:
   // Returns an error if the user may not run a queued command, or else an empty string. The
   // permissions may have changed since the commands were queued.
-  [[nodiscard]] std::string denial_in(const TransactionQueue& transaction) const {
+  [[nodiscard]] std::string permission_error_for(const TransactionQueue& transaction) const {
     const Session& session = requests_.session;
     if (!session.permissions) return {};
     for (const auto& [command, words] : transaction.commands()) {
@@ -261,7 +261,7 @@ class Transactions {
     std::uint32_t database = requests_.session.database;
     bool has_scripts = false;
     for (const auto& [command, words] : transaction.commands()) {
-      if (command->has(kSelects)) {
+      if (command->has(kSelectsDatabase)) {
         database = connection_commands::selectable_database(requests_.session, words[1])
                        .value_or(database);
       }

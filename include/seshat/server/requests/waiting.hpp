@@ -15,10 +15,12 @@
 namespace seshat {
 
 // Returns the timeout of a blocking command (0: forever), or nullopt if it does not block.
-[[nodiscard]] inline std::optional<std::uint64_t> wait_ms_of(const Requests& requests,
-                                                             const Command& command, Args args) {
-  if (requests.host.blocked_clients() == nullptr || command.waits == nullptr) return std::nullopt;
-  return command.waits(args);
+[[nodiscard]] inline std::optional<std::uint64_t> blocking_timeout_ms(const Requests& requests,
+                                                                      const Command& command,
+                                                                      Args args) {
+  if (requests.host.blocked_clients() == nullptr || command.block_timeout == nullptr)
+    return std::nullopt;
+  return command.block_timeout(args);
 }
 
 // A request that waits if it finds nothing, such as BLPOP.
@@ -46,7 +48,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     awaited.shares_with = command->group;
     if (command->shares_with != nullptr) awaited.shares_with += command->shares_with(words);
     if (moves_element(*command)) awaited.destination = words[2];
-    id_ = clients().add(*this, std::move(awaited));
+    blocked_client_id_ = clients().add(*this, std::move(awaited));
     requests.blocked = this;
     if (requests.has_input_ended) stop_waiting();
   }
@@ -55,7 +57,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
   void on_finish() override {
     requests.blocked = nullptr;
     requests.session.is_blocked = false;
-    clients().remove(id_, this->reply, may_have_missed());
+    clients().remove(blocked_client_id_, this->reply, may_have_missed_key_change());
     if (this->is_read()) prevent_client_caching();
     Type::on_finish();
   }
@@ -64,22 +66,22 @@ class WaitingRequest final : public Type, private BlockedRequest {
   void begin_waiting() override {
     has_waited_ = requests.session.is_blocked = true;
     this->set_state(Request::State::kBlocked);
-    requests.serve_queue_soon();
-    clients().found_nothing(id_, may_have_missed());
+    requests.retry_queued_soon();
+    clients().on_attempt_found_nothing(blocked_client_id_, may_have_missed_key_change());
   }
   bool keep_waiting(Refusal refusal) override {
-    constexpr std::uint64_t kPauseMs = 100;
+    constexpr std::uint64_t kRetryDelayMs = 100;
     const bool is_transient = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
                               refusal == Refusal::kRetry || refusal == Refusal::kLogFull ||
                               refusal == Refusal::kBusy;
     if (!is_transient || !has_waited_ || must_redirect() || requests.is_disconnected) return false;
     this->set_state(Request::State::kBlocked);
-    requests.serve_queue_soon();
-    clients().retry_at(id_, requests.host.control().now_ms() + kPauseMs);
+    requests.retry_queued_soon();
+    clients().retry_at(blocked_client_id_, requests.host.control().now_ms() + kRetryDelayMs);
     return true;
   }
-  void rerouted() override { clients().set_group(id_, route.group); }
-  void stop_waiting() override { clients().end(id_, WaitEnd::kTimeout); }
+  void on_rerouted() override { clients().set_group(blocked_client_id_, route.group); }
+  void stop_waiting() override { clients().end(blocked_client_id_, WaitEnd::kTimeout); }
 
  private:
   // ---- BlockedRequest
@@ -126,12 +128,12 @@ class WaitingRequest final : public Type, private BlockedRequest {
 
   [[nodiscard]] BlockedClients& clients() const { return *requests.host.blocked_clients(); }
   // Returns whether the last attempt may have missed a key change that was already reported.
-  [[nodiscard]] bool may_have_missed() const {
+  [[nodiscard]] bool may_have_missed_key_change() const {
     return this->is_read() || this->mark.forwarded_id != 0;
   }
   void prevent_client_caching();
 
-  BlockedClients::Id id_ = 0;
+  BlockedClients::Id blocked_client_id_ = 0;
   bool has_waited_ = false;
 };
 
@@ -144,8 +146,8 @@ void WaitingRequest<Type>::prevent_client_caching() {
   requests.replies.order_before_messages(*this);
   const std::vector<std::string_view> words(args.begin(), args.end());
   for (std::string& key : awaited_keys(*command, words)) {
-    requests.host.control().tracked_keys.uncacheable.emplace_back(requests.session.id,
-                                                                  std::move(key));
+    requests.host.control().tracked_keys.uncacheable_keys.emplace_back(requests.session.id,
+                                                                       std::move(key));
   }
 }
 

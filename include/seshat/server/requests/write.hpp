@@ -38,7 +38,7 @@ class LoggedRequest : public Request {
   LoggedRequest(Requests& connection_requests, const Command* request_command)
       : Request(connection_requests, request_command),
         may_be_slow_(SlowWriteLimiter::may_be_slow(*command)) {
-    requests.slow_writes.begin(may_be_slow_);
+    requests.slow_write_limiter.begin(may_be_slow_);
   }
 
   // Proposes `operation` to the shards of the route. This object may be deleted before the call
@@ -60,16 +60,16 @@ class LoggedRequest : public Request {
 
   // ---- Request
   void done(const Outcome& outcome) override {
-    if (outcome.kind == Outcome::Kind::kRetry) return refused_by_guard(outcome);
-    if (route.groups != 0) note_commit();
-    requests.slow_writes.learn(may_be_slow_, outcome.was_slow);
+    if (outcome.kind == Outcome::Kind::kRetry) return retry_after_shard_refusal(outcome);
+    if (route.groups != 0) record_multi_shard_commit();
+    requests.slow_write_limiter.learn(may_be_slow_, outcome.was_slow);
     if (!outcome.called.empty())
       record_script_calls(requests.host.control(), outcome.called, &requests.session);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
     if (outcome.get<Index>() != Index{})
-      requests.host.control().published_in(route.group, outcome.get<Index>());
+      requests.host.control().note_script_published(route.group, outcome.get<Index>());
     if (!was_undone && (requests.is_disconnected || !is_reply)) on_replies_lost();
     if (requests.is_disconnected) return requests.finish(*this);
     if (!was_undone) requests.remember_script_keys(script_tracking, outcome.called);
@@ -91,7 +91,7 @@ class LoggedRequest : public Request {
   }
 
   void on_finish() override {
-    requests.slow_writes.end(may_be_slow_);
+    requests.slow_write_limiter.end(may_be_slow_);
     std::string().swap(retry_operation_);
   }
 
@@ -110,7 +110,8 @@ class LoggedRequest : public Request {
     }
     Router router(requests.routing, requests.session, route.database);
     const bool is_exec = command->kind == CommandKind::kExec;
-    const std::vector<std::string_view> words = is_exec ? operation.arguments : words_of(operation);
+    const std::vector<std::string_view> words =
+        is_exec ? operation.arguments : command_args_of(operation);
     if (!reroute(is_exec ? router.add(*read_transaction(words)) : router.add(*command, words)))
       return;
     if (Router::is_for_all_shards(requests.routing, *command, route.database)) {
@@ -119,7 +120,7 @@ class LoggedRequest : public Request {
       const std::optional<Route> to = Router::atomic_route(requests.host.store(), *command);
       if (!to) {
         set_state(State::kReplaced);
-        return requests.run_in_parts(*this, words);
+        return requests.rerun_as_multi_shard(*this, words);
       }
       route = *to;
     }
@@ -149,7 +150,8 @@ class LoggedRequest : public Request {
     set_retry_operation(codec::encode(operation));
   }
   void set_retry_operation(std::string operation) {
-    requests.replies.set_memory(*this, memory_bytes - retry_operation_.size() + operation.size());
+    requests.replies.set_memory_usage(*this,
+                                      memory_bytes - retry_operation_.size() + operation.size());
     retry_operation_ = std::move(operation);
   }
 
@@ -162,20 +164,20 @@ class LoggedRequest : public Request {
     if (requests.has_queued_before(*this) || (route.groups != 0 && !is_first)) return false;
     operation.routing_epoch = route.routing_epoch;
     operation.awaits_locks = runs_alone() || part != nullptr;
-    operation.ordered_since = is_first ? Index{} : requests.refused_at[route.group] + 1;
+    operation.ordered_since = is_first ? Index{} : requests.last_refused_index[route.group] + 1;
     operation.pipeline =
         operation.awaits_locks || route.groups != 0
             ? 0
-            : 1 + static_cast<std::uint32_t>(requests.session.id % Guard::kPipelines);
+            : 1 + static_cast<std::uint32_t>(requests.session.id % Guard::kPipelineBuckets);
     if (route.groups == 0) return true;
     requests.delay_later_requests(*this);
     if (operation.max_transaction_size_bytes == 0)
       operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
     return true;
   }
-  void refused_by_guard(const Outcome& outcome) {
+  void retry_after_shard_refusal(const Outcome& outcome) {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
-    Index& last = requests.refused_at[route.group];
+    Index& last = requests.last_refused_index[route.group];
     last = std::max(last, outcome.get<Index>());
     wait_to_retry(outcome.reply, WaitReason::kGuard);
   }
@@ -184,14 +186,14 @@ class LoggedRequest : public Request {
     mark = {};
     wait_for(reason);
   }
-  void note_commit() {
+  void record_multi_shard_commit() {
     (void)route.any_group([this](GroupId group) {
       requests.note_write(group, requests.host.store().last_commit_step(group));
       return false;
     });
   }
   // Returns the command name and arguments of an operation that holds a single command.
-  [[nodiscard]] std::vector<std::string_view> words_of(const Operation& operation) const {
+  [[nodiscard]] std::vector<std::string_view> command_args_of(const Operation& operation) const {
     const Args all = has_scripts(operation.type)
                          ? read_transaction(operation.arguments)->commands.at(0).args
                          : operation.arguments;
@@ -225,7 +227,7 @@ class WriteRequest : public LoggedRequest {
   void answer(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
-    } else if (route.groups != 0 && command->merge == Merge::kOneSucceeded &&
+    } else if (route.groups != 0 && command->merge == ReplyMerge::kOneSucceeded &&
                !requests.forwards() && SplitCommand::is_library_not_found(outcome.reply)) {
       // A Redis Cluster client sends FUNCTION DELETE to every master. The first master deletes the
       // library in all shards, so "not found" counts as success.
@@ -250,7 +252,8 @@ class Writes {
     Operation operation = kv::operation_of(command, args, requests_.host.limits(), to.database);
     const std::size_t args_bytes = TransactionQueue::size_of(args);
     const std::size_t values = values_in_reply(command, args);
-    if (const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args)) {
+    if (const std::optional<std::uint64_t> wait_ms =
+            blocking_timeout_ms(requests_, command, args)) {
       auto& request = requests_.add<WaitingRequest<WriteRequest>>(&command, args_bytes, values);
       request.route = to;
       request.args.assign(args.begin(), args.end());
@@ -260,10 +263,10 @@ class Writes {
     } else {
       auto& request = requests_.add<WriteRequest>(&command, args_bytes, values);
       request.route = to;
-      requests_.keep_before_messages(request);
+      requests_.order_before_invalidations(request);
       request.propose(std::move(operation));
     }
-    wake_clients(command, args);
+    wake_blocked_clients(command, args);
   }
 
  private:
@@ -278,11 +281,11 @@ class Writes {
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
     return request.command->shares_with == nullptr &&  // XREADGROUP fails on an absent key
            is_reported && store.readable(group, requests_.last_write(group), false) &&
-           reads_.are_absent(request.route, awaited_keys(*request.command, words));
+           reads_.are_keys_absent(request.route, awaited_keys(*request.command, words));
   }
   // Wakes clients that are blocked on keys to which the command may add elements. String commands
   // are skipped, because the woken clients would only get WRONGTYPE.
-  void wake_clients(const Command& command, Args args) {
+  void wake_blocked_clients(const Command& command, Args args) {
     BlockedClients* clients = requests_.host.blocked_clients();
     if (clients == nullptr || clients->count() == 0 || !command.has(kDenyOom)) return;
     if (command.group == "string") return;

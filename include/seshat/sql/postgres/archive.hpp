@@ -42,24 +42,25 @@ class Archive {
       : directory_(std::move(directory)),
         group_(group),
         logger_(std::move(logger)),
-        next_piece_(directory_.empty() ? sql::Report::kNeedsNothing : 0) {}
+        next_piece_to_archive_(directory_.empty() ? sql::Report::kNeedsNothing : 0) {}
 
   void run() {
     const sql::View view = group_.view();
-    if (!view.log.is_established || !view.history || view.log.next <= next_piece_) return;
-    if (waits_since_ms_ == 0) waits_since_ms_ = clock_.now_ms();
+    if (!view.log.is_established || !view.history || view.log.next <= next_piece_to_archive_)
+      return;
+    if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();
     const Result<void> done = write(view);
-    if (done) waits_since_ms_ = 0;
+    if (done) lagging_since_ms_ = 0;
     const std::lock_guard lock(mutex_);
     problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
-  [[nodiscard]] std::uint64_t next_piece() const { return next_piece_; }
+  [[nodiscard]] std::uint64_t next_piece() const { return next_piece_to_archive_; }
   // Returns how long the oldest unarchived WAL has been waiting.
   [[nodiscard]] std::uint64_t lag_secs() const {
-    const std::uint64_t since_ms = waits_since_ms_;
+    const std::uint64_t since_ms = lagging_since_ms_;
     return since_ms == 0 ? 0 : (clock_.now_ms() - since_ms) / 1000;
   }
-  [[nodiscard]] std::uint64_t gaps() const { return gaps_; }
+  [[nodiscard]] std::uint64_t gaps() const { return wal_gap_count_; }
   // Returns why archiving fails or lags, or an empty string if it works.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
@@ -80,7 +81,7 @@ class Archive {
     if (!folder) return folder.error();
     std::uint64_t next =
         number_of(folder->read("next-piece"));  // 0 if somebody has emptied the folder
-    const bool has_gap = (next != 0 || next_piece_ != 0) && next < view.log.first;
+    const bool has_gap = (next != 0 || next_piece_to_archive_ != 0) && next < view.log.first;
     std::string end;
     WalFiles files(*folder, "");
     for (next = std::max(next, view.log.first); next < view.log.next;) {
@@ -96,9 +97,9 @@ class Archive {
     Result<void> done = files.sync();
     if (done) done = folder->write("next-piece", std::to_string(next), Directory::Sync::kYes);
     if (done && !end.empty()) done = folder->write("end", end, Directory::Sync::kNo);
-    if (done) next_piece_ = next;
+    if (done) next_piece_to_archive_ = next;
     if (done && has_gap) {
-      ++gaps_;
+      ++wal_gap_count_;
       logger_.warn(
           "this node's archive lacks some WAL; `seshat archive` shows whether other nodes have it, "
           "or else make a new backup");
@@ -109,10 +110,10 @@ class Archive {
   const std::string directory_;
   sql::Group& group_;
   const Logger logger_;
-  std::atomic<std::uint64_t> next_piece_;
+  std::atomic<std::uint64_t> next_piece_to_archive_;
   const BootClock clock_{};
-  std::atomic<std::uint64_t> waits_since_ms_{0};  // 0 if all WAL is archived
-  std::atomic<std::uint64_t> gaps_{0};
+  std::atomic<std::uint64_t> lagging_since_ms_{0};  // 0 if all WAL is archived
+  std::atomic<std::uint64_t> wal_gap_count_{0};
   mutable std::mutex mutex_;
   std::string problem_;
 };

@@ -63,7 +63,7 @@ class ArchivedWal {
   [[nodiscard]] std::optional<Record> find_after(Lsn position);
   // Returns whether the archive extends past the unreadable record at `position`. If so, the record
   // is damaged or missing, and is not just the unfinished end of the WAL.
-  [[nodiscard]] bool continues_after(Lsn position);
+  [[nodiscard]] bool has_wal_after(Lsn position);
   // Assembles the WAL file that begins at `start`, taking each record from the folder where read()
   // found it.
   [[nodiscard]] std::string segment(Lsn start);
@@ -72,9 +72,9 @@ class ArchivedWal {
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
-    const auto found =
-        std::ranges::find_if(forks_, [&](const auto& fork) { return position < fork.second; });
-    return found == forks_.end() ? timeline_ : found->first;
+    const auto found = std::ranges::find_if(
+        timeline_ends_, [&](const auto& fork) { return position < fork.second; });
+    return found == timeline_ends_.end() ? latest_timeline_ : found->first;
   }
   [[nodiscard]] std::string file_at(Lsn position) const {
     return segment_name(timeline_at(position), position);
@@ -82,7 +82,7 @@ class ArchivedWal {
   // Returns the contents of PostgreSQL's history file for `timeline`.
   [[nodiscard]] std::string history_of(std::uint32_t timeline) const {
     std::string text;
-    for (const auto& [parent, end] : forks_) {
+    for (const auto& [parent, end] : timeline_ends_) {
       if (parent < timeline) text += std::to_string(parent) + "\t" + text_of(end) + "\tarchived\n";
     }
     return text;
@@ -98,17 +98,17 @@ class ArchivedWal {
     std::string folder;
     std::string name = {};  // name of the open `file`
     FileHandle file{};
-    std::pair<std::uint32_t, Lsn> page_at = {};
+    std::pair<std::uint32_t, Lsn> cached_page_position = {};
     std::string page = {};
   };
 
   // Returns the page that contains `position`. Missing bytes are zero.
   [[nodiscard]] std::string_view page(Source& source, Lsn position);
   [[nodiscard]] std::optional<Record> read_from(Source& source, Lsn position);
-  [[nodiscard]] bool has_header(std::string_view page, Lsn at) const;
+  [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn at) const;
   static void parse_record_head(std::string_view head, Record& record);
-  [[nodiscard]] static std::uint64_t number(std::string_view bytes, std::size_t at,
-                                            std::size_t size) {
+  [[nodiscard]] static std::uint64_t read_uint(std::string_view bytes, std::size_t at,
+                                               std::size_t size) {
     return read_little_endian(bytes.substr(std::min(at, bytes.size()), size));
   }
   [[nodiscard]] static Lsn aligned(Lsn position, Lsn unit = 8) {
@@ -117,14 +117,14 @@ class ArchivedWal {
 
   std::vector<Source> sources_;
   std::size_t current_source_ = 0;
-  std::map<Lsn, std::size_t> chosen_sources_ = {
+  std::map<Lsn, std::size_t> source_by_start_lsn_ = {
       {0, 0}};  // start of a WAL range -> index in sources_
-  std::set<Lsn> segments_;
-  std::uint32_t timeline_ = 0;  // the latest timeline
-  Forks forks_;
+  std::set<Lsn> segment_starts_;
+  std::uint32_t latest_timeline_ = 0;  // the latest timeline
+  Forks timeline_ends_;
   // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is
   // zero for archives of Seshat 1.0, which have no such file.
-  std::pair<std::uint64_t, Lsn> end_;
+  std::pair<std::uint64_t, Lsn> archive_end_;
   std::uint64_t magic_ = 0;  // page magic number, which depends on PostgreSQL's version
 };
 
@@ -141,35 +141,37 @@ inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& fol
   for (const std::string& folder : folders) {
     const std::string end = contents_of(folder + "/end");
     if (const auto words = split(end, " "); words.size() == 2)
-      wal.end_ = std::max(wal.end_, {number_of(words[0]), lsn_of(words[1])});
+      wal.archive_end_ = std::max(wal.archive_end_, {number_of(words[0]), lsn_of(words[1])});
     const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
       const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
       if (const auto start = segment_start(name)) {
-        wal.segments_.insert(*start);
+        wal.segment_starts_.insert(*start);
         timelines.insert(timeline);
       }
       const Forks forks = name == history_name(timeline)
-                              ? forks_of(contents_of(backup::join_path(folder, name)))
+                              ? parse_timeline_history(contents_of(backup::join_path(folder, name)))
                               : Forks();
       if (!forks.empty()) ++histories[timeline][forks];
     }
     wal.sources_.push_back({folder});
   }
   wal.sources_.push_back({});
-  if (!timelines.empty()) wal.timeline_ = *timelines.begin();
+  if (!timelines.empty()) wal.latest_timeline_ = *timelines.begin();
   if (histories.empty()) return wal;
-  wal.timeline_ = histories.rbegin()->first;
-  wal.forks_ = std::ranges::max_element(histories.rbegin()->second, {}, [](const auto& each) {
-                 return each.second;
-               })->first;
+  wal.latest_timeline_ = histories.rbegin()->first;
+  wal.timeline_ends_ =
+      std::ranges::max_element(histories.rbegin()->second, {}, [](const auto& each) {
+        return each.second;
+      })->first;
   return wal;
 }
 
 inline std::string_view ArchivedWal::page(Source& source, Lsn position) {
   const std::pair at(timeline_at(position), position - position % kPageBytes);
-  if (std::exchange(source.page_at, at) == at && !source.page.empty()) return source.page;
+  if (std::exchange(source.cached_page_position, at) == at && !source.page.empty())
+    return source.page;
   source.page.assign(kPageBytes, '\0');
   if (source.folder.empty()) {
     for (Source& other : std::span(sources_).first(sources_.size() - 1))
@@ -188,23 +190,24 @@ inline std::string_view ArchivedWal::page(Source& source, Lsn position) {
   return source.page;
 }
 
-inline bool ArchivedWal::has_header(std::string_view page, Lsn at) const {
-  constexpr std::uint64_t kIsLong = 2;
+inline bool ArchivedWal::has_valid_page_header(std::string_view page, Lsn at) const {
+  constexpr std::uint64_t kLongHeaderFlag = 2;
   const bool is_first = at % kSegmentBytes == 0;
-  if (is_first && (number(page, 32, 4) != kSegmentBytes || number(page, 36, 4) != kPageBytes))
+  if (is_first && (read_uint(page, 32, 4) != kSegmentBytes || read_uint(page, 36, 4) != kPageBytes))
     return false;
-  return number(page, 8, 8) == at && number(page, 4, 4) == timeline_at(at) &&
-         number(page, 2, 2) < 16 && ((number(page, 2, 2) & kIsLong) != 0) == is_first &&
-         (magic_ == 0 || number(page, 0, 2) == magic_);
+  return read_uint(page, 8, 8) == at && read_uint(page, 4, 4) == timeline_at(at) &&
+         read_uint(page, 2, 2) < 16 &&
+         ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_first &&
+         (magic_ == 0 || read_uint(page, 0, 2) == magic_);
 }
 
 inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source, Lsn position) {
-  constexpr std::uint64_t kContinues = 1;
+  constexpr std::uint64_t kContinuationFlag = 1;
   // Page flag: a crash left the previous record unfinished.
-  constexpr std::uint64_t kOverwrites = 8;
-  constexpr std::size_t kHeadBytes = 64;
+  constexpr std::uint64_t kAbortedRecordFlag = 8;
+  constexpr std::size_t kParsedPrefixBytes = 64;
   const std::uint64_t length =
-      number(page(source, position), after_header(position) % kPageBytes, 4);
+      read_uint(page(source, position), skip_page_header(position) % kPageBytes, 4);
   if (length < kHeaderBytes) return std::nullopt;
   std::string head;
   std::uint32_t checksum = 0;
@@ -212,17 +215,17 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source,
   for (std::uint64_t done = 0; done < length;) {
     std::string_view bytes = page(source, at);
     if (at % kPageBytes == 0) {
-      const std::uint64_t flags = number(bytes, 2, 2);
-      if (!has_header(bytes, at)) return std::nullopt;
-      if (done != 0 && (flags & (kOverwrites | kContinues)) == kOverwrites)
-        return Record{after_header(position), at};
-      if (((flags & kContinues) != 0) != (done != 0) ||
-          (done != 0 && number(bytes, 16, 4) != length - done))
+      const std::uint64_t flags = read_uint(bytes, 2, 2);
+      if (!has_valid_page_header(bytes, at)) return std::nullopt;
+      if (done != 0 && (flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
+        return Record{skip_page_header(position), at};
+      if (((flags & kContinuationFlag) != 0) != (done != 0) ||
+          (done != 0 && read_uint(bytes, 16, 4) != length - done))
         return std::nullopt;
-      at = after_header(at);
+      at = skip_page_header(at);
     }
     bytes = bytes.substr(at % kPageBytes, length - done);
-    head += bytes.substr(0, kHeadBytes - head.size());
+    head += bytes.substr(0, kParsedPrefixBytes - head.size());
     checksum = crc32c(
         bytes.substr(done < kHeaderBytes ? std::min<std::size_t>(kHeaderBytes - done, bytes.size())
                                          : 0),
@@ -230,10 +233,10 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source,
     done += bytes.size();
     at += bytes.size();
   }
-  if (crc32c(std::string_view(head).substr(0, 20), checksum) != number(head, 20, 4))
+  if (crc32c(std::string_view(head).substr(0, 20), checksum) != read_uint(head, 20, 4))
     return std::nullopt;
-  if (magic_ == 0) magic_ = number(source.page, 0, 2);
-  Record record{after_header(position), aligned(at)};
+  if (magic_ == 0) magic_ = read_uint(source.page, 0, 2);
+  Record record{skip_page_header(position), aligned(at)};
   parse_record_head(head, record);
   return record;
 }
@@ -245,17 +248,17 @@ inline void ArchivedWal::parse_record_head(std::string_view head, Record& record
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
   enum : std::uint8_t { kCommit = 0x00, kPrepare = 0x10, kCommitPrepared = 0x30, kSwitch = 0x40 };
   enum : std::uint8_t { kTopLevel = 252, kOrigin = 253, kShortData = 255 };
-  const std::uint64_t info = number(head, 16, 1);
-  if (number(head, 17, 1) == kXlog && (info & 0xf0) == kSwitch)
+  const std::uint64_t info = read_uint(head, 16, 1);
+  if (read_uint(head, 17, 1) == kXlog && (info & 0xf0) == kSwitch)
     record.next = aligned(record.next, kSegmentBytes);
-  if (number(head, 17, 1) != kTransaction) return;
+  if (read_uint(head, 17, 1) != kTransaction) return;
   record.is_prepare = (info & 0x70) == kPrepare;
   if ((info & 0x70) != kCommit && (info & 0x70) != kCommitPrepared) return;
   std::size_t at = kHeaderBytes;
-  if (number(head, at, 1) == kOrigin) at += 3;
-  if (number(head, at, 1) == kTopLevel) at += 5;
+  if (read_uint(head, at, 1) == kOrigin) at += 3;
+  if (read_uint(head, at, 1) == kTopLevel) at += 5;
   record.commit_us =
-      kYear2000Us + number(head, at + (number(head, at, 1) == kShortData ? 2 : 5), 8);
+      kYear2000Us + read_uint(head, at + (read_uint(head, at, 1) == kShortData ? 2 : 5), 8);
 }
 
 inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
@@ -264,25 +267,26 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
     const std::size_t source = (first + i) % sources_.size();
     const std::optional<Record> record = read_from(sources_[source], position);
     if (!record) continue;
-    if (std::exchange(current_source_, source) != source) chosen_sources_[position] = source;
+    if (std::exchange(current_source_, source) != source) source_by_start_lsn_[position] = source;
     return record;
   }
   return std::nullopt;
 }
 
-// Searches page by page for the first readable record after `position`. Stops at end_, because
+// Searches page by page for the first readable record after `position`. Stops at archive_end_, because
 // later WAL may have been archived during the read. A page can lack its header only if it is the
 // first page that a node has archived.
 inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) {
-  for (const Lsn start : segments_) {
+  for (const Lsn start : segment_starts_) {
     for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kSegmentBytes;
          at += kPageBytes) {
-      if (end_.second != 0 && at >= end_.second) return std::nullopt;
+      if (archive_end_.second != 0 && at >= archive_end_.second) return std::nullopt;
       const std::string_view bytes = page(sources_.back(), at);
       const std::size_t used = bytes.find_first_not_of('\0');
       if (used == bytes.npos) continue;
-      const Lsn first =
-          has_header(bytes, at) ? aligned(record_end(at, number(bytes, 16, 4))) : at + used / 8 * 8;
+      const Lsn first = has_valid_page_header(bytes, at)
+                            ? aligned(record_end(at, read_uint(bytes, 16, 4)))
+                            : at + used / 8 * 8;
       if (first <= position || first >= at + kPageBytes) continue;
       if (const std::optional<Record> record = read(first)) return record;
     }
@@ -292,13 +296,15 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) 
 
 // Returns whether the archive extends past the unreadable record at `position`. The record's length
 // field may be damaged, so this function also searches for a later record.
-inline bool ArchivedWal::continues_after(Lsn position) {
-  for (Lsn at = after_header(position) + 8; at % kPageBytes != 0 && at < end_.second; at += 8) {
+inline bool ArchivedWal::has_wal_after(Lsn position) {
+  for (Lsn at = skip_page_header(position) + 8; at % kPageBytes != 0 && at < archive_end_.second;
+       at += 8) {
     if (read(at)) return true;
   }
   const std::uint64_t length =
-      number(page(sources_.back(), position), after_header(position) % kPageBytes, 4);
-  return record_end(position, std::max<std::uint64_t>(length, kHeaderBytes)) <= end_.second ||
+      read_uint(page(sources_.back(), position), skip_page_header(position) % kPageBytes, 4);
+  return record_end(position, std::max<std::uint64_t>(length, kHeaderBytes)) <=
+             archive_end_.second ||
          find_after(position);
 }
 
@@ -306,9 +312,9 @@ inline std::string ArchivedWal::segment(Lsn start) {
   std::string bytes;
   bytes.reserve(kSegmentBytes);
   for (Lsn at = start; at < start + kSegmentBytes; at = start + bytes.size()) {
-    const auto next = chosen_sources_.upper_bound(at);
-    Lsn end = next == chosen_sources_.end() ? at + kPageBytes : next->first;
-    if (const auto fork = forks_.find(timeline_at(at)); fork != forks_.end())
+    const auto next = source_by_start_lsn_.upper_bound(at);
+    Lsn end = next == source_by_start_lsn_.end() ? at + kPageBytes : next->first;
+    if (const auto fork = timeline_ends_.find(timeline_at(at)); fork != timeline_ends_.end())
       end = std::min(end, fork->second);
     bytes += page(sources_[std::prev(next)->second], at).substr(at % kPageBytes, end - at);
   }
@@ -321,10 +327,10 @@ inline std::set<std::string> ArchivedWal::damaged_files(Lsn begin, Lsn end) {
   for (Lsn at = begin; at < end && sources_.size() > 2;) {
     if (good_segment.empty() || at % kSegmentBytes == 0)
       good_segment = segment(at - at % kSegmentBytes);
-    const auto fork = forks_.find(timeline_at(at));
-    const Lsn size =
-        std::min({end, aligned(at + 1, kPageBytes), fork == forks_.end() ? end : fork->second}) -
-        at;
+    const auto fork = timeline_ends_.find(timeline_at(at));
+    const Lsn size = std::min({end, aligned(at + 1, kPageBytes),
+                               fork == timeline_ends_.end() ? end : fork->second}) -
+                     at;
     const std::string_view expected =
         std::string_view(good_segment).substr(at % kSegmentBytes, size);
     for (Source& source : std::span(sources_).first(sources_.size() - 1)) {

@@ -59,7 +59,7 @@ class BaseBackup {
     backup->timeline_ = static_cast<std::uint32_t>(from_hex((*slot)[1].substr(0, 8)));
     backup->next_segment_start_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
     backup->set_output(backup::tar_member(
-        backup::kOriginName, history + " " + text_of(backup->next_segment_start_) + "\n"));
+        backup::kWalOriginFileName, history + " " + text_of(backup->next_segment_start_) + "\n"));
     backup->program_.emplace(
         home,
         Program::Options{{bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
@@ -72,14 +72,14 @@ class BaseBackup {
     return backup;
   }
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
-      : primary_(std::move(primary)), archive_(std::move(archive)) {}
+      : primary_(std::move(primary)), tar_socket_(std::move(archive)) {}
 
   // Returns the next bytes of the backup. After the first empty result, the caller must call
   // pause() and resume(), and then read on. The next empty result ends the backup.
   [[nodiscard]] Result<std::string> read() {
     constexpr std::size_t kPieceBytes = 1 << 20;
     Result<void> taken;
-    if (output_.empty() && program_) taken = read_archive(kPieceBytes);
+    if (output_.empty() && program_) taken = read_tar_stream(kPieceBytes);
     if (output_.empty() && taken) taken = read_segment();
     if (!taken) return taken.error();
     std::string piece = output_.substr(sent_bytes_, kPieceBytes);
@@ -95,8 +95,8 @@ class BaseBackup {
     pause_connection_ = *std::move(paused);
     const auto now = primary_->row("SELECT pg_current_wal_insert_lsn()");
     if (!now) return now.error();
-    end_ = lsn_of(now->front());
-    return primary_->await_log();
+    end_lsn_ = lsn_of(now->front());
+    return primary_->await_wal_in_raft_log();
   }
   // Resumes the outbox (Redis commands queued by SQL) after pause(). Fails if the pause ended early
   // because its connection broke.
@@ -105,7 +105,7 @@ class BaseBackup {
     return paused ? paused->run("") : Error{"this backup has not paused"};
   }
   [[nodiscard]] bool is_complete() const {
-    return end_ && next_segment_start_ >= *end_ && output_.empty();
+    return end_lsn_ && next_segment_start_ >= *end_lsn_ && output_.empty();
   }
 
  private:
@@ -114,15 +114,15 @@ class BaseBackup {
     sent_bytes_ = 0;
   }
 
-  [[nodiscard]] Result<void> read_archive(std::size_t size_bytes) {
+  [[nodiscard]] Result<void> read_tar_stream(std::size_t size_bytes) {
     while (output_.size() < size_bytes) {
-      const std::string_view bytes = archive_.read();
-      if (bytes.empty()) return end_archive();
+      const std::string_view bytes = tar_socket_.read();
+      if (bytes.empty()) return finish_tar_stream();
       output_ += bytes;
     }
     return {};
   }
-  [[nodiscard]] Result<void> end_archive() {
+  [[nodiscard]] Result<void> finish_tar_stream() {
     Result<void> ended =
         program_->wait(std::chrono::seconds(10)).value_or(Error{"pg_basebackup does not end"});
     if (!ended) return ended;
@@ -140,16 +140,16 @@ class BaseBackup {
   [[nodiscard]] Result<void> read_segment() {
     const auto flushed = primary_->row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();
-    const Lsn end = end_.value_or(lsn_of(flushed->front()) / kSegmentBytes * kSegmentBytes);
+    const Lsn end = end_lsn_.value_or(lsn_of(flushed->front()) / kSegmentBytes * kSegmentBytes);
     while (output_.empty() && next_segment_start_ < end) {
       const std::string name = segment_name(timeline_, next_segment_start_);
       Result<std::string> bytes =
           primary_->read_wal_file(name, std::min(end - next_segment_start_, kSegmentBytes));
       if (!bytes) return bytes.error();
       next_segment_start_ += kSegmentBytes;
-      if (bytes->empty() && !has_segment_) continue;
+      if (bytes->empty() && !has_read_wal_segment_) continue;
       if (bytes->empty()) return Error{"the primary does not have the WAL file " + name};
-      has_segment_ = true;
+      has_read_wal_segment_ = true;
       bytes->resize(kSegmentBytes);
       set_output(backup::tar_member("pg_wal/" + name, *bytes));
     }
@@ -159,12 +159,12 @@ class BaseBackup {
   const std::unique_ptr<Connection> primary_;
   std::unique_ptr<Connection>
       pause_connection_;  // pauses the outbox for as long as this connection is open
-  Socket archive_;
+  Socket tar_socket_;
   std::optional<Program> program_;  // the pg_basebackup process; reset when its output ends
   std::uint32_t timeline_ = 0;
   Lsn next_segment_start_ = 0;  // the next WAL file begins here
-  std::optional<Lsn> end_;      // WAL position at which the backup ends; set by pause()
-  bool has_segment_ = false;
+  std::optional<Lsn> end_lsn_;  // WAL position at which the backup ends; set by pause()
+  bool has_read_wal_segment_ = false;
   std::string output_;
   std::size_t sent_bytes_ = 0;  // bytes of output_ that read() has returned
 };

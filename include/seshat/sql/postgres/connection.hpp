@@ -76,32 +76,35 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
 }
 
 // Reads complete PostgreSQL protocol messages from a byte stream.
-class Messages {
+class PgMessageReader {
  public:
-  Messages(Pipe& pipe, std::size_t max_bytes, std::string received = {})
-      : pipe_(pipe), scanner_(max_bytes), received_(std::move(received)), unread_(received_) {}
-  Messages(const Messages&) = delete;
-  Messages& operator=(const Messages&) = delete;
+  PgMessageReader(Pipe& pipe, std::size_t max_bytes, std::string received = {})
+      : pipe_(pipe),
+        scanner_(max_bytes),
+        initial_bytes_(std::move(received)),
+        unread_bytes_(initial_bytes_) {}
+  PgMessageReader(const PgMessageReader&) = delete;
+  PgMessageReader& operator=(const PgMessageReader&) = delete;
 
   // Reads the next message. Returns false if the pipe has ended or the message is too long.
   [[nodiscard]] bool next() {
-    while (unread_.empty() || !scanner_.next(unread_)) {
-      unread_ = pipe_.read();
-      if (unread_.empty()) return false;
+    while (unread_bytes_.empty() || !scanner_.next(unread_bytes_)) {
+      unread_bytes_ = pipe_.read();
+      if (unread_bytes_.empty()) return false;
     }
-    return !scanner_.is_cut();
+    return !scanner_.is_truncated();
   }
   [[nodiscard]] char type() const { return scanner_.type(); }
   [[nodiscard]] std::string_view body() const { return scanner_.body(); }
   // Returns the current message, including its type and length header.
   [[nodiscard]] std::string bytes() const { return pgwire::Body().bytes(body()).message(type()); }
-  [[nodiscard]] std::string_view unread() const { return unread_; }
+  [[nodiscard]] std::string_view unread() const { return unread_bytes_; }
 
  private:
   Pipe& pipe_;
   pgwire::Scanner scanner_;
-  const std::string received_;
-  std::string_view unread_;
+  const std::string initial_bytes_;
+  std::string_view unread_bytes_;
 };
 
 class Connection {
@@ -155,7 +158,7 @@ class Connection {
     return connection;
   }
   explicit Connection(std::shared_ptr<Socket> socket) : socket_(std::move(socket)) {}
-  ~Connection() { socket_->write_now(pgwire::Body().message('X')); }
+  ~Connection() { socket_->write_or_close(pgwire::Body().message('X')); }
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
@@ -165,7 +168,7 @@ class Connection {
     return round_trip(pgwire::Body().text(text).message('Q'));
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
-  [[nodiscard]] const std::string& code() const { return code_; }
+  [[nodiscard]] const std::string& code() const { return sqlstate_; }
   [[nodiscard]] Result<void> run(std::string_view text) {
     const Result<Rows> rows = query(text);
     return rows ? Result<void>() : rows.error();
@@ -179,7 +182,7 @@ class Connection {
   }
   // Waits until the Raft log has all WAL that the primary has written so far, by making a
   // synchronous commit.
-  [[nodiscard]] Result<void> await_log() {
+  [[nodiscard]] Result<void> await_wal_in_raft_log() {
     return run("SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
   // Commits a dummy transaction without waiting for Raft. Returns the flushed WAL position.
@@ -203,7 +206,7 @@ class Connection {
 
   [[nodiscard]] Socket& socket() { return *socket_; }
   [[nodiscard]] const std::shared_ptr<Socket>& shared_socket() const { return socket_; }
-  [[nodiscard]] Messages& messages() { return messages_; }
+  [[nodiscard]] PgMessageReader& messages() { return messages_; }
 
  private:
   static constexpr std::size_t kMaxMessageBytes = 1 << 30;
@@ -211,12 +214,12 @@ class Connection {
   [[nodiscard]] Result<Rows> round_trip(const std::string& request) {
     Rows rows;
     std::optional<Error> error;
-    code_.clear();
+    sqlstate_.clear();
     for (const bool is_sent = socket_->write(request); is_sent && messages_.next();) {
       const char type = messages_.type();
       if (type == 'D') rows.push_back(row_of(messages_.body()));
       if (type == 'E') error = Error{std::string(pgwire::field_of(messages_.body(), 'M'))};
-      if (type == 'E') code_ = pgwire::field_of(messages_.body(), 'C');
+      if (type == 'E') sqlstate_ = pgwire::field_of(messages_.body(), 'C');
       if (type == 'Z' || type == 'W')
         return error ? Result<Rows>(*error) : Result<Rows>(std::move(rows));
     }
@@ -234,8 +237,8 @@ class Connection {
   }
 
   std::shared_ptr<Socket> socket_;
-  Messages messages_{*socket_, kMaxMessageBytes};
-  std::string code_;
+  PgMessageReader messages_{*socket_, kMaxMessageBytes};
+  std::string sqlstate_;
 };
 
 }  // namespace seshat::postgres

@@ -58,7 +58,7 @@ namespace seshat::postgres {
 
 class CopyMaker {
  public:
-  using Method = sql::Postgres::Method;
+  using CopyMethod = sql::Postgres::CopyMethod;
   struct Environment {
     const Config::Sql& config;
     const Home& home;
@@ -75,7 +75,7 @@ class CopyMaker {
         result_(std::async(std::launch::async, [this] {
           name_this_thread("seshat-copy");
           for (const char* leftover : {"next", "old"}) home_.remove(leftover);
-          Result<Lsn> made = make();
+          Result<Lsn> made = make_data_directory();
           if (!made) home_.remove("next");
           return made;
         })) {}
@@ -98,24 +98,25 @@ class CopyMaker {
  private:
   using Arguments = std::vector<std::string>;
 
-  [[nodiscard]] Result<Lsn> make() {
-    const Method method = plan_.method;
-    if (method == Method::kCreate) {
-      const Result<void> made = home_.has(backup::kRestoredSqlFile) ? unpack() : create();
-      for (const std::string_view name : {backup::kSealName, backup::kOriginName})
+  [[nodiscard]] Result<Lsn> make_data_directory() {
+    const CopyMethod method = plan_.method;
+    if (method == CopyMethod::kCreate) {
+      const Result<void> made =
+          home_.has(backup::kRestoredSqlFile) ? unpack_restored_backup() : create();
+      for (const std::string_view name : {backup::kSqlTrailerName, backup::kWalOriginFileName})
         home_.remove("next/" + std::string(name));
       const Result<void> synced = made ? run("initdb", {"--sync-only", pgdata_option()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
     }
     if (Result<void> reached = connect_to_primary(); !reached) return reached.error();
-    Result<Lsn> copied = method == Method::kRewind ? rewind() : clone();
-    if (!copied && method == Method::kRewind && !is_cancelled_ && primary_->run("SELECT")) {
+    Result<Lsn> copied = method == CopyMethod::kRewind ? rewind() : clone();
+    if (!copied && method == CopyMethod::kRewind && !is_cancelled_ && primary_->run("SELECT")) {
       environment_.logger.warn("clones the database, because it can't be rewound",
                                {{"reason", copied.error().text}});
       copied = clone();
     }
     if (!copied) return copied;
-    if (Result<void> logged = plan_.from_replica ? fetch_wal() : await_log(); !logged)
+    if (Result<void> logged = plan_.from_replica ? fetch_wal() : await_wal_in_raft_log(); !logged)
       return logged.error();
     const Result<void> marked = home_.write("next/standby.signal", {}, Home::Sync::kYes);
     return marked ? copied : marked.error();
@@ -138,7 +139,7 @@ class CopyMaker {
     return postgres::run(home_, {std::move(arguments), std::move(input), -1, log}, is_cancelled_);
   }
 
-  [[nodiscard]] Result<void> unpack() {
+  [[nodiscard]] Result<void> unpack_restored_backup() {
     home_.make_directory("next");
     return postgres::run(home_,
                          {unpack_command(home_, "next"), std::string(backup::kRestoredSqlFile)},
@@ -158,9 +159,9 @@ class CopyMaker {
     if (Result<void> made = run("initdb", std::move(arguments)); !made) return made;
     const std::string schema = schema_upgrade(0) + "\n";
     Result<void> done = run_script("template1", std::string(kCreateInitialRoles)
-                                                    .append(kRoles)
+                                                    .append(kCreateRoles)
                                                     .append(schema)
-                                                    .append(kDatabases)
+                                                    .append(kCreateInitialDatabases)
                                                     .append(finish_cluster_upgrade_sql()));
     return done ? run_script("template0", schema) : done;
   }
@@ -189,11 +190,11 @@ class CopyMaker {
     if (!row) return row.error();
     if (from_hex((*row)[0].substr(0, 8)) != plan_.timeline.number)
       return Error{"the primary has changed"};
-    began_at_ = lsn_of((*row)[1]);
+    start_lsn_ = lsn_of((*row)[1]);
     return {};
   }
 
-  [[nodiscard]] Result<void> await_log() {
+  [[nodiscard]] Result<void> await_wal_in_raft_log() {
     const Result<Lsn> end = primary_->commit_locally();
     if (!end) return end.error();
     for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
@@ -229,7 +230,7 @@ class CopyMaker {
     return is_same ? Result<void>() : Error{"the primary has changed"};
   }
 
-  [[nodiscard]] Result<void> make_room() {
+  [[nodiscard]] Result<void> ensure_disk_space() {
     const auto size = primary_->row("SELECT sum(pg_database_size(oid)) FROM pg_database");
     if (!size) return size.error();
     const std::uint64_t needed_bytes =
@@ -249,7 +250,7 @@ class CopyMaker {
   }
 
   // Copies the folder "data" to "next". Some file systems share the blocks between the two.
-  [[nodiscard]] Result<void> duplicate() {
+  [[nodiscard]] Result<void> duplicate_data_directory() {
     if (home_.free_bytes() < home_.size_bytes("data") + environment_.reserve_bytes) {
       return Error{"the disk has no room for a duplicate"};
     }
@@ -258,7 +259,7 @@ class CopyMaker {
 
   [[nodiscard]] Result<Lsn> clone() {
     home_.remove("next");
-    if (Result<void> room = make_room(); !room) return room.error();
+    if (Result<void> room = ensure_disk_space(); !room) return room.error();
     const Result<void> done =
         run("pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
                               plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
@@ -273,7 +274,7 @@ class CopyMaker {
   // primary, so that pg_rewind sees the new timeline. Afterwards verifies that the copied WAL
   // reaches back far enough, which pg_rewind does not check.
   [[nodiscard]] Result<Lsn> rewind() {
-    Result<void> done = duplicate();
+    Result<void> done = duplicate_data_directory();
     home_.remove("next/postmaster.pid");
     if (done) done = write_settings(environment_.config, home_, "next");
     if (done) done = primary_->run("CHECKPOINT");
@@ -284,10 +285,10 @@ class CopyMaker {
     const Lsn first = first_needed_lsn();
     const bool has_history = home_.has("next/pg_wal/" + history_name(plan_.timeline.number));
     if (first == 0 || !has_history ||
-        !WalFiles(home_, "next/pg_wal/").covers(plan_.timeline.number, first, began_at_)) {
+        !WalFiles(home_, "next/pg_wal/").covers(plan_.timeline.number, first, start_lsn_)) {
       return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
     }
-    return began_at_;
+    return start_lsn_;
   }
   [[nodiscard]] Lsn first_needed_lsn() const {
     return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
@@ -301,8 +302,8 @@ class CopyMaker {
   const Environment environment_;
   const Home& home_;
   const sql::Postgres::CopyPlan plan_;
-  Lsn began_at_ = 0;  // end of the primary's WAL when copying began
-  std::mutex mutex_;  // guards changes of is_cancelled_ and primary_
+  Lsn start_lsn_ = 0;  // end of the primary's WAL when copying began
+  std::mutex mutex_;   // guards changes of is_cancelled_ and primary_
   std::atomic<bool> is_cancelled_{false};
   std::unique_ptr<Connection> primary_;
   std::future<Result<Lsn>> result_;

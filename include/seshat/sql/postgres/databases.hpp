@@ -61,7 +61,7 @@ namespace seshat::postgres {
     return failure({"a newer version of seshat has upgraded it: use that version"});
   const Result<void> done = (*opened)->run(
       "SET LOCAL synchronous_commit = local; " +
-      (version < kSchemaVersion ? schema_upgrade(version) : std::string(kPrivileges)));
+      (version < kSchemaVersion ? schema_upgrade(version) : std::string(kAdjustPrivileges)));
   if (!done) return failure(done.error());
   (*opened)->socket().set_timeout({});
   return opened;
@@ -74,7 +74,7 @@ namespace seshat::postgres {
       std::string(kClusterVersionQuery) + ", oid FROM pg_database WHERE datname = 'template0'", 2);
   if (!row) return row.error();
   if (number_of((*row)[0]) >= kClusterVersion) return {};
-  if (Result<void> done = control.run(kRoles); !done) return done;
+  if (Result<void> done = control.run(kCreateRoles); !done) return done;
   const auto opened = open_database(home, control, number_of((*row)[1]), major);
   return opened ? control.run(finish_cluster_upgrade_sql()) : opened.error();
 }

@@ -35,10 +35,10 @@ namespace seshat::postgres {
 class ActingAs {
  public:
   explicit ActingAs(const std::optional<Account>& account) {
-    if (account) previous_account_ = change_to(*account);
+    if (account) previous_account_ = switch_account(*account);
   }
   ~ActingAs() {
-    if (previous_account_) change_to(*previous_account_);
+    if (previous_account_) switch_account(*previous_account_);
   }
   ActingAs(const ActingAs&) = delete;
   ActingAs& operator=(const ActingAs&) = delete;
@@ -46,7 +46,7 @@ class ActingAs {
  private:
   // Switches this thread's file access to `account`, and returns the previous account. It makes raw
   // system calls, because the C library would change the groups of all threads.
-  static Account change_to(Account account) {
+  static Account switch_account(Account account) {
 #ifdef __linux__
     const int error = errno;
     ::syscall(SYS_setgroups, 0, nullptr);
@@ -68,26 +68,30 @@ class Directory {
     Directory opened;
     opened.account_ = account;
     std::error_code ignored;
-    opened.name_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
-    const bool is_new = ::mkdir(opened.name_.c_str(), 0700) == 0;
-    if (!is_new && errno != EEXIST) return system_error(opened.name_ + " can't be created");
-    opened.handle_ = FileHandle(::open(opened.name_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (opened.fd() < 0) return system_error(opened.name_ + " can't be opened");
+    opened.absolute_path_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
+    const bool is_new = ::mkdir(opened.absolute_path_.c_str(), 0700) == 0;
+    if (!is_new && errno != EEXIST)
+      return system_error(opened.absolute_path_ + " can't be created");
+    opened.handle_ =
+        FileHandle(::open(opened.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+    if (opened.fd() < 0) return system_error(opened.absolute_path_ + " can't be opened");
     if (Result<void> synced = backup::sync_directory(path / ".."); is_new && !synced)
       return synced.error();
     if (account && ::fchown(opened.fd(), account->user, account->group) != 0) {
-      return system_error(opened.name_ + " can't be given to sql.user");
+      return system_error(opened.absolute_path_ + " can't be given to sql.user");
     }
-    opened.path_ = "/proc/self/fd/" + std::to_string(opened.fd());
-    if (!opened.has(".")) opened.path_ = opened.name_;
+    opened.access_path_ = "/proc/self/fd/" + std::to_string(opened.fd());
+    if (!opened.has(".")) opened.access_path_ = opened.absolute_path_;
     return opened;
   }
 
   // Returns the absolute path of `file`, for use in messages.
-  [[nodiscard]] std::string name_of(std::string_view file) const { return name_ + "/" += file; }
+  [[nodiscard]] std::string name_of(std::string_view file) const {
+    return absolute_path_ + "/" += file;
+  }
   // Returns the path by which this process opens `file`. Use the path only while the object that
   // as_owner() returns is alive.
-  [[nodiscard]] std::string path(std::string_view file) const { return path_ + "/" += file; }
+  [[nodiscard]] std::string path(std::string_view file) const { return access_path_ + "/" += file; }
   [[nodiscard]] int fd() const { return handle_.fd(); }
   // Returns the directory's owner, or nullopt if that is the user of this process.
   [[nodiscard]] const std::optional<Account>& account() const { return account_; }
@@ -185,8 +189,8 @@ class Directory {
  private:
   Directory() = default;
 
-  std::string name_;
-  std::string path_;  // the directory as /proc/self/fd/N, or `name_` without /proc
+  std::string absolute_path_;
+  std::string access_path_;  // the directory as /proc/self/fd/N, or `absolute_path_` without /proc
   FileHandle handle_;
   std::optional<Account> account_;
 };

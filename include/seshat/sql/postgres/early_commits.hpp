@@ -29,7 +29,7 @@ class EarlyCommits {
     const std::lock_guard lock(mutex_);
     server_ = server;
   }
-  void note(const LogLine& line) {
+  void note_log_line(const LogLine& line) {
     if (line.is_early_commit()) ++count_;
   }
 
@@ -37,7 +37,7 @@ class EarlyCommits {
   // nullopt if PostgreSQL has ended, because there may then be such commits that it has not logged.
   [[nodiscard]] std::optional<std::uint64_t> count() {
     const std::lock_guard lock(mutex_);
-    if (server_ == nullptr || !server_->catch_up()) return std::nullopt;
+    if (server_ == nullptr || !server_->drain_output()) return std::nullopt;
     return count_.load();
   }
 

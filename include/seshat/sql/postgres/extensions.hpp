@@ -95,17 +95,19 @@ inline constexpr std::string_view kDropUnusedSchema = R"sql(DO $$ BEGIN
   END IF;
 END $$;)sql";
 
-// Installs the extension `name` if it is missing, or updates it if `updates` is true. Returns the
+// Installs the extension `name` if it is missing, or updates it if `is_update` is true. Returns the
 // extension's version.
 [[nodiscard]] inline Result<std::string> install_extension(Connection& database,
-                                                           const std::string& name, bool updates) {
+                                                           const std::string& name,
+                                                           bool is_update) {
   std::string script = "SET seshat.extension = " + in_quotes(name) +
-                       "; SET seshat.updates = " + (updates ? "on;" : "off;");
+                       "; SET seshat.updates = " + (is_update ? "on;" : "off;");
   const auto row =
       database.row(script.append(kInstallExtension).append(kDropUnusedSchema) +
                    "SELECT extversion FROM pg_extension WHERE extname = " + in_quotes(name));
   if (row) return row->front();
-  return Error{name + (updates ? " was not updated: " : " was not installed: ") + row.error().text};
+  return Error{name + (is_update ? " was not updated: " : " was not installed: ") +
+               row.error().text};
 }
 
 // Drops the extension `name`. Fails if other objects depend on it.

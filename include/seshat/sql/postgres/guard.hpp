@@ -4,7 +4,7 @@
 // PostgreSQL has no limits for these things, or only for each process. The guard keeps its connection,
 // because a server whose lock table is full takes no new one.
 //
-// Threads: any thread may call protect_replay() and is_banned(), and one the rest. They block on the server.
+// Threads: any thread may call free_locks_for_replay() and is_banned(), and one the rest. They block on the server.
 #ifndef SESHAT_SQL_POSTGRES_GUARD_HPP
 #define SESHAT_SQL_POSTGRES_GUARD_HPP
 
@@ -29,13 +29,13 @@
 namespace seshat::postgres {
 
 // Terminates PostgreSQL sessions that use up shared resources: disk space and the lock table.
-class Guard {
+class ResourceGuard {
  public:
   static constexpr std::chrono::milliseconds kInterval{100};
 
   // Creates a guard that tries to keep `reserve_bytes` of the disk free
   // (limits.min_free_disk_mb).
-  Guard(const Home& home, std::uint64_t reserve_bytes, Logger logger)
+  ResourceGuard(const Home& home, std::uint64_t reserve_bytes, Logger logger)
       : home_(home), reserve_bytes_(reserve_bytes), logger_(std::move(logger)) {}
 
   // Ends sessions that fill the disk, hoard locks, or belong to a locked-out user. Call it every
@@ -43,19 +43,19 @@ class Guard {
   // PostgreSQL's lock table full. Returns whether a session was ended for blocking logins.
   bool run(bool is_lock_table_full) {
     const std::lock_guard lock(mutex_);
-    protect_disk();
+    end_disk_filling_sessions();
     if (is_lock_table_full)
       end_sessions(kSessionWithMostLocks, "the lock table is full, and it has most locks");
     if (clock_.now_ms() < next_check_ms_) return false;
-    if (end_sessions(kLoginBlockers, "it waits for a lock that stops all logins")) return true;
+    if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
     next_check_ms_ = clock_.now_ms() + 1'000;
-    end_sessions(kLockHoarders,
+    end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
     end_sessions(kNodeQueryBlockers, "it holds a lock that the node needs");
     end_sessions(
         "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
         "interval '1 s' AND NOT " +
-            is_admitted(),
+            may_stay_connected_sql(),
         "its user is locked or removed");
     return false;
   }
@@ -68,17 +68,18 @@ class Guard {
     const auto rows = run_query(
         "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
         "'seshat_keys', 'MEMBER')");
-    if (!rows || rows->at(0).at(0) == key_users_) return;
-    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" + key_users_ +
+    if (!rows || rows->at(0).at(0) == roles_with_key_access_) return;
+    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" +
+                     roles_with_key_access_ +
                      "') AND NOT pg_has_role(usesysid, 'seshat_keys', 'MEMBER')",
                  "its user may no longer use keys");
-    if (connection_) key_users_ = rows->at(0).at(0);
+    if (connection_) roles_with_key_access_ = rows->at(0).at(0);
   }
 
   // Ends sessions to make room in the lock table of a PostgreSQL replica. Call it before the
   // replica gets more WAL: replay crashes if the table is full, and PostgreSQL can't reserve room
   // for replay. A user whose advisory locks fill half of the table is banned for ten minutes.
-  void protect_replay() {
+  void free_locks_for_replay() {
     const std::lock_guard lock(mutex_);
     const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
                                  std::string(kLockUsageByUser));
@@ -88,7 +89,7 @@ class Guard {
     }
     for (int round = 0;
          round < 20 &&
-         end_sessions(kReplicaHoarders,
+         end_sessions(kReplicaLockHoardersQuery,
                       "the replica needs room in the lock table (max_locks_per_transaction)");
          ++round)
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
@@ -110,7 +111,7 @@ class Guard {
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
   // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
   // Any user can do that, because some statements wait for their lock before they check privileges.
-  static constexpr std::string_view kLoginBlockers = R"sql(
+  static constexpr std::string_view kLoginBlockersQuery = R"sql(
     SELECT pid FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE NOT granted AND mode = 'AccessExclusiveLock' AND (
       locktype = 'relation' AND relation < 16384
@@ -123,7 +124,7 @@ class Guard {
   // Selects the sessions that hold over max_locks_per_transaction locks, if their user exceeds its
   // quota. A user's advisory locks may fill half of the lock table. The other locks of a user's
   // idle sessions may fill the entire table.
-  static constexpr std::string_view kLockHoarders = R"sql(
+  static constexpr std::string_view kLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,
         sum(sum(CASE WHEN locktype = 'advisory' THEN 2 WHEN state <> 'active'
@@ -139,7 +140,7 @@ SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
   int8(current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) AS size
 WHERE total > 0.75 * size)sql";
-  static constexpr std::string_view kReplicaHoarders = R"sql(
+  static constexpr std::string_view kReplicaLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
@@ -149,7 +150,7 @@ WHERE total > 0.75 * size)sql";
   static constexpr std::string_view kNodeQueryBlockers = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
-  static constexpr std::string_view kWriters =
+  static constexpr std::string_view kWritingSessionsQuery =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
   void ban(const std::string& oid, const std::string& role) {
@@ -165,7 +166,7 @@ WHERE total > 0.75 * size)sql";
   // the largest temporary files is ended. If the disk keeps filling, all writing sessions are
   // ended. Read-only mode does not stop them, because clients may override it in order to delete
   // data.
-  void protect_disk() {
+  void end_disk_filling_sessions() {
     const std::uint64_t free_bytes = home_.free_bytes();
     if (free_bytes < reserve_bytes_ + reserve_bytes_ / 2) {
       end_sessions("SELECT " + pid_with_largest_temp_files(), "its temporary files fill the disk");
@@ -174,7 +175,7 @@ WHERE total > 0.75 * size)sql";
     free_watermark_bytes_ =
         std::min(std::max(free_watermark_bytes_, free_bytes), reserve_bytes_ - 2 * step_bytes);
     if (free_bytes + step_bytes >= free_watermark_bytes_) return;
-    if (end_sessions(kWriters, "it writes although the disk is nearly full"))
+    if (end_sessions(kWritingSessionsQuery, "it writes although the disk is nearly full"))
       free_watermark_bytes_ = free_bytes;
   }
   // Returns the pid of the process with the largest temporary files, or "0" if none has over 1 MB.
@@ -224,7 +225,8 @@ WHERE total > 0.75 * size)sql";
   std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string key_users_ = "{}";  // oids of the roles that may use Redis keys, as an SQL array
+  std::string roles_with_key_access_ =
+      "{}";  // oids of the roles that may use Redis keys, as an SQL array
   std::uint64_t next_check_ms_ = 0;
   // A watermark of free disk space. Writing sessions are ended when the free space is more than
   // `reserve_bytes_ / 8` below this watermark.

@@ -32,7 +32,7 @@ namespace seshat::postgres {
 
 // The oldest supported major version of PostgreSQL. Replicas of older versions recycle WAL files,
 // and could replace one that Seshat is writing.
-inline constexpr std::uint32_t kOldestMajor = 15;
+inline constexpr std::uint32_t kOldestMajorVersion = 15;
 
 struct Installation {
   std::string bin;      // the directory with PostgreSQL's programs
@@ -113,9 +113,9 @@ namespace detail {
     const std::string needed = "PostgreSQL " + std::to_string(major);
     return has + ", but the database was made with " + needed + ": install " + needed + advice;
   }
-  if (found.major < kOldestMajor) {
-    return has + ", which is too old: install " + std::to_string(kOldestMajor) + " or newer" +
-           advice;
+  if (found.major < kOldestMajorVersion) {
+    return has + ", which is too old: install " + std::to_string(kOldestMajorVersion) +
+           " or newer" + advice;
   }
   constexpr std::array kPrograms = {"initdb", "pg_basebackup", "pg_controldata", "pg_rewind",
                                     "pg_waldump"};

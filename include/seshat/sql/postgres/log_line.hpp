@@ -32,7 +32,7 @@ inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
 struct LogLine {
   std::string_view text;
   std::string_view pid = {};
-  std::string_view code = {};  // the SQLSTATE error code
+  std::string_view code = {};     // the SQLSTATE error code
   std::string_view process = {};  // the type of the process, such as "client backend"
 
   // Returns whether the line warns that a commit has stopped waiting for replication.

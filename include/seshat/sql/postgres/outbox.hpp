@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/outbox.hpp - runs the commands of at_commit in all databases of this node's primary.
 //
-//   at_commit() ── announce() ──> the worker of its database ──> OutboxDelivery
-//   COMMIT ────── await() <──────────────┘
+//   at_commit() ── register_call() ──> the worker of its database ──> OutboxDelivery
+//   COMMIT ────── await_commands() <──────────────┘
 //
 // DROP DATABASE waits while a worker is connected. So a database has a worker from a call of at_commit
 // until its outbox is empty. Each database also gets one at the start, for what the last primary has
@@ -49,8 +49,8 @@ class Outbox {
  public:
   // The numbers of at_commit commands that have succeeded and failed, for metrics.
   struct Counts {
-    std::atomic<std::uint64_t> executed{0};
-    std::atomic<std::uint64_t> failed{0};
+    std::atomic<std::uint64_t> executed_commands{0};
+    std::atomic<std::uint64_t> failed_commands{0};
   };
   struct Environment {
     const Home& home;
@@ -67,11 +67,13 @@ class Outbox {
     Oid oid = 0;  // the database in which the function was called
     Xid xid = 0;
     Pid pid = 0;
-    bool waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
+    bool commit_waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
   };
 
   Outbox(Environment environment, const std::set<Oid>& databases)
-      : environment_(std::move(environment)), unscanned_(databases), scanner_([this] { scan(); }) {}
+      : environment_(std::move(environment)),
+        unscanned_databases_(databases),
+        scan_thread_([this] { scan(); }) {}
   ~Outbox() { stop(); }
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
@@ -80,30 +82,30 @@ class Outbox {
 
   // Registers a call of seshat.at_commit(). Blocks until a worker thread is connected to the call's
   // database. That connection keeps the database from being dropped.
-  [[nodiscard]] Result<void> announce(const Call& call);
+  [[nodiscard]] Result<void> register_call(const Call& call);
   // Waits until the committed at_commit commands of session `pid` have run; 0 means all sessions.
   // Call it when the session may have committed. Returns a warning for the client, "" if there is
   // none, or nullopt if the outbox has stopped.
-  [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
-  // Returns whether await(oid, pid) would return at once, without a warning.
+  [[nodiscard]] std::optional<std::string> await_commands(Oid oid, Pid pid);
+  // Returns whether await_commands(oid, pid) would return at once, without a warning.
   [[nodiscard]] bool has_nothing_to_await(Oid oid, Pid pid) const {
     const std::lock_guard lock(mutex_);
     const auto found = workers_.find(oid);
-    return !is_stopping_ && (found == workers_.end() || !found->second->clients.contains(pid));
+    return !is_stopping_ && (found == workers_.end() || !found->second->sessions.contains(pid));
   }
 
-  [[nodiscard]] bool is_scanned() const { return is_scanned_; }
+  [[nodiscard]] bool is_initial_scan_done() const { return is_initial_scan_done_; }
   // Waits for the initial scan of all databases. Returns false if the outbox has stopped.
   [[nodiscard]] bool await_scan() {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
+    state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
   // Connects a worker to the database `oid` now, unless the initial scan of all databases has
   // already done so. Connecting also upgrades Seshat's schema in that database.
   [[nodiscard]] Result<void> scan(Oid oid) {
     std::unique_lock lock(mutex_);
-    return unscanned_.contains(oid) ? connect(lock, oid) : Result<void>();
+    return unscanned_databases_.contains(oid) ? connect_worker(lock, oid) : Result<void>();
   }
 
   // Pauses the delivery of commands for a backup. Until resume(), each command is either executed
@@ -111,30 +113,30 @@ class Outbox {
   // must call resume() whatever the result.
   [[nodiscard]] bool pause() {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
-    ++pauses_;
+    state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
+    ++pause_count_;
     const auto has_batch = [](const auto& each) { return each.second->may_have_batch; };
-    return changed_.wait_for(lock, kTimeout, [&] {
+    return state_changed_.wait_for(lock, kTimeout, [&] {
       return is_stopping_ || std::ranges::none_of(workers_, has_batch);
     }) && !is_stopping_;
   }
   void resume() {
     const std::lock_guard lock(mutex_);
-    --pauses_;
+    --pause_count_;
     for (const auto& [oid, worker] : workers_) worker->wakeup->wake();
   }
 
   // Returns the number of committed transactions whose at_commit commands have not run yet.
-  [[nodiscard]] std::uint64_t waiting() const {
+  [[nodiscard]] std::uint64_t pending_transaction_count() const {
     const std::lock_guard lock(mutex_);
     std::uint64_t count = 0;
-    for (const auto& [oid, worker] : workers_) count += worker->committed.size();
+    for (const auto& [oid, worker] : workers_) count += worker->committed_xids.size();
     return count;
   }
   // Returns the error of a database whose worker fails, or "" if there is none.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
-    return problems_.empty() ? "" : problems_.begin()->second;
+    return errors_by_database_.empty() ? "" : errors_by_database_.begin()->second;
   }
 
  private:
@@ -147,9 +149,9 @@ class Outbox {
   using Lock = std::unique_lock<std::mutex>;
 
   // The state of one SQL session that has called at_commit.
-  struct Client {
+  struct SessionState {
     // For each pending transaction of the session, whether COMMIT waits for its commands.
-    std::map<Xid, bool> waits;
+    std::map<Xid, bool> commit_waits;
     std::string error;  // error of a failed command, to be reported to the session
   };
   // The thread that delivers the outbox of one database, and its state.
@@ -158,23 +160,24 @@ class Outbox {
     // one of the shards that the transaction waits for completed a batch.
     [[nodiscard]] std::uint64_t last_progress_ms(Xid xid) {
       std::uint64_t at_ms = 0;
-      if (!shards.contains(xid)) return at_ms;
-      for (const raft::GroupId shard : shards[xid]) at_ms = std::max(at_ms, progress_at_ms[shard]);
+      if (!pending_shards.contains(xid)) return at_ms;
+      for (const raft::GroupId shard : pending_shards[xid])
+        at_ms = std::max(at_ms, last_batch_done_ms[shard]);
       return at_ms;
     }
 
-    std::set<Xid> open;  // transactions that have called at_commit and may still be running
-    std::set<Xid> committed;  // ended transactions whose commands have not all run
-    std::map<Pid, Client> clients;
+    std::set<Xid> open_xids;  // transactions that have called at_commit and may still be running
+    std::set<Xid> committed_xids;  // ended transactions whose commands have not all run
+    std::map<Pid, SessionState> sessions;
     // For each committed transaction, the shards that still have to execute commands of it.
-    std::map<Xid, std::set<raft::GroupId>> shards;
-    std::map<raft::GroupId, std::uint64_t> progress_at_ms;
-    std::uint64_t used_at_ms = 0;
+    std::map<Xid, std::set<raft::GroupId>> pending_shards;
+    std::map<raft::GroupId, std::uint64_t> last_batch_done_ms;
+    std::uint64_t last_used_ms = 0;
     // The numbers of the latest PostgreSQL snapshot that find_commits() has requested, and of the
     // latest one that it has processed.
-    std::uint64_t snapshots_begun = 0;
-    std::uint64_t snapshots_ended = 0;
-    std::uint64_t failures = 0;
+    std::uint64_t last_requested_snapshot = 0;
+    std::uint64_t last_processed_snapshot = 0;
+    std::uint64_t failure_count = 0;
     bool is_connected = false;
     bool may_have_batch = false;  // a batch of commands may be in flight to a shard
     bool has_ended = false;
@@ -188,13 +191,13 @@ class Outbox {
   void scan();
   // Starts a worker for the database `oid` if it has none, and waits until the worker is
   // connected. Also registers `call` with the worker, unless `call` is null.
-  [[nodiscard]] Result<void> connect(Lock& lock, Oid oid, const Call* call = nullptr);
-  void work(Oid oid, Worker& worker);
+  [[nodiscard]] Result<void> connect_worker(Lock& lock, Oid oid, const Call* call = nullptr);
+  void run_worker(Oid oid, Worker& worker);
   [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
   [[nodiscard]] Result<void> find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery);
   void record_progress(Worker& worker, const OutboxDelivery::Progress& progress);
   template <class Work>
-  static auto unlocked(Lock& lock, Work work) {
+  static auto run_unlocked(Lock& lock, Work work) {
     lock.unlock();
     auto result = work();
     lock.lock();
@@ -203,18 +206,19 @@ class Outbox {
 
   const Environment environment_;
   const BootClock clock_{};
-  std::atomic<bool> is_scanned_{false};
+  std::atomic<bool> is_initial_scan_done_{false};
 
   mutable std::mutex mutex_;  // guards the members below, and each Worker
-  std::condition_variable changed_;
+  std::condition_variable state_changed_;
   bool is_stopping_ = false;
-  std::size_t pauses_ = 0;
-  std::set<Oid> unscanned_;
-  std::map<Oid, std::string> problems_;
+  std::size_t pause_count_ = 0;
+  std::set<Oid> unscanned_databases_;
+  std::map<Oid, std::string> errors_by_database_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
-  std::vector<std::shared_ptr<Worker>> ended_;  // ended workers whose threads are not joined yet
+  std::vector<std::shared_ptr<Worker>>
+      ended_workers_;  // ended workers whose threads are not joined yet
   Wakeup stop_wakeup_;
-  std::thread scanner_;
+  std::thread scan_thread_;
 };
 
 // =================================================================================================
@@ -229,11 +233,11 @@ inline void Outbox::stop() {
     worker->wakeup->wake();
   }
   stop_wakeup_.wake();
-  changed_.notify_all();
-  changed_.wait(lock, [this] { return workers_.empty(); });
-  for (const auto& worker : std::exchange(ended_, {})) worker->thread.join();
+  state_changed_.notify_all();
+  state_changed_.wait(lock, [this] { return workers_.empty(); });
+  for (const auto& worker : std::exchange(ended_workers_, {})) worker->thread.join();
   lock.unlock();
-  if (scanner_.joinable()) scanner_.join();
+  if (scan_thread_.joinable()) scan_thread_.join();
 }
 
 // Starts a worker for each database, to deliver the commands that the previous primary has left in
@@ -241,12 +245,12 @@ inline void Outbox::stop() {
 inline void Outbox::scan() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
-    for (const Oid oid : std::set(unscanned_)) {
-      if (unscanned_.contains(oid)) (void)connect(lock, oid);
+    for (const Oid oid : std::set(unscanned_databases_)) {
+      if (unscanned_databases_.contains(oid)) (void)connect_worker(lock, oid);
     }
-    is_scanned_ = !is_stopping_;
-    changed_.notify_all();
-    if (unscanned_.empty()) return;
+    is_initial_scan_done_ = !is_stopping_;
+    state_changed_.notify_all();
+    if (unscanned_databases_.empty()) return;
     lock.unlock();
     stop_wakeup_.wait_until(std::chrono::steady_clock::now() + kTimeout);
   }
@@ -254,26 +258,26 @@ inline void Outbox::scan() {
 
 // ---- Sessions -----------------------------------------------------------------------------------
 
-inline Result<void> Outbox::announce(const Call& call) {
+inline Result<void> Outbox::register_call(const Call& call) {
   Lock lock(mutex_);
   const auto has_room = [&] {
     const auto found = workers_.find(call.oid);
     return is_stopping_ ||
            (found == workers_.end() ? workers_.size() < environment_.max_workers
-                                    : found->second->committed.size() < kMaxTransactions);
+                                    : found->second->committed_xids.size() < kMaxTransactions);
   };
-  if (!changed_.wait_for(lock, kTimeout, has_room))
+  if (!state_changed_.wait_for(lock, kTimeout, has_room))
     return Error{"too many commands wait for their shards"};
-  return connect(lock, call.oid, &call);
+  return connect_worker(lock, call.oid, &call);
 }
 
-inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
+inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const Call* call) {
   if (is_stopping_) return Error{"the primary is changing"};
-  for (const auto& ended : std::exchange(ended_, {})) ended->thread.join();
+  for (const auto& ended : std::exchange(ended_workers_, {})) ended->thread.join();
   if (!workers_.contains(oid)) {
     const auto added = std::make_shared<Worker>();
     try {
-      added->thread = std::thread([this, oid, &worker = *added] { work(oid, worker); });
+      added->thread = std::thread([this, oid, &worker = *added] { run_worker(oid, worker); });
     } catch (const std::system_error&) {
       return Error{"the node can't start another thread"};
     }
@@ -281,57 +285,58 @@ inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
   }
   const std::shared_ptr<Worker> worker = workers_[oid];
   if (call != nullptr) {
-    worker->used_at_ms = clock_.now_ms();
-    worker->open.insert(call->xid);
-    Client& client = worker->clients[call->pid];
-    client.waits[call->xid] |= call->waits;
+    worker->last_used_ms = clock_.now_ms();
+    worker->open_xids.insert(call->xid);
+    SessionState& session = worker->sessions[call->pid];
+    session.commit_waits[call->xid] |= call->commit_waits;
   }
-  const std::uint64_t failures = worker->failures;
-  changed_.wait_for(lock, kTimeout, [&] {
-    return worker->is_connected || worker->has_ended || worker->failures != failures;
+  const std::uint64_t failure_count = worker->failure_count;
+  state_changed_.wait_for(lock, kTimeout, [&] {
+    return worker->is_connected || worker->has_ended || worker->failure_count != failure_count;
   });
   if (worker->is_connected) return {};
-  return Error{problems_.contains(oid) ? problems_[oid]
-                                       : "the node can't connect to this database"};
+  return Error{errors_by_database_.contains(oid) ? errors_by_database_[oid]
+                                                 : "the node can't connect to this database"};
 }
 
 // Waits until the committed at_commit commands of a session have run. Gives up with a warning if
 // none of the shards involved completes a batch for kShardTimeoutMs.
-inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
+inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
   const auto found = workers_.find(oid);
   if (found == workers_.end()) return "";
   const std::shared_ptr<Worker> worker = found->second;
-  if (pid != 0 && !worker->clients.contains(pid)) return "";
-  Client client = pid != 0 ? worker->clients[pid] : Client();
-  for (const auto* xids : {&worker->open, &worker->committed}) {
-    for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at) client.waits[*at] = true;
+  if (pid != 0 && !worker->sessions.contains(pid)) return "";
+  SessionState session = pid != 0 ? worker->sessions[pid] : SessionState();
+  for (const auto* xids : {&worker->open_xids, &worker->committed_xids}) {
+    for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at)
+      session.commit_waits[*at] = true;
   }
   worker->wakeup->wake();
-  const std::uint64_t snapshots = worker->snapshots_begun;
+  const std::uint64_t snapshots = worker->last_requested_snapshot;
   const auto is_pending = [&](const auto& each) {
-    return each.second &&
-           (worker->committed.contains(each.first) ||
-            (worker->snapshots_ended <= snapshots && worker->open.contains(each.first)));
+    return each.second && (worker->committed_xids.contains(each.first) ||
+                           (worker->last_processed_snapshot <= snapshots &&
+                            worker->open_xids.contains(each.first)));
   };
   std::string warning;
   for (std::uint64_t since_ms = clock_.now_ms();
-       warning.empty() && std::ranges::any_of(client.waits, is_pending);) {
+       warning.empty() && std::ranges::any_of(session.commit_waits, is_pending);) {
     if (is_stopping_) return std::nullopt;
-    changed_.wait_for(lock, kPollInterval);
-    for (const auto& [xid, waits] : client.waits)
+    state_changed_.wait_for(lock, kPollInterval);
+    for (const auto& [xid, commit_waits] : session.commit_waits)
       since_ms = std::max(since_ms, worker->last_progress_ms(xid));
     if (clock_.now_ms() < since_ms + kShardTimeoutMs) continue;
     warning =
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";
   }
-  Client& remaining = worker->clients[pid];
+  SessionState& remaining = worker->sessions[pid];
   if (warning.empty()) warning = std::exchange(remaining.error, {});
-  std::erase_if(remaining.waits,
-                [&](const auto& each) { return !worker->open.contains(each.first); });
-  if (remaining.waits.empty()) worker->clients.erase(pid);
+  std::erase_if(remaining.commit_waits,
+                [&](const auto& each) { return !worker->open_xids.contains(each.first); });
+  if (remaining.commit_waits.empty()) worker->sessions.erase(pid);
   return warning;
 }
 
@@ -339,12 +344,12 @@ inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
 
 // Runs a worker's thread: connects to the database, delivers its outbox, and retries after errors.
 // A failed connection stays open until it is replaced, so that nobody can drop the database.
-inline void Outbox::work(Oid oid, Worker& worker) {
+inline void Outbox::run_worker(Oid oid, Worker& worker) {
   name_this_thread("seshat-outbox");
   std::unique_ptr<Connection> connection;
   Lock lock(mutex_);
   while (!is_stopping_) {
-    auto opened = unlocked(lock, [&] {
+    auto opened = run_unlocked(lock, [&] {
       auto control = open_control_connection(environment_.home);
       return control ? open_database(environment_.home, **control, oid, environment_.database.major)
                      : std::move(control);
@@ -353,23 +358,23 @@ inline void Outbox::work(Oid oid, Worker& worker) {
     if (opened) connection = *std::move(opened);
     if (done && connection && !is_stopping_) done = deliver(lock, oid, worker, *connection);
     if (done || is_stopping_) {
-      unscanned_.erase(oid);
-      problems_.erase(oid);
+      unscanned_databases_.erase(oid);
+      errors_by_database_.erase(oid);
       break;
     }
-    problems_[oid] = done.error().text;
+    errors_by_database_[oid] = done.error().text;
     worker.is_connected = false;
-    ++worker.failures;
-    changed_.notify_all();
-    if (!connection && worker.open.empty()) break;
+    ++worker.failure_count;
+    state_changed_.notify_all();
+    if (!connection && worker.open_xids.empty()) break;
     lock.unlock();
     std::this_thread::sleep_for(2 * kPollInterval);
     lock.lock();
   }
   worker.has_ended = true;
   worker.socket.reset();
-  ended_.push_back(workers_.extract(oid).mapped());
-  changed_.notify_all();
+  ended_workers_.push_back(workers_.extract(oid).mapped());
+  state_changed_.notify_all();
 }
 
 // Delivers the at_commit commands of one database to their shards. Returns when the outbox is empty
@@ -381,25 +386,25 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
   const bool had_batch = std::exchange(worker.may_have_batch, true);
-  unscanned_.erase(oid);
-  problems_.erase(oid);
-  changed_.notify_all();
-  Result<std::set<Xid>> found = unlocked(lock, [&] { return delivery.load(); });
+  unscanned_databases_.erase(oid);
+  errors_by_database_.erase(oid);
+  state_changed_.notify_all();
+  Result<std::set<Xid>> found = run_unlocked(lock, [&] { return delivery.load(); });
   if (!found) worker.may_have_batch = had_batch;
   if (!found) return found.error();
-  worker.open.merge(*found);
-  worker.open.insert(worker.committed.begin(), worker.committed.end());
+  worker.open_xids.merge(*found);
+  worker.open_xids.insert(worker.committed_xids.begin(), worker.committed_xids.end());
   while (!is_stopping_) {
     if (Result<void> done = find_commits(lock, worker, delivery); !done) return done;
-    const bool may_claim = pauses_ == 0;
+    const bool may_claim = pause_count_ == 0;
     worker.may_have_batch = worker.may_have_batch || may_claim;
-    const auto progress = unlocked(lock, [&] { return delivery.advance(may_claim); });
+    const auto progress = run_unlocked(lock, [&] { return delivery.advance(may_claim); });
     if (!progress) return progress.error();
     worker.may_have_batch = delivery.has_batch();
     record_progress(worker, *progress);
-    changed_.notify_all();
-    if (worker.open.empty() && worker.committed.empty() &&
-        clock_.now_ms() > worker.used_at_ms + kWorkerIdleMs)
+    state_changed_.notify_all();
+    if (worker.open_xids.empty() && worker.committed_xids.empty() &&
+        clock_.now_ms() > worker.last_used_ms + kWorkerIdleMs)
       break;
     lock.unlock();
     worker.wakeup->wait_until(std::chrono::steady_clock::now() + kPollInterval);
@@ -412,42 +417,46 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
 // PostgreSQL snapshot is taken before `worker.open_xids` is read, so the set can't miss a
 // transaction that the snapshot shows as ended.
 inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery) {
-  if (worker.open.empty()) return {};
-  ++worker.snapshots_begun;
-  const Result<Snapshot> snapshot = unlocked(lock, [&] { return delivery.snapshot(); });
+  if (worker.open_xids.empty()) return {};
+  ++worker.last_requested_snapshot;
+  const Result<Snapshot> snapshot = run_unlocked(lock, [&] { return delivery.snapshot(); });
   if (!snapshot) return snapshot.error();
   std::vector<Xid> ended;
-  std::erase_if(worker.open, [&](Xid xid) {
+  std::erase_if(worker.open_xids, [&](Xid xid) {
     if (snapshot->has_ended(xid)) ended.push_back(xid);
     return snapshot->has_ended(xid);
   });
-  worker.committed.insert(ended.begin(), ended.end());
-  worker.snapshots_ended = worker.snapshots_begun;
-  return unlocked(lock, [&] { return delivery.enqueue(ended); });
+  worker.committed_xids.insert(ended.begin(), ended.end());
+  worker.last_processed_snapshot = worker.last_requested_snapshot;
+  return run_unlocked(lock, [&] { return delivery.enqueue(ended); });
 }
 
 inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progress& progress) {
-  environment_.counts.executed += progress.rows - progress.errors.size();
-  environment_.counts.failed += progress.errors.size();
-  for (const raft::GroupId shard : progress.shards) worker.progress_at_ms[shard] = clock_.now_ms();
-  for (const auto& [xid, shard] : progress.parts_queued) worker.shards[xid].insert(shard);
-  for (const auto& [xid, shard] : progress.parts_finished) worker.shards[xid].erase(shard);
+  environment_.counts.executed_commands += progress.rows - progress.errors.size();
+  environment_.counts.failed_commands += progress.errors.size();
+  for (const raft::GroupId shard : progress.shards)
+    worker.last_batch_done_ms[shard] = clock_.now_ms();
+  for (const auto& [xid, shard] : progress.queued_xid_shards)
+    worker.pending_shards[xid].insert(shard);
+  for (const auto& [xid, shard] : progress.finished_xid_shards)
+    worker.pending_shards[xid].erase(shard);
   for (const auto& [xid, error] : progress.errors) {
     const std::string text = "a command of at_commit has failed; it stays in seshat.outbox";
     environment_.logger.warn(text, {{"xid", xid}, {"reason", error}});
     // Keeps the worker alive, so that the session can still fetch the error.
-    worker.used_at_ms = clock_.now_ms();
-    for (auto& [pid, client] : worker.clients) {
-      if (client.waits.contains(xid) && client.waits[xid]) client.error = text + ": " += error;
+    worker.last_used_ms = clock_.now_ms();
+    for (auto& [pid, session] : worker.sessions) {
+      if (session.commit_waits.contains(xid) && session.commit_waits[xid])
+        session.error = text + ": " += error;
     }
   }
-  for (const Xid xid : progress.finished) {
-    worker.committed.erase(xid);
-    worker.shards.erase(xid);
-    for (auto& [pid, client] : worker.clients) client.waits.erase(xid);
+  for (const Xid xid : progress.finished_xids) {
+    worker.committed_xids.erase(xid);
+    worker.pending_shards.erase(xid);
+    for (auto& [pid, session] : worker.sessions) session.commit_waits.erase(xid);
   }
-  std::erase_if(worker.clients, [](const auto& each) {
-    return each.second.waits.empty() && each.second.error.empty();
+  std::erase_if(worker.sessions, [](const auto& each) {
+    return each.second.commit_waits.empty() && each.second.error.empty();
   });
 }
 

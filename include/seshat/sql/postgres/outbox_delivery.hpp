@@ -61,14 +61,14 @@ class OutboxDelivery {
   };
   // What the delivery has achieved since the previous call of advance().
   struct Progress {
-    std::vector<Xid> finished;  // transactions that have no pending rows left
+    std::vector<Xid> finished_xids;  // transactions that have no pending rows left
     std::vector<std::pair<Xid, std::string>> errors;
     std::set<raft::GroupId> shards;  // shards that have completed a batch
-    std::uint64_t rows = 0;  // number of outbox rows completed, including failed ones
+    std::uint64_t rows = 0;          // number of outbox rows completed, including failed ones
     // The (transaction, shard) pairs whose outbox rows were queued.
-    std::vector<std::pair<Xid, raft::GroupId>> parts_queued;
+    std::vector<std::pair<Xid, raft::GroupId>> queued_xid_shards;
     // The (transaction, shard) pairs whose outbox rows are now all executed.
-    std::vector<std::pair<Xid, raft::GroupId>> parts_finished;
+    std::vector<std::pair<Xid, raft::GroupId>> finished_xid_shards;
   };
 
   explicit OutboxDelivery(Environment environment)
@@ -102,20 +102,20 @@ class OutboxDelivery {
  private:
   using BatchResult = sql::Keys::BatchResult;
 
-  static constexpr std::uint64_t kBatchRows = 500;
+  static constexpr std::uint64_t kMaxBatchRows = 500;
   static constexpr std::uint64_t kBatchBytes = 512 << 10;
   // The number of low bits that hold the row id in a row's position, which orders the rows of a
   // batch. The higher bits hold the column `part`, which orders the batch's transactions.
-  static constexpr int kIdBits = 48;
+  static constexpr int kRowIdBits = 48;
   static constexpr std::string_view kColumns =
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
 
   // The outbox rows that one transaction has for one shard, and that are not in a batch yet.
-  struct Part {
+  struct QueuedRows {
     Xid xid;
     std::uint64_t rows;
-    std::uint64_t largest_bytes;
-    std::uint64_t after_id = 0;
+    std::uint64_t largest_row_bytes;
+    std::uint64_t last_claimed_id = 0;
   };
   // An outbox row that was assigned to a batch.
   struct ClaimedRow {
@@ -125,16 +125,16 @@ class OutboxDelivery {
     std::string error = {};
   };
   // The state of the delivery to one shard.
-  struct Shard {
-    std::deque<Part> queue;
-    std::uint64_t number = 0;                   // number of the current batch
-    std::map<std::uint64_t, ClaimedRow> batch;  // rows of the current batch, by position
-    std::deque<std::uint64_t> unexecuted;       // keys in `batch` of the rows not yet executed
-    std::size_t rows_per_request = kBatchRows;
-    // The promise behind `answer`. Holding it here prevents a broken_promise error when a
+  struct ShardDelivery {
+    std::deque<QueuedRows> queue;
+    std::uint64_t batch_number = 0;                  // number of the current batch
+    std::map<std::uint64_t, ClaimedRow> batch;       // rows of the current batch, by position
+    std::deque<std::uint64_t> unexecuted_positions;  // keys in `batch` of the rows not yet executed
+    std::size_t rows_per_request = kMaxBatchRows;
+    // The promise behind `pending_reply`. Holding it here prevents a broken_promise error when a
     // stopping node drops the reply callback.
     std::shared_ptr<std::promise<BatchResult>> promise;
-    std::future<BatchResult> answer;
+    std::future<BatchResult> pending_reply;
     std::uint64_t retry_at_ms = 0;
   };
 
@@ -151,28 +151,28 @@ class OutboxDelivery {
     return " WHERE xid = " + std::to_string(xid) + " AND shard = " + std::to_string(shard.value) +
            " AND error IS NULL AND id ";
   }
-  [[nodiscard]] static std::string array_of(const std::vector<std::uint64_t>& numbers) {
+  [[nodiscard]] static std::string sql_array_of(const std::vector<std::uint64_t>& numbers) {
     std::string text;
     for (const std::uint64_t number : numbers)
       text.append(text.empty() ? "" : ",") += std::to_string(number);
     return "('{" + text + "}'::bigint[])";
   }
 
-  [[nodiscard]] Result<void> correct_shards(std::set<Xid>& found);
+  [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& found);
   // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
-  [[nodiscard]] Result<void> claim();
+  [[nodiscard]] Result<void> claim_batches();
   void add_claimed_rows(const Connection::Rows& rows);
-  void receive(Shard& shard);
-  void send(raft::GroupId id, Shard& shard);
-  [[nodiscard]] std::string complete(raft::GroupId id, Shard& shard);
+  void receive_reply(ShardDelivery& shard);
+  void send_batch(raft::GroupId id, ShardDelivery& shard);
+  [[nodiscard]] std::string complete_batch(raft::GroupId id, ShardDelivery& shard);
 
   const Environment environment_;
   Connection& connection_;
   const BootClock clock_{};
-  std::map<raft::GroupId, Shard> shards_;
+  std::map<raft::GroupId, ShardDelivery> shards_;
   std::map<Xid, std::uint64_t> rows_left_;
   // Whether load() has found batches whose commit may not be in the Raft log yet.
-  bool has_unlogged_claim_ = false;
+  bool may_have_unreplicated_batch_ = false;
   Progress progress_;
 };
 
@@ -194,7 +194,7 @@ inline Result<std::set<Xid>> OutboxDelivery::load() {
   if (!prepared) return prepared.error();
   std::set<Xid> found;
   for (const Connection::Row& row : *prepared) found.insert(number_of(row.at(0)));
-  if (Result<void> corrected = correct_shards(found); !corrected) return corrected.error();
+  if (Result<void> corrected = recompute_row_shards(found); !corrected) return corrected.error();
   const auto claimed =
       connection_.query("SELECT" + std::string(kColumns) +
                         "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
@@ -202,13 +202,13 @@ inline Result<std::set<Xid>> OutboxDelivery::load() {
   if (!claimed) return claimed.error();
   add_claimed_rows(*claimed);
   for (const Connection::Row& row : *claimed) ++rows_left_[number_of(row.at(4))];
-  has_unlogged_claim_ = !claimed->empty();
+  may_have_unreplicated_batch_ = !claimed->empty();
   return found;
 }
 
 // Recomputes the shard of each pending row, and adds the row's transaction to `found`. A restored
 // cluster may have other shards than the cluster that wrote the rows.
-inline Result<void> OutboxDelivery::correct_shards(std::set<Xid>& found) {
+inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
   std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" + std::string(kColumns) +
                            "FROM seshat.outbox WHERE error IS NULL; ";
   for (;;) {
@@ -229,18 +229,18 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
   if (ended.empty()) return {};
   const auto parts = connection_.query(
       "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
-      array_of(ended) +
+      sql_array_of(ended) +
       " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
       "xid = o.xid) NULLS FIRST, xid");
   if (!parts) return parts.error();
   for (const Connection::Row& row : *parts) {
-    const Part part{number_of(row.at(0)), number_of(row.at(2)), number_of(row.at(3)) + 1};
+    const QueuedRows part{number_of(row.at(0)), number_of(row.at(2)), number_of(row.at(3)) + 1};
     shards_[shard_of(row[1])].queue.push_back(part);
     rows_left_[part.xid] += part.rows;
-    progress_.parts_queued.emplace_back(part.xid, shard_of(row[1]));
+    progress_.queued_xid_shards.emplace_back(part.xid, shard_of(row[1]));
   }
   for (const Xid xid : ended) {
-    if (!rows_left_.contains(xid)) progress_.finished.push_back(xid);
+    if (!rows_left_.contains(xid)) progress_.finished_xids.push_back(xid);
   }
   return {};
 }
@@ -250,39 +250,42 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
 inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) {
   std::string deletions;
   for (auto& [id, shard] : shards_) {
-    receive(shard);
-    if (!shard.batch.empty() && shard.unexecuted.empty()) deletions += complete(id, shard);
+    receive_reply(shard);
+    if (!shard.batch.empty() && shard.unexecuted_positions.empty())
+      deletions += complete_batch(id, shard);
   }
   Result<void> done;
-  if (std::exchange(has_unlogged_claim_, false)) {
+  if (std::exchange(may_have_unreplicated_batch_, false)) {
     done = connection_.run(
         "SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
   if (done && !deletions.empty()) {
     done = connection_.run(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
-                           array_of(progress_.finished));
+                           sql_array_of(progress_.finished_xids));
     // Form new batches only in the next call, so that clients get their replies first.
     environment_.wake();
   } else if (done && may_claim) {
-    done = claim();
+    done = claim_batches();
   }
   if (!done) return done.error();
-  for (auto& [id, shard] : shards_) send(id, shard);
+  for (auto& [id, shard] : shards_) send_batch(id, shard);
   return std::exchange(progress_, {});
 }
 
-inline Result<void> OutboxDelivery::claim() {
+inline Result<void> OutboxDelivery::claim_batches() {
   std::string statements;
   for (auto& [id, shard] : shards_) {
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
-    while (shard.batch.empty() && !shard.queue.empty() && rows < kBatchRows &&
+    while (shard.batch.empty() && !shard.queue.empty() && rows < kMaxBatchRows &&
            size_bytes < kBatchBytes) {
-      Part& part = shard.queue.front();
-      const std::uint64_t count = std::min(
-          {part.rows, kBatchRows - rows, (kBatchBytes - size_bytes) / part.largest_bytes + 1});
-      const std::string unclaimed_rows =
-          where_prefix(part.xid, id) + "> " + std::to_string(part.after_id) + " AND batch IS NULL";
+      QueuedRows& part = shard.queue.front();
+      const std::uint64_t count =
+          std::min({part.rows, kMaxBatchRows - rows,
+                    (kBatchBytes - size_bytes) / part.largest_row_bytes + 1});
+      const std::string unclaimed_rows = where_prefix(part.xid, id) + "> " +
+                                         std::to_string(part.last_claimed_id) +
+                                         " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
                     std::to_string(rows) + unclaimed_rows;
       if (count < part.rows) {
@@ -291,7 +294,7 @@ inline Result<void> OutboxDelivery::claim() {
       }
       statements.append(" RETURNING").append(kColumns).append("; ");
       rows += count;
-      size_bytes += count * part.largest_bytes;
+      size_bytes += count * part.largest_row_bytes;
       part.rows -= count;
       if (part.rows == 0) shard.queue.pop_front();
     }
@@ -307,32 +310,36 @@ inline Result<void> OutboxDelivery::claim() {
 // command again, because limits may have changed since at_commit validated it.
 inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
-    Shard& shard = shards_[shard_of(row.at(0))];
+    ShardDelivery& shard = shards_[shard_of(row.at(0))];
     ClaimedRow claimed{number_of(row.at(4)), number_of(row.at(3)), command_of(row)};
-    const std::uint64_t position = number_of(row[2]) << kIdBits | claimed.id;
+    const std::uint64_t position = number_of(row[2]) << kRowIdBits | claimed.id;
     if (!shard.queue.empty() && shard.queue.front().xid == claimed.xid) {
-      shard.queue.front().after_id = std::max(shard.queue.front().after_id, claimed.id);
+      shard.queue.front().last_claimed_id =
+          std::max(shard.queue.front().last_claimed_id, claimed.id);
     }
     if (const auto checked = environment_.keys.check(claimed.command); checked) {
-      shard.unexecuted.insert(std::ranges::upper_bound(shard.unexecuted, position), position);
+      shard.unexecuted_positions.insert(
+          std::ranges::upper_bound(shard.unexecuted_positions, position), position);
     } else {
       claimed.error = checked.error().text;
     }
-    shard.number = number_of(row[1]);
+    shard.batch_number = number_of(row[1]);
     shard.batch.emplace(position, std::move(claimed));
   }
 }
 
-inline void OutboxDelivery::send(raft::GroupId id, Shard& shard) {
-  if (shard.unexecuted.empty() || shard.answer.valid() || clock_.now_ms() < shard.retry_at_ms)
+inline void OutboxDelivery::send_batch(raft::GroupId id, ShardDelivery& shard) {
+  if (shard.unexecuted_positions.empty() || shard.pending_reply.valid() ||
+      clock_.now_ms() < shard.retry_at_ms)
     return;
-  shard.rows_per_request = std::min(shard.rows_per_request, shard.unexecuted.size());
-  sql::Keys::Batch batch{id, environment_.source, shard.number, {}};
+  shard.rows_per_request = std::min(shard.rows_per_request, shard.unexecuted_positions.size());
+  sql::Keys::Batch batch{id, environment_.source, shard.batch_number, {}};
   for (std::size_t i = 0; i < shard.rows_per_request; ++i) {
-    batch.rows.push_back({shard.unexecuted[i], shard.batch.at(shard.unexecuted[i]).command});
+    batch.rows.push_back(
+        {shard.unexecuted_positions[i], shard.batch.at(shard.unexecuted_positions[i]).command});
   }
   shard.promise = std::make_shared<std::promise<BatchResult>>();
-  shard.answer = shard.promise->get_future();
+  shard.pending_reply = shard.promise->get_future();
   environment_.keys.execute(
       std::move(batch), [promise = shard.promise, wake = environment_.wake](BatchResult result) {
         promise->set_value(std::move(result));
@@ -342,28 +349,28 @@ inline void OutboxDelivery::send(raft::GroupId id, Shard& shard) {
 
 // Processes the shard's reply, if it has arrived. If the rows were too large for one log entry, the
 // next attempt sends half as many.
-inline void OutboxDelivery::receive(Shard& shard) {
+inline void OutboxDelivery::receive_reply(ShardDelivery& shard) {
   constexpr std::uint64_t kRetryMs = 50;
-  if (!shard.answer.valid() ||
-      shard.answer.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
+  if (!shard.pending_reply.valid() ||
+      shard.pending_reply.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
     return;
-  BatchResult executed = shard.answer.get();
+  BatchResult executed = shard.pending_reply.get();
   if (executed.status == BatchResult::Status::kTryAgain) {
     shard.retry_at_ms = clock_.now_ms() + kRetryMs;
     return;
   }
   if (executed.status == BatchResult::Status::kTooLarge) {
     if (shard.rows_per_request > 1) return void(shard.rows_per_request /= 2);
-    executed.errors[shard.unexecuted.front()] = "ERR command too large; nothing was done";
+    executed.errors[shard.unexecuted_positions.front()] = "ERR command too large; nothing was done";
   }
   for (auto& [position, error] : executed.errors) {
     if (shard.batch.contains(position)) shard.batch.at(position).error = std::move(error);
   }
-  for (std::size_t i = 0; i < shard.rows_per_request; ++i) shard.unexecuted.pop_front();
+  for (std::size_t i = 0; i < shard.rows_per_request; ++i) shard.unexecuted_positions.pop_front();
 }
 
 // Records the shard's batch as done. Returns the SQL that deletes its rows or stores their errors.
-inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
+inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDelivery& shard) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> ids;
   for (auto& [position, row] : std::exchange(shard.batch, {})) {
@@ -371,7 +378,7 @@ inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
     ids[row.xid].push_back(row.id);
     if (--rows_left_[row.xid] == 0) {
       rows_left_.erase(row.xid);
-      progress_.finished.push_back(row.xid);
+      progress_.finished_xids.push_back(row.xid);
     }
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
@@ -381,11 +388,11 @@ inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
   }
   for (const auto& [xid, row_ids] : ids) {
     if (shard.queue.empty() || shard.queue.front().xid != xid)
-      progress_.parts_finished.emplace_back(xid, id);
+      progress_.finished_xid_shards.emplace_back(xid, id);
     statements += "DELETE FROM seshat.outbox" + where_prefix(xid, id) + "BETWEEN " +
                   std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
   }
-  shard.rows_per_request = kBatchRows;
+  shard.rows_per_request = kMaxBatchRows;
   progress_.shards.insert(id);
   return statements;
 }

@@ -94,7 +94,7 @@ class Socket final : public Pipe {
     return ::poll(&watched, 1, static_cast<int>(time.count())) > 0;
   }
   // Writes a few bytes without blocking. Closes the socket if they do not fit in its send buffer.
-  void write_now(std::string_view bytes) {
+  void write_or_close(std::string_view bytes) {
     const ssize_t sent =
         ::send(file_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
     if (sent != static_cast<ssize_t>(bytes.size())) close();
@@ -125,14 +125,15 @@ class Socket final : public Pipe {
  private:
   [[nodiscard]] std::optional<std::string_view> receive(int flags) {
     constexpr std::size_t kMaxBufferBytes = 128 << 10;
-    if (last_size_ == buffer_.size()) buffer_.resize(std::min(2 * buffer_.size(), kMaxBufferBytes));
+    if (last_read_size_ == buffer_.size())
+      buffer_.resize(std::min(2 * buffer_.size(), kMaxBufferBytes));
     ssize_t size = 0;
     do {
       size = ::recv(file_.fd(), buffer_.data(), buffer_.size(), flags);
     } while (size < 0 && errno == EINTR);
-    last_size_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
+    last_read_size_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
     if (size < 0 && errno == EAGAIN) return std::nullopt;
-    return std::string_view(buffer_.data(), last_size_);
+    return std::string_view(buffer_.data(), last_read_size_);
   }
   [[nodiscard]] bool send(std::string_view& bytes, int flags) {
     while (!bytes.empty()) {
@@ -145,7 +146,7 @@ class Socket final : public Pipe {
 
   FileHandle file_;
   std::string buffer_ = std::string(8 << 10, '\0');  // receive buffer; grows while reads fill it
-  std::size_t last_size_ = 0;
+  std::size_t last_read_size_ = 0;
   bool has_timeout_ = false;
 };
 

@@ -35,7 +35,7 @@ class Probe {
   };
 
   // Tracks how long one step of the probe (connecting or committing) has waited for the server.
-  struct Wait {
+  struct WaitTimer {
     void begin(std::uint64_t now_ms, const char* what) {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
@@ -56,26 +56,27 @@ class Probe {
 
   void run() {
     std::unique_lock lock(mutex_);
-    connecting_.begin(clock_.now_ms(), "it takes no new connections");
+    connect_timer_.begin(clock_.now_ms(), "it takes no new connections");
     lock.unlock();
     std::string code;
     auto connection = Connection::open(home_, {.timeout = std::chrono::seconds(15)}, &code);
     if (const Result<void> attached =
-            connection ? (*connection)->run(kAttachMemory) : Result<void>();
+            connection ? (*connection)->run(kSharedMemoryCheckQuery) : Result<void>();
         !attached) {
       code = (*connection)->code();
       connection = attached.error();
     }
     lock.lock();
     is_lock_table_full_ = code == "53200";
-    if (connection || is_resource_error(code)) connecting_ = {};
-    if (!connection) return void(connecting_.reason = connection.error().text);
-    writing_.begin(clock_.now_ms(), "it completes no commit");
+    if (connection || is_resource_error(code)) connect_timer_ = {};
+    if (!connection) return void(connect_timer_.reason = connection.error().text);
+    commit_timer_.begin(clock_.now_ms(), "it completes no commit");
     lock.unlock();
     const Result<sql::Lsn> written = (*connection)->commit_locally();
     lock.lock();
-    writing_.is_blocked = false;
-    if (written ? *written <= logged_ : is_resource_error((*connection)->code())) writing_ = {};
+    commit_timer_.is_blocked = false;
+    if (written ? *written <= logged_wal_end_ : is_resource_error((*connection)->code()))
+      commit_timer_ = {};
   }
 
   // Returns whether a probe has found PostgreSQL's lock table full, and clears that flag.
@@ -84,7 +85,7 @@ class Probe {
   // failover would not help then, because the client could also block the next primary.
   void restart_timers() {
     const std::lock_guard lock(mutex_);
-    for (Wait* wait : {&connecting_, &writing_}) {
+    for (WaitTimer* wait : {&connect_timer_, &commit_timer_}) {
       if (wait->since_ms != 0) wait->since_ms = clock_.now_ms();
     }
   }
@@ -93,18 +94,19 @@ class Probe {
   // the WAL in the Raft log.
   [[nodiscard]] Failure check(sql::Lsn logged) {
     const std::lock_guard lock(mutex_);
-    if (logged > logged_) writing_.note_progress(clock_.now_ms());
-    logged_ = std::max(logged_, logged);
+    if (logged > logged_wal_end_) commit_timer_.note_progress(clock_.now_ms());
+    logged_wal_end_ = std::max(logged_wal_end_, logged);
     const std::uint64_t now_ms = clock_.now_ms();
-    const Wait& longest =
-        connecting_.age_ms(now_ms) > writing_.age_ms(now_ms) ? connecting_ : writing_;
+    const WaitTimer& longest = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
+                                   ? connect_timer_
+                                   : commit_timer_;
     return {longest.age_ms(now_ms), longest.reason};
   }
 
  private:
   // Query that fails if one of PostgreSQL's shared memory segments for statistics is gone; systemd
   // may remove them. The query reads the statistics of all databases, to touch every segment.
-  static constexpr std::string_view kAttachMemory =
+  static constexpr std::string_view kSharedMemoryCheckQuery =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 
   // Returns whether the SQLSTATE `code` means insufficient resources or an exceeded limit.
@@ -116,9 +118,9 @@ class Probe {
   const Clock& clock_;
   std::atomic<bool> is_lock_table_full_{false};
   std::mutex mutex_;  // guards the members below
-  Wait connecting_;
-  Wait writing_;
-  sql::Lsn logged_ = 0;
+  WaitTimer connect_timer_;
+  WaitTimer commit_timer_;
+  sql::Lsn logged_wal_end_ = 0;
 };
 
 }  // namespace seshat::postgres

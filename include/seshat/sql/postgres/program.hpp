@@ -70,20 +70,21 @@ class Program {
   // Sends `signal` to the program, after waiting for it to start.
   void send(int signal) {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [this] { return pid_ != 0 || result_; });
+    state_changed_.wait(lock, [this] { return pid_ != 0 || result_; });
     if (!result_) ::kill(pid_, signal);
   }
   // Waits up to `time` for the program to end, and returns its result. Returns nullopt if it or one
   // of its children still runs. An error includes the last error message that the program printed.
   [[nodiscard]] std::optional<Result<void>> wait(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
-    if (time.count() != 0) changed_.wait_for(lock, time, [this] { return result_.has_value(); });
+    if (time.count() != 0)
+      state_changed_.wait_for(lock, time, [this] { return result_.has_value(); });
     return result_;
   }
 
   // Passes all lines that the program has printed so far to the `on_line` callback. Returns
   // whether the program still runs.
-  [[nodiscard]] bool catch_up() {
+  [[nodiscard]] bool drain_output() {
     {
       const std::lock_guard lock(output_mutex_);
       int waiting = 0;
@@ -102,7 +103,7 @@ class Program {
   // not allocate memory.
   struct SpawnPlan {
     std::vector<char*> arguments;
-    std::vector<char*> variables;
+    std::vector<char*> environment_variables;
     std::array<std::pair<int, int>, 5> files;  // file descriptors: {in the parent, in the child}
     std::optional<Account> account;
     pid_t parent;
@@ -123,31 +124,31 @@ class Program {
       ::fcntl(ends[0], F_SETFL, O_NONBLOCK);
     }
     const pid_t pid = has_pipe ? spawn(FileHandle(ends[1])) : -1;
-    if (pid < 0) return end(system_error(name() + " can't be started"));
+    if (pid < 0) return set_result(system_error(name() + " can't be started"));
     {
       const std::lock_guard lock(mutex_);
       pid_ = pid;
     }
-    changed_.notify_all();
+    state_changed_.notify_all();
     read_all();
     siginfo_t exit_info{};
     while (::waitid(P_PID, static_cast<id_t>(pid), &exit_info, WEXITED | WNOWAIT) != 0 &&
            errno == EINTR) {
     }
     if (exit_info.si_code == CLD_EXITED && exit_info.si_status == 0) {
-      end({});
+      set_result({});
     } else {
       const std::string how =
           exit_info.si_code == CLD_EXITED ? " has ended with code " : " was killed by signal ";
-      end(Error{name() + how + std::to_string(exit_info.si_status) +
-                (last_error_line_.empty() ? "" : ": ") + last_error_line_});
+      set_result(Error{name() + how + std::to_string(exit_info.si_status) +
+                       (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr, 0);  // reap the child last, so that send() can't signal a reused pid
   }
-  void end(Result<void> result) {
+  void set_result(Result<void> result) {
     const std::lock_guard lock(mutex_);
     result_ = std::move(result);
-    changed_.notify_all();
+    state_changed_.notify_all();
   }
 
   void read_all() {
@@ -164,8 +165,8 @@ class Program {
     std::array<char, 4096> bytes{};
     const ssize_t size = ::read(output_.fd(), bytes.data(), bytes.size());
     for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
-      if (c != '\n' && line_.size() < kMaxLineBytes) line_ += c;
-      if (c == '\n' && !line_.empty()) handle_line(std::exchange(line_, {}));
+      if (c != '\n' && partial_line_.size() < kMaxLineBytes) partial_line_ += c;
+      if (c == '\n' && !partial_line_.empty()) handle_line(std::exchange(partial_line_, {}));
     }
     return static_cast<int>(size);
   }
@@ -196,12 +197,12 @@ class Program {
     const FileHandle input(
         ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
     if (input.fd() < 0) return -1;
-    std::vector<std::string> variables = {"LC_ALL=C", "PATH=/usr/bin:/bin", "TZ=UTC"};
+    std::vector<std::string> environment_variables = {"LC_ALL=C", "PATH=/usr/bin:/bin", "TZ=UTC"};
     if (const char* libraries = std::getenv("LD_LIBRARY_PATH")) {
-      variables.push_back(std::string("LD_LIBRARY_PATH=") + libraries);
+      environment_variables.push_back(std::string("LD_LIBRARY_PATH=") + libraries);
     }
     SpawnPlan plan{pointers_to(options_.arguments),
-                   pointers_to(variables),
+                   pointers_to(environment_variables),
                    {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
                      {options_.output >= 0 ? options_.output : output.fd(), 1},
                      {output.fd(), 2},
@@ -239,17 +240,17 @@ class Program {
       parent_fd = ::fcntl(parent_fd, F_DUPFD, Home::kDirectoryFd + 1);
     for (int fd = 3; fd <= Home::kDirectoryFd; ++fd) ::close(fd);
     for (const auto& [parent_fd, child_fd] : plan.files) ::dup2(parent_fd, child_fd);
-    close_from(Home::kDirectoryFd + 1, plan.max_open_files);
+    close_fds_from(Home::kDirectoryFd + 1, plan.max_open_files);
     if (::chdir("/") == 0 && drop_privileges(plan)) {
       sigset_t none{};
       sigemptyset(&none);
       ::sigprocmask(SIG_SETMASK, &none, nullptr);
-      ::execve(plan.arguments[0], plan.arguments.data(), plan.variables.data());
+      ::execve(plan.arguments[0], plan.arguments.data(), plan.environment_variables.data());
     }
     constexpr std::string_view kText = "error: sql.user can't run this program\n";
     ::_exit(::write(2, kText.data(), kText.size()) < 0 ? 126 : 127);
   }
-  static void close_from(int first, int end) {
+  static void close_fds_from(int first, int end) {
 #ifdef SYS_close_range
     if (::syscall(SYS_close_range, first, ~0U, 0) == 0) return;
 #endif
@@ -275,10 +276,10 @@ class Program {
   Options options_;
   std::mutex output_mutex_;  // guards the next three members
   FileHandle output_;
-  std::string line_;
+  std::string partial_line_;
   std::string last_error_line_;
   std::mutex mutex_;
-  std::condition_variable changed_;
+  std::condition_variable state_changed_;
   pid_t pid_ = 0;
   std::optional<Result<void>> result_;
   std::thread thread_;

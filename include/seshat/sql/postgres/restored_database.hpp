@@ -23,7 +23,7 @@
 
 namespace seshat::postgres {
 
-// Where a backup begins in the WAL archive. It is parsed from the file backup::kOriginName.
+// Where a backup begins in the WAL archive. It is parsed from the file backup::kWalOriginFileName.
 struct BackupOrigin {
   std::string history;  // name of the archive folder with the database's WAL
   Lsn start = 0;
@@ -55,40 +55,41 @@ class RestoredDatabase {
                                              std::optional<std::uint64_t> until_us, bool force);
 
   // Returns the names of the databases that finish(), called with `force`, could not open.
-  [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_; }
+  [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_databases_; }
 
  private:
   [[nodiscard]] Result<void> end_unpacking();
   [[nodiscard]] Result<void> open_archive();
-  [[nodiscard]] Result<void> find_target(std::uint64_t until_us);
+  [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
   [[nodiscard]] Result<void> replay();
-  [[nodiscard]] Result<bool> fetch(const std::string& name);
+  [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
   [[nodiscard]] Result<void> open_databases(bool force);
   [[nodiscard]] Result<void> run_single_user(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_line = {}) const {
     if (Result<void> written = home_.write("script", query + "\n", Home::Sync::kNo); !written)
       return written;
-    return run(home_,
-               {{bin_ + "/postgres", "--single", "-D", home_.child_path("data"), "--", database},
-                "script",
-                -1,
-                on_line},
-               false);
+    return run(
+        home_,
+        {{bin_dir_ + "/postgres", "--single", "-D", home_.child_path("data"), "--", database},
+         "script",
+         -1,
+         on_line},
+        false);
   }
 
   Home home_;
   const Config::Sql& config_;
-  std::string bin_;
-  std::vector<std::string> unusable_;
+  std::string bin_dir_;
+  std::vector<std::string> unusable_databases_;
   std::optional<Program> tar_;
-  std::optional<Socket> to_tar_;
+  std::optional<Socket> tar_input_;
   std::optional<ArchivedWal> wal_;
-  Lsn backup_end_ = 0;
-  ArchivedWal::Record target_;  // the last commit to replay from the archive, if any
+  Lsn backup_end_lsn_ = 0;
+  ArchivedWal::Record target_commit_;  // the last commit to replay from the archive, if any
   // Whether replayed WAL files are kept, because PostgreSQL rereads prepared transactions from
   // them.
-  bool keeps_wal_ = false;
+  bool keeps_replayed_wal_ = false;
 };
 
 // =================================================================================================
@@ -100,20 +101,20 @@ inline Result<void> RestoredDatabase::write(std::string_view bytes) {
     std::array<int, 2> ends{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
       return system_error("tar can't be started");
-    to_tar_.emplace(FileHandle(ends[0]));
+    tar_input_.emplace(FileHandle(ends[0]));
     const FileHandle tar_end(ends[1]);
     home_.make_directory("data");
     tar_.emplace(home_,
                  Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
     tar_->send(0);  // signal 0 only waits until tar has started and inherited its socket
   }
-  if (to_tar_->write(bytes)) return {};
+  if (tar_input_->write(bytes)) return {};
   const Result<void> ended = end_unpacking();
   return ended ? Error{"tar has ended early"} : ended;
 }
 
 inline Result<void> RestoredDatabase::end_unpacking() {
-  to_tar_->finish();
+  tar_input_->finish();
   const Result<void> ended = tar_->wait(std::chrono::hours(1)).value_or(Error{"tar does not end"});
   return ended ? ended
                : Error{"the SQL database can't be written to " + home_.name_of("data") +
@@ -131,27 +132,29 @@ inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
     return Error{installation.error().text +
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
                  "database out"};
-  bin_ = installation->bin;
+  bin_dir_ = installation->bin;
   if (until_us && *until_us / 1000 > taken_at_ms) {
     done = open_archive();
-    if (done) done = find_target(*until_us);
+    if (done) done = find_target_commit(*until_us);
   }
   if (done) done = replay();
   if (done) done = open_databases(force);
   for (const char* name : {"script", "databases", "answers"}) home_.remove(name);
-  for (const std::string_view name : {backup::kSealName, backup::kOriginName})
+  for (const std::string_view name : {backup::kSqlTrailerName, backup::kWalOriginFileName})
     home_.remove("data/" + std::string(name));
   if (done)
-    done = run(home_, {{bin_ + "/initdb", "--sync-only", "--pgdata=" + home_.child_path("data")}},
-               false);
+    done =
+        run(home_, {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.child_path("data")}},
+            false);
   const sql::Copy copy{sql::Copy::Kind::kPrimary, system_random() | 1, system_random() | 1};
   if (done) done = home_.write("copy", sql::encode(copy), Home::Sync::kYes);
   if (!done) return done.error();
-  return target_.commit_us;
+  return target_commit_.commit_us;
 }
 
 inline Result<void> RestoredDatabase::open_archive() {
-  const auto origin = BackupOrigin::parse(home_.read("data/" + std::string(backup::kOriginName)));
+  const auto origin =
+      BackupOrigin::parse(home_.read("data/" + std::string(backup::kWalOriginFileName)));
   if (!origin) return Error{"this backup is older than the archive: use a newer one"};
   const std::string history = backup::join_path(config_.archive_dir, origin->history);
   auto folders = node_folders(history);
@@ -164,36 +167,36 @@ inline Result<void> RestoredDatabase::open_archive() {
   if (!own || !all) return own ? all.error() : own.error();
   // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
   const std::string label = home_.read("data/backup_label");
-  backup_end_ =
+  backup_end_lsn_ =
       lsn_of(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
-  while (const auto record = own->read(backup_end_)) {
-    keeps_wal_ = keeps_wal_ || record->is_prepare;
-    backup_end_ = record->next;
+  while (const auto record = own->read(backup_end_lsn_)) {
+    keeps_replayed_wal_ = keeps_replayed_wal_ || record->is_prepare;
+    backup_end_lsn_ = record->next;
   }
   wal_.emplace(*std::move(all));
   return {};
 }
 
-// Sets `target_` to the last archived commit up to `until_us`. PostgreSQL's recovery_target_time
+// Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's recovery_target_time
 // is not used, because it replays until just before the next commit. If that is a DROP DATABASE,
 // the database's files would already be deleted.
-inline Result<void> RestoredDatabase::find_target(std::uint64_t until_us) {
-  Lsn position = backup_end_;
+inline Result<void> RestoredDatabase::find_target_commit(std::uint64_t until_us) {
+  Lsn position = backup_end_lsn_;
   std::uint64_t newest_us = 0;
   while (const auto record = wal_->read(position)) {
     position = record->next;
     if (record->commit_us > until_us) return {};
-    if (record->commit_us != 0) target_ = *record;
+    if (record->commit_us != 0) target_commit_ = *record;
     newest_us = std::max(newest_us, record->commit_us);
-    keeps_wal_ = keeps_wal_ || record->is_prepare;
+    keeps_replayed_wal_ = keeps_replayed_wal_ || record->is_prepare;
   }
-  const bool has_gap = wal_->continues_after(position);
+  const bool has_gap = wal_->has_wal_after(position);
   if (newest_us == until_us || (until_us == kLatest && !has_gap)) return {};
   const std::string last_commit_text =
       newest_us == 0 ? "it adds no commit to this backup"
-                     : "its last commit is from " + exact_time_text(newest_us);
+                     : "its last commit is from " + format_iso_time(newest_us);
   if (!has_gap)
-    return Error{"the archive ends before " + exact_time_text(until_us) + "; " + last_commit_text +
+    return Error{"the archive ends before " + format_iso_time(until_us) + "; " + last_commit_text +
                  ". Use --until latest"};
   return Error{"the archive has a gap: " + wal_->file_at(position) +
                " is missing or damaged in the folder of every node. Before the gap, " +
@@ -207,11 +210,11 @@ inline Result<void> RestoredDatabase::replay() {
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
   Result<void> done;
-  if (target_.commit_us != 0) {
-    const std::uint32_t timeline = wal_->timeline_at(target_.begin);
+  if (target_commit_.commit_us != 0) {
+    const std::uint32_t timeline = wal_->timeline_at(target_commit_.begin);
     settings +=
         "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
-        "\nrecovery_target_lsn = " + in_quotes(text_of(target_.begin)) +
+        "\nrecovery_target_lsn = " + in_quotes(text_of(target_commit_.begin)) +
         "\nrestore_command = 'echo " + std::string(kRequest) +
         "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
     done = home_.write("data/recovery.signal", {}, Home::Sync::kNo);
@@ -227,7 +230,7 @@ inline Result<void> RestoredDatabase::replay() {
   const FileHandle answers = home_.open_file("answers", O_RDWR);
   const auto answer = [&](std::string_view line) {
     if (!wal_ || !line.starts_with(kRequest)) return;
-    const Result<bool> has = fetch(std::string(line.substr(kRequest.size())));
+    const Result<bool> has = fetch_wal_file(std::string(line.substr(kRequest.size())));
     if (!has) done = has.error();
     (void)backup::write_all(answers.fd(), has && *has ? "yes\n" : "no\n", {});
   };
@@ -243,12 +246,13 @@ inline Result<void> RestoredDatabase::replay() {
 
 // Writes the archived WAL file `name` to the file "fetched", for restore_command. Returns false if
 // PostgreSQL should look for the file in pg_wal instead.
-inline Result<bool> RestoredDatabase::fetch(const std::string& name) {
+inline Result<bool> RestoredDatabase::fetch_wal_file(const std::string& name) {
   const std::optional<Lsn> start = segment_start(name);
-  if (!start || *start + kSegmentBytes <= backup_end_ || *start >= target_.next) return false;
+  if (!start || *start + kSegmentBytes <= backup_end_lsn_ || *start >= target_commit_.next)
+    return false;
   for (const std::string& old : home_.list(kWalDirectory)) {
     const Lsn at = segment_start(old).value_or(0);
-    if (!keeps_wal_ && at > backup_end_ && at + kSegmentBytes < *start)
+    if (!keeps_replayed_wal_ && at > backup_end_lsn_ && at + kSegmentBytes < *start)
       home_.remove(std::string(kWalDirectory) + old);
   }
   if (Result<void> written = home_.write("fetched", wal_->segment(*start), Home::Sync::kNo);
@@ -261,10 +265,10 @@ inline Result<void> RestoredDatabase::open_databases(bool force) {
   const std::string lines = home_.read("databases");
   for (const std::string_view line : split(lines, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
-    if (line[0] == '1' && (force || target_.commit_us == 0)) continue;
+    if (line[0] == '1' && (force || target_commit_.commit_us == 0)) continue;
     if (line[0] == '1')
       return Error{
-          "at " + exact_time_text(target_.commit_us) + ", DROP DATABASE " + name +
+          "at " + format_iso_time(target_commit_.commit_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string detail;  // PostgreSQL's DETAIL line, which names a missing locale
     const Result<void> opened = run_single_user(name, "SELECT", [&](std::string_view output_line) {
@@ -273,7 +277,7 @@ inline Result<void> RestoredDatabase::open_databases(bool force) {
     if (opened) continue;
     detail.insert(0, "the database " + name + " can't be opened: " + opened.error().text + " ");
     if (!force) return Error{detail + " (seshat restore --force accepts that)"};
-    unusable_.push_back(name);
+    unusable_databases_.push_back(name);
   }
   return {};
 }

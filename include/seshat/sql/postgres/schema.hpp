@@ -34,7 +34,7 @@ CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 // Idempotent SQL script that creates Seshat's roles. If a user has already created a role with one
 // of their names, the script renames the user's role. It recognizes a user's role by a member with
 // the ADMIN option.
-inline constexpr std::string_view kRoles = R"sql(DO $$
+inline constexpr std::string_view kCreateRoles = R"sql(DO $$
 DECLARE each record;
 BEGIN
   FOR each IN SELECT name, to_regrole(name)::oid AS id
@@ -97,7 +97,7 @@ inline constexpr std::uint64_t kSchemaVersion = kSchemaSteps.size();
 // function with the user's own search_path. Only seshat.connect() runs as the superuser, as
 // dblink demands. That is safe: it takes no input, and the names in its body are resolved at
 // creation.
-inline constexpr std::string_view kFunctions =
+inline constexpr std::string_view kCreateFunctions =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
   RETURN seshat.link('seshat', format('host=%L port=5433 user=keys dbname=keys',
@@ -201,7 +201,7 @@ END $$;
 // - Users lose pg_logical_emit_message: PostgreSQL 15 can't replay a record of over 1 GB.
 // - The database's owner may use the schema: vacuumdb fails unless it can name all tables.
 // Both changes are recorded in pg_init_privs, so that pg_dump leaves them out.
-inline constexpr std::string_view kPrivileges = R"sql(DO $$ DECLARE id regprocedure; BEGIN
+inline constexpr std::string_view kAdjustPrivileges = R"sql(DO $$ DECLARE id regprocedure; BEGIN
   FOR id IN SELECT oid FROM pg_proc
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC; GRANT EXECUTE ON FUNCTION %1$s TO seshat_owner', id);
@@ -218,7 +218,7 @@ END $$;
 // Subquery that lists the stand-in roles. A stand-in role replaces an operator's role in a user's
 // database, and has only the owner's rights (sql/server/logins.hpp). Each row has three oids: the
 // stand-in role, the operator, and the database's owner.
-inline constexpr std::string_view kStandIns = R"sql((
+inline constexpr std::string_view kStandInRolesQuery = R"sql((
   SELECT member AS id, oids[1]::int8 AS operator, oids[2]::int8 AS owner
   FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
   WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
@@ -226,7 +226,7 @@ inline constexpr std::string_view kStandIns = R"sql((
 // Returns an SQL expression for the oid of the role with which a session has logged in. The session
 // is a row of pg_stat_get_activity().
 [[nodiscard]] inline std::string login_role_sql() {
-  return "coalesce((SELECT operator FROM " + std::string(kStandIns) +
+  return "coalesce((SELECT operator FROM " + std::string(kStandInRolesQuery) +
          " WHERE id = usesysid), usesysid::int8)";
 }
 
@@ -239,7 +239,7 @@ inline constexpr std::string_view kManagedRoles =
 // connected. From PostgreSQL 16 on, users can create roles; such a role may stay connected only
 // while its creator may. The creator is the member to which the superuser (oid 10) has granted the
 // role's ADMIN option.
-[[nodiscard]] inline std::string is_admitted() {
+[[nodiscard]] inline std::string may_stay_connected_sql() {
   return login_role_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
@@ -264,8 +264,8 @@ inline constexpr std::string_view kClusterVersionQuery =
 [[nodiscard]] inline std::string schema_upgrade(std::uint64_t version) {
   std::string script;
   for (; version < kSchemaVersion; ++version) script += kSchemaSteps.at(version);
-  return script.append(kFunctions).append(kPrivileges) + "COMMENT ON SCHEMA seshat IS '" +
-         std::to_string(kSchemaVersion) + "';\n";
+  return script.append(kCreateFunctions).append(kAdjustPrivileges) +
+         "COMMENT ON SCHEMA seshat IS '" + std::to_string(kSchemaVersion) + "';\n";
 }
 
 // Returns the last SQL statements of an upgrade to kClusterVersion. They restrict access and
@@ -280,7 +280,7 @@ inline constexpr std::string_view kClusterVersionQuery =
 }
 
 // SQL script that creates the initial databases. Run it after adding Seshat's schema to template1.
-inline constexpr std::string_view kDatabases = R"sql(
+inline constexpr std::string_view kCreateInitialDatabases = R"sql(
 DROP DATABASE postgres;
 
 CREATE DATABASE postgres STRATEGY file_copy;

@@ -44,7 +44,7 @@ class Server final : public sql::Postgres {
   Server(const Config& config, Home& home, const sql::Group& group, EarlyCommits& early_commits,
          Logger logger)
       : config_(config.sql),
-        reserve_bytes_(config.limits.min_free_disk_mb << 20),
+        min_free_disk_bytes_(config.limits.min_free_disk_mb << 20),
         home_(home),
         group_(group),
         early_commits_(early_commits),
@@ -52,9 +52,9 @@ class Server final : public sql::Postgres {
   // Stops PostgreSQL, cleanly if possible, so that the next start needs no crash recovery.
   ~Server() override {
     early_commits_.watch(nullptr);
-    maker_.reset();
-    stream_.reset();
-    control_.reset();
+    copy_maker_.reset();
+    wal_stream_.reset();
+    control_connection_.reset();
     for (const int signal : {SIGINT, SIGQUIT}) {
       if (!program_) return;
       program_->send(signal);
@@ -68,42 +68,44 @@ class Server final : public sql::Postgres {
 
   [[nodiscard]] Result<sql::Database> check(const sql::Database& database) override;
   [[nodiscard]] Status poll() override;
-  [[nodiscard]] Cause cause() override {
-    if (program_) (void)program_->catch_up();
-    return cause_;
+  [[nodiscard]] FailureCause cause() override {
+    if (program_) (void)program_->drain_output();
+    return failure_cause_;
   }
-  [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < reserve_bytes_; }
+  [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < min_free_disk_bytes_; }
 
   [[nodiscard]] sql::Copy load() override {
-    if (!finish_install()) return {};
+    if (!swap_in_new_data_dir()) return {};
     const Result<sql::Copy> copy = sql::decode<sql::Copy>(home_.read("copy"));
     return copy && home_.has("data/PG_VERSION") ? *copy : sql::Copy{};
   }
   [[nodiscard]] Result<void> save(const sql::Copy& copy) override {
-    if (Result<void> synced = files_.sync(); !synced) return synced;
+    if (Result<void> synced = wal_files_.sync(); !synced) return synced;
     return home_.write("copy", sql::encode(copy), Home::Sync::kYes);
   }
-  [[nodiscard]] Result<void> write(const sql::Piece& piece) override { return files_.write(piece); }
+  [[nodiscard]] Result<void> write(const sql::Piece& piece) override {
+    return wal_files_.write(piece);
+  }
   // Returns whether the stopped server is still a replica, that is, whether standby.signal exists.
   // A promotion removes that file before writing any WAL.
   [[nodiscard]] bool is_still_replica() override {
     if (!home_.has("data/standby.signal")) return false;
-    files_.remove_aborted_timelines();
+    wal_files_.remove_aborted_timelines();
     return true;
   }
 
   void make_copy(const CopyPlan& plan) override {
-    cause_ = Cause::kOther;
-    if (Result<void> finished = finish_install(); !finished) return fail(finished.error());
-    maker_.emplace(
-        CopyMaker::Environment{config_, home_, *installation_, logger_, group_, reserve_bytes_},
-        plan);
+    failure_cause_ = FailureCause::kOther;
+    if (Result<void> finished = swap_in_new_data_dir(); !finished) return fail(finished.error());
+    copy_maker_.emplace(CopyMaker::Environment{config_, home_, *installation_, logger_, group_,
+                                               min_free_disk_bytes_},
+                        plan);
     activity_ = Activity::kCopying;
   }
   [[nodiscard]] Result<void> install_copy(const sql::Copy& copy) override {
-    (void)files_.sync();  // closes the open WAL file in the old data directory
+    (void)wal_files_.sync();  // closes the open WAL file in the old data directory
     const Result<void> decided = home_.write("next-copy", sql::encode(copy), Home::Sync::kYes);
-    return decided ? finish_install() : decided;
+    return decided ? swap_in_new_data_dir() : decided;
   }
   void demote(const sql::WalLog& log) override;
   void start(sql::Copy::Kind as) override;
@@ -121,32 +123,32 @@ class Server final : public sql::Postgres {
     const auto requested = query_row("SELECT pg_promote(false)", 1);
     if (!requested) fail(requested.error());
   }
-  [[nodiscard]] Result<Origin> origin() override;
+  [[nodiscard]] Result<PrimaryWalState> origin() override;
   void stream(std::shared_ptr<sql::WalFeed> feed) override {
-    stream_.reset();
+    wal_stream_.reset();
     auto connection = Connection::open(home_, {Port::kServer, "postgres", true, kTimeout});
     if (!connection) return fail(connection.error());
-    stream_.emplace(*std::move(connection), std::move(feed));
+    wal_stream_.emplace(*std::move(connection), std::move(feed));
   }
   // Sets whether transactions are read-only by default. Call it repeatedly, because writing the
   // configuration file may fail on a full disk.
   void set_read_only(bool is_read_only) override {
     if (is_read_only == is_read_only_ || !program_ ||
-        !write_settings(config_, home_, "data", minimums_, is_read_only))
+        !write_settings(config_, home_, "data", minimum_settings_, is_read_only))
       return;
     is_read_only_ = is_read_only;
     program_->send(SIGHUP);
   }
   [[nodiscard]] bool checkpoint() override {
-    if (checkpoint_) return checkpoint_->socket().is_readable({});
+    if (checkpoint_connection_) return checkpoint_connection_->socket().is_readable({});
     auto opened = Connection::open(home_, {});
     if (!opened) return true;
-    checkpoint_ = *std::move(opened);
-    return !checkpoint_->socket().write(pgwire::Body().text("CHECKPOINT").message('Q'));
+    checkpoint_connection_ = *std::move(opened);
+    return !checkpoint_connection_->socket().write(pgwire::Body().text("CHECKPOINT").message('Q'));
   }
   void shut_down() override {
-    control_.reset();
-    checkpoint_.reset();
+    control_connection_.reset();
+    checkpoint_connection_.reset();
     activity_ = Activity::kShuttingDown;
     if (program_) program_->send(SIGINT);
   }
@@ -154,7 +156,7 @@ class Server final : public sql::Postgres {
 
  private:
   static constexpr std::chrono::seconds kTimeout{15};
-  static constexpr std::uint64_t kSearchIntervalMs = 3'000;
+  static constexpr std::uint64_t kInstallationSearchIntervalMs = 3'000;
   static constexpr std::uint64_t kKillAfterMs = 8'000;
 
   void fail(const Error& error) {
@@ -162,21 +164,21 @@ class Server final : public sql::Postgres {
     failure_ = error;
   }
   [[nodiscard]] Result<Connection::Row> query_row(std::string_view query, std::size_t columns) {
-    if (!control_) {
+    if (!control_connection_) {
       auto opened = Connection::open(home_, {Port::kServer, "postgres", false, kTimeout});
       if (!opened) return opened.error();
-      control_ = *std::move(opened);
+      control_connection_ = *std::move(opened);
     }
-    return control_->row(query, columns);
+    return control_connection_->row(query, columns);
   }
   void handle_line(std::string_view line);
-  [[nodiscard]] Result<void> finish_install();
+  [[nodiscard]] Result<void> swap_in_new_data_dir();
   [[nodiscard]] std::map<std::string, std::string> read_control_file();
-  [[nodiscard]] MinimumSettings replica_minimums();
+  [[nodiscard]] MinimumSettings replica_minimum_settings();
   void poll_startup();
 
   const Config::Sql& config_;
-  const std::uint64_t reserve_bytes_;
+  const std::uint64_t min_free_disk_bytes_;
   Home& home_;
   const sql::Group& group_;
   EarlyCommits& early_commits_;
@@ -185,29 +187,30 @@ class Server final : public sql::Postgres {
   Result<Installation> installation_ = Error{};
   // PostgreSQL's major version in the data directory when this node started. It selects the
   // installation while the Raft log records no version yet, as after a restore.
-  const std::uint32_t initial_major_ = detail::leading_number(home_.read("data/PG_VERSION"));
-  std::uint32_t searched_major_ = 0;  // version passed to the last find_installation()
-  std::uint64_t search_at_ms_ = 0;
-  WalFiles files_{home_};
+  const std::uint32_t initial_major_version_ =
+      detail::leading_number(home_.read("data/PG_VERSION"));
+  std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()
+  std::uint64_t next_installation_search_ms_ = 0;
+  WalFiles wal_files_{home_};
 
   Activity activity_ = Activity::kStopped;
   Activity target_activity_ = Activity::kReplica;  // the role that the starting server should reach
-  std::uint64_t kill_at_ms_ = 0;
+  std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
-  MinimumSettings minimums_;
+  MinimumSettings minimum_settings_;
   std::string wal_wait_line_;           // the server's last "waiting for WAL" log line
   std::atomic<int> wal_wait_count_{0};  // how often the server has repeated `wal_wait_line_`
   // Whether the remaining lines of the current log message are dropped: they may contain a
   // password.
-  bool hides_message_ = false;
-  std::atomic<Cause> cause_{Cause::kOther};
-  std::future<void> deletion_;  // background deletion of a replaced data directory
+  bool is_redacting_message_ = false;
+  std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
+  std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
   std::optional<Error> failure_;
-  std::optional<CopyMaker> maker_;
+  std::optional<CopyMaker> copy_maker_;
   std::optional<Program> program_;
-  std::unique_ptr<Connection> control_;
-  std::unique_ptr<Connection> checkpoint_;
-  std::optional<WalStream> stream_;
+  std::unique_ptr<Connection> control_connection_;
+  std::unique_ptr<Connection> checkpoint_connection_;
+  std::optional<WalStream> wal_stream_;
 };
 
 // =================================================================================================
@@ -215,12 +218,12 @@ class Server final : public sql::Postgres {
 // =================================================================================================
 
 inline Result<sql::Database> Server::check(const sql::Database& database) {
-  const std::uint32_t major = database.major != 0 ? database.major : initial_major_;
-  const bool is_new_version = major != 0 && major != searched_major_;
-  if (is_new_version || (!installation_ && clock_.now_ms() >= search_at_ms_)) {
+  const std::uint32_t major = database.major != 0 ? database.major : initial_major_version_;
+  const bool is_new_version = major != 0 && major != searched_major_version_;
+  if (is_new_version || (!installation_ && clock_.now_ms() >= next_installation_search_ms_)) {
     installation_ = find_installation(config_.postgres_dir, major);
-    searched_major_ = major;
-    search_at_ms_ = clock_.now_ms() + kSearchIntervalMs;
+    searched_major_version_ = major;
+    next_installation_search_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
   }
   if (!installation_) return installation_.error();
   if (!home_.try_lock()) {
@@ -237,28 +240,28 @@ inline Result<sql::Database> Server::check(const sql::Database& database) {
 
 inline Server::Status Server::poll() {
   const bool should_run = activity_ != Activity::kStopping;
-  std::optional<Lsn> copied_to;
-  if (const auto made = maker_ ? maker_->take_result() : std::nullopt) {
-    maker_.reset();
-    if (should_run && *made) copied_to = **made;
+  std::optional<Lsn> copied_to_lsn;
+  if (const auto made = copy_maker_ ? copy_maker_->take_result() : std::nullopt) {
+    copy_maker_.reset();
+    if (should_run && *made) copied_to_lsn = **made;
     if (should_run && !*made) failure_ = made->error();
   }
   if (const auto ended = program_ ? program_->wait({}) : std::nullopt) {
-    stream_.reset();
-    control_.reset();
+    wal_stream_.reset();
+    control_connection_.reset();
     early_commits_.watch(nullptr);
     program_.reset();
-    checkpoint_.reset();
+    checkpoint_connection_.reset();
     const bool is_planned = activity_ == Activity::kShuttingDown && *ended;
     if (should_run && !is_planned)
       failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
   }
-  if (!maker_ && !program_) {
+  if (!copy_maker_ && !program_) {
     activity_ = Activity::kStopped;
-    return {activity_, std::exchange(failure_, std::nullopt), copied_to};
+    return {activity_, std::exchange(failure_, std::nullopt), copied_to_lsn};
   }
   if (activity_ == Activity::kStarting) poll_startup();
-  if (!should_run && program_ && clock_.now_ms() >= kill_at_ms_) program_->send(SIGKILL);
+  if (!should_run && program_ && clock_.now_ms() >= sigkill_deadline_ms_) program_->send(SIGKILL);
   return {activity_};
 }
 
@@ -273,14 +276,15 @@ inline void Server::start(sql::Copy::Kind as) {
   }
   target_activity_ = as == sql::Copy::Kind::kPrimary ? Activity::kPrimary : Activity::kReplica;
   is_read_only_ = false;
-  cause_ = home_.has("data/PG_VERSION") ? Cause::kOther : Cause::kData;
+  failure_cause_ = home_.has("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kData;
   home_.remove("next");
-  minimums_ = target_activity_ == Activity::kReplica ? replica_minimums() : MinimumSettings{};
-  Result<void> prepared = write_settings(config_, home_, "data", minimums_);
+  minimum_settings_ =
+      target_activity_ == Activity::kReplica ? replica_minimum_settings() : MinimumSettings{};
+  Result<void> prepared = write_settings(config_, home_, "data", minimum_settings_);
   if (prepared && target_activity_ == Activity::kReplica) {
     home_.remove("data/pg_replslot/seshat");
     if (!home_.has("data/standby.signal")) {
-      cause_ = Cause::kData;
+      failure_cause_ = FailureCause::kData;
       prepared = Error{home_.name_of("data/standby.signal") + " is missing"};
     }
   }
@@ -297,31 +301,32 @@ inline void Server::start(sql::Copy::Kind as) {
 
 inline void Server::handle_line(std::string_view line) {
   const LogLine parsed = parse_log_line(line);
-  early_commits_.note(parsed);
-  if (parsed.shows_damage()) cause_ = Cause::kData;
-  if (parsed.shows_crashed_backend() && cause_ == Cause::kOther) cause_ = Cause::kBackend;
+  early_commits_.note_log_line(parsed);
+  if (parsed.shows_damage()) failure_cause_ = FailureCause::kData;
+  if (parsed.shows_crashed_backend() && failure_cause_ == FailureCause::kOther)
+    failure_cause_ = FailureCause::kBackend;
   if (parsed.process == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
     wal_wait_count_ = std::exchange(wal_wait_line_, line) == line ? wal_wait_count_ + 1 : 0;
     return;
   }
-  if (parsed.pid.empty() && hides_message_) return;
+  if (parsed.pid.empty() && is_redacting_message_) return;
   std::string text(truncate_before_secrets(parsed.text));
-  hides_message_ = text.size() < parsed.text.size();
-  if (hides_message_) text += "...";
+  is_redacting_message_ = text.size() < parsed.text.size();
+  if (is_redacting_message_) text += "...";
   logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
 // Replaces the data directory with the new one in sql/next, if install_copy() has marked the new
 // one as complete. The function can be repeated after a crash at any point.
-inline Result<void> Server::finish_install() {
-  if (deletion_.valid() && !home_.has("next-copy")) return {};
+inline Result<void> Server::swap_in_new_data_dir() {
+  if (old_data_deletion_.valid() && !home_.has("next-copy")) return {};
   Result<void> done;
   if (home_.has("next-copy")) {
     if (home_.has("next") && home_.has("data")) done = home_.rename("data", "old");
     if (done && home_.has("next")) done = home_.rename("next", "data");
     if (done) done = home_.rename("next-copy", "copy");
   }
-  if (done) deletion_ = std::async(std::launch::async, [this] { home_.remove("old"); });
+  if (done) old_data_deletion_ = std::async(std::launch::async, [this] { home_.remove("old"); });
   return done;
 }
 
@@ -331,7 +336,7 @@ inline void Server::demote(const sql::WalLog& log) {
   auto control = read_control_file();
   const Lsn last = lsn_of(control["Latest checkpoint location"]);
   if (control["Database cluster state"] != "shut down" || last >= log.end ||
-      files_.is_incomplete(log.current().number, last, log.end))
+      wal_files_.is_record_incomplete(log.current().number, last, log.end))
     return;
   // A failed write is harmless: without standby.signal, pg_rewind makes the server a replica.
   (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);
@@ -342,7 +347,7 @@ inline std::map<std::string, std::string> Server::read_control_file() {
   std::map<std::string, std::string> values;
   const auto take = [&](std::string_view line) {
     const auto has = [&](const char* part) { return line.find(part) != std::string_view::npos; };
-    if (has("CRC checksum") || has("global/pg_control")) cause_ = Cause::kData;
+    if (has("CRC checksum") || has("global/pg_control")) failure_cause_ = FailureCause::kData;
     const std::size_t colon = line.find(':');
     const std::size_t value = line.find_first_not_of(": ", colon);
     if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
@@ -355,7 +360,7 @@ inline std::map<std::string, std::string> Server::read_control_file() {
 
 // Returns the primary's limits, such as max_connections, from PostgreSQL's control file. A
 // replica's limits must be at least as high.
-inline MinimumSettings Server::replica_minimums() {
+inline MinimumSettings Server::replica_minimum_settings() {
   auto control = read_control_file();
   return {{"max_connections", number_of(control["max_connections setting"])},
           {"max_locks_per_transaction", number_of(control["max_locks_per_xact setting"])},
@@ -366,12 +371,14 @@ inline MinimumSettings Server::replica_minimums() {
 // Checks whether the starting server has reached `target_activity_`, and updates `activity_`. The
 // last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
-  constexpr int kMaxWaits = 500;  // ten seconds, at one retry every 20 ms
-  if (!control_ && wal_wait_count_ > kMaxWaits) {
-    cause_ = Cause::kData;
+  constexpr int kMaxWalWaits = 500;  // ten seconds, at one retry every 20 ms
+  if (!control_connection_ && wal_wait_count_ > kMaxWalWaits) {
+    failure_cause_ = FailureCause::kData;
     return fail({"the replica lacks WAL that it needs to start"});
   }
-  if (!control_ && home_.read("data/postmaster.pid").find("\nready") == std::string::npos) return;
+  if (!control_connection_ &&
+      home_.read("data/postmaster.pid").find("\nready") == std::string::npos)
+    return;
   const auto row = query_row("SELECT pg_is_in_recovery()", 1);
   if (!row) return fail(row.error());
   if ((*row)[0] == (target_activity_ == Activity::kReplica ? "t" : "f"))
@@ -380,14 +387,14 @@ inline void Server::poll_startup() {
 
 inline void Server::stop() {
   activity_ = Activity::kStopping;
-  kill_at_ms_ = clock_.now_ms() + kKillAfterMs;
-  if (maker_) maker_->cancel();
+  sigkill_deadline_ms_ = clock_.now_ms() + kKillAfterMs;
+  if (copy_maker_) copy_maker_->cancel();
   if (program_) {
     program_->send(SIGQUIT);
     program_->send(SIGCONT);
   }
-  stream_.reset();
-  control_.reset();
+  wal_stream_.reset();
+  control_connection_.reset();
 }
 
 // Returns how far the PostgreSQL replica has replayed the WAL. The replay is complete when at
@@ -402,24 +409,25 @@ inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
   Replay replay{lsn_of((*row)[0]), (*row)[1] == "t"};
-  replay.is_complete = replay.position >= log.end ||
-                       (replay.is_waiting && replay.position > log.current().begins_at &&
-                        files_.is_incomplete(log.current().number, replay.position, log.end));
+  replay.is_complete =
+      replay.position >= log.end ||
+      (replay.is_waiting && replay.position > log.current().begins_at &&
+       wal_files_.is_record_incomplete(log.current().number, replay.position, log.end));
   return replay;
 }
 
-inline Result<Server::Origin> Server::origin() {
+inline Result<Server::PrimaryWalState> Server::origin() {
   const auto row = query_row(
       "SELECT pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_flush_lsn(), redo_lsn "
       "FROM pg_control_checkpoint()",
       3);
   if (!row) return row.error();
-  Origin origin;
+  PrimaryWalState origin;
   origin.timeline = static_cast<std::uint32_t>(from_hex((*row)[0].substr(0, 8)));
   origin.flushed = lsn_of((*row)[1]);
   origin.checkpoint = lsn_of((*row)[2]);
   origin.history = home_.read(std::string(kWalDirectory) + history_name(origin.timeline));
-  const Forks forks = forks_of(origin.history);
+  const Forks forks = parse_timeline_history(origin.history);
   if (!forks.empty()) std::tie(origin.parent, origin.fork) = *forks.rbegin();
   return origin;
 }

@@ -54,7 +54,7 @@ inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
 using Forks = std::map<std::uint32_t, Lsn>;
 
 // Parses a timeline history file. Each line has a timeline, its end position, and a reason.
-[[nodiscard]] inline Forks forks_of(std::string_view history) {
+[[nodiscard]] inline Forks parse_timeline_history(std::string_view history) {
   Forks forks;
   for (const std::string_view line : split(history, "\n")) {
     const std::vector<std::string_view> words = split(line, "\t");
@@ -65,14 +65,14 @@ using Forks = std::map<std::uint32_t, Lsn>;
 }
 
 // Returns `position`, moved past the page header if a page begins there.
-[[nodiscard]] constexpr Lsn after_header(Lsn position) {
+[[nodiscard]] constexpr Lsn skip_page_header(Lsn position) {
   if (position % kPageBytes != 0) return position;
   return position + (position % kSegmentBytes == 0 ? 40 : 24);
 }
 // Returns the end of a record of `length` bytes that begins at `position`, without its padding.
 [[nodiscard]] constexpr Lsn record_end(Lsn position, std::uint64_t length) {
   while (length > 0) {
-    position = after_header(position);
+    position = skip_page_header(position);
     const std::uint64_t part = std::min(length, kPageBytes - position % kPageBytes);
     position += part;
     length -= part;
@@ -88,7 +88,7 @@ class WalFiles {
 
   [[nodiscard]] Result<void> write(const sql::Piece& piece) {
     if (piece.beginning && piece.beginning->parent != 0) {
-      if (Result<void> forked = fork(piece); !forked) return forked;
+      if (Result<void> forked = create_timeline_files(piece); !forked) return forked;
     }
     Lsn position = piece.offset;
     for (std::string_view rest = piece.bytes; !rest.empty();) {
@@ -97,7 +97,7 @@ class WalFiles {
       const ssize_t size = ::pwrite(file_.fd(), rest.data(),
                                     std::min<std::size_t>(rest.size(), kSegmentBytes - offset),
                                     static_cast<off_t>(offset));
-      if (size <= 0) return system_error(home_.name_of(name_) + " can't be written");
+      if (size <= 0) return system_error(home_.name_of(open_file_name_) + " can't be written");
       rest.remove_prefix(static_cast<std::size_t>(size));
       position += static_cast<Lsn>(size);
     }
@@ -108,21 +108,21 @@ class WalFiles {
   // clone may replace the data directory.
   [[nodiscard]] Result<void> sync() {
     const FileHandle file = std::exchange(file_, FileHandle());
-    const std::string name = std::exchange(name_, {});
+    const std::string name = std::exchange(open_file_name_, {});
     if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
     return system_error(home_.name_of(name) + " can't be synced");
   }
 
   // Returns whether the WAL record at `position` extends beyond `end`. Returns false if in doubt.
-  [[nodiscard]] bool is_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
+  [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
     if (record_end(position, kRecordHeaderBytes) > end) return true;
     const std::string length =
-        read(file_of(timeline, position), after_header(position) % kSegmentBytes, 4);
+        read(file_of(timeline, position), skip_page_header(position) % kSegmentBytes, 4);
     if (length.size() != 4 || record_end(position, read_little_endian(length)) <= end) return false;
     // Check that each later page header has the flag for a continued record. The flag is missing if
     // a primary has abandoned the record after a crash, and written new records in its place.
-    for (Lsn page = position - position % kPageBytes + kPageBytes; after_header(page) <= end;
+    for (Lsn page = position - position % kPageBytes + kPageBytes; skip_page_header(page) <= end;
          page += kPageBytes) {
       const std::string flags = read(file_of(timeline, page), page % kSegmentBytes + 2, 2);
       if (flags.empty() || (read_little_endian(flags) & 1) == 0) return false;
@@ -133,7 +133,7 @@ class WalFiles {
   // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
   // If the timeline changes within a segment, only the latest timeline's file must exist.
   [[nodiscard]] bool covers(std::uint32_t timeline, Lsn first, Lsn end) const {
-    const Forks forks = forks_of(home_.read(folder_ + history_name(timeline)));
+    const Forks forks = parse_timeline_history(home_.read(folder_ + history_name(timeline)));
     for (Lsn position = first - first % kSegmentBytes; position < end; position += kSegmentBytes) {
       const auto ancestor = std::ranges::find_if(
           forks, [&](const auto& fork) { return fork.second >= position + kSegmentBytes; });
@@ -169,7 +169,7 @@ class WalFiles {
   }
 
   [[nodiscard]] Result<void> open(const std::string& name) {
-    if (name == name_) return {};
+    if (name == open_file_name_) return {};
     if (Result<void> synced = sync(); !synced) return synced;
     if (!home_.has(name)) {
       if (Result<void> made = home_.write(name, {}, Home::Sync::kYes, kSegmentBytes); !made)
@@ -177,7 +177,7 @@ class WalFiles {
     }
     file_ = home_.open_file(name, O_WRONLY);
     if (file_.fd() < 0) return system_error(home_.name_of(name) + " can't be opened");
-    name_ = name;
+    open_file_name_ = name;
     return {};
   }
 
@@ -185,7 +185,7 @@ class WalFiles {
   // history file comes last, because PostgreSQL switches timelines as soon as it sees that file.
   // The new WAL file begins with the parent timeline's WAL, unless PostgreSQL has already
   // replayed and removed the parent's file.
-  [[nodiscard]] Result<void> fork(const sql::Piece& piece) {
+  [[nodiscard]] Result<void> create_timeline_files(const sql::Piece& piece) {
     const std::string name = file_of(piece.timeline, piece.offset);
     if (!home_.has(name)) {
       const std::string parent = file_of(piece.beginning->parent, piece.offset);
@@ -203,7 +203,7 @@ class WalFiles {
   const Directory& home_;
   const std::string folder_;
   FileHandle file_;
-  std::string name_;  // path of `file_`, relative to `home_`
+  std::string open_file_name_;  // path of `file_`, relative to `home_`
 };
 
 }  // namespace seshat::postgres

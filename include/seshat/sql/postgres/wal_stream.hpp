@@ -32,7 +32,7 @@ class WalStream {
   WalStream(std::unique_ptr<Connection> connection, std::shared_ptr<sql::WalFeed> feed)
       : connection_(std::move(connection)), feed_(std::move(feed)), thread_([this] {
           name_this_thread("seshat-wal");
-          if (begin()) receive();
+          if (start_replication()) receive();
           feed_->break_off();
         }) {}
   ~WalStream() {
@@ -45,7 +45,7 @@ class WalStream {
 
  private:
   static constexpr std::chrono::milliseconds kPingInterval{1000};
-  static constexpr int kMaxSilentPings = 15;
+  static constexpr int kMaxUnansweredPings = 15;
 
   [[nodiscard]] static std::string status_update(sql::Lsn logged, bool wants_reply) {
     pgwire::Body body;
@@ -54,7 +54,7 @@ class WalStream {
     return body.number(0, 8).number(wants_reply ? 1 : 0, 1).message('d');
   }
 
-  [[nodiscard]] bool begin() {
+  [[nodiscard]] bool start_replication() {
     position_ = feed_->first().offset;
     // Errors are ignored, because the slot may already exist.
     (void)connection_->run("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");
@@ -62,23 +62,23 @@ class WalStream {
         connection_->run("START_REPLICATION SLOT seshat PHYSICAL " + text_of(position_) +
                          " TIMELINE " + std::to_string(feed_->first().timeline));
     if (!begun) return false;
-    feed_->on_safe([this](sql::Lsn safe) {
-      connection_->socket().write_now(status_update(safe, wants_reply_.exchange(false)));
+    feed_->set_acknowledge_callback([this](sql::Lsn safe) {
+      connection_->socket().write_or_close(status_update(safe, wants_reply_.exchange(false)));
     });
     return true;
   }
 
   void receive() {
-    Messages& messages = connection_->messages();
-    for (int silent_pings = 0; !feed_->is_broken() && silent_pings < kMaxSilentPings;) {
+    PgMessageReader& messages = connection_->messages();
+    for (int unanswered_pings = 0; !feed_->is_broken() && unanswered_pings < kMaxUnansweredPings;) {
       if (!feed_->await_room(kPingInterval)) continue;
       if (messages.unread().empty() && !connection_->socket().is_readable(kPingInterval)) {
-        ++silent_pings;
+        ++unanswered_pings;
         wants_reply_ = true;
-        feed_->repeat();
+        feed_->repeat_acknowledgement();
         continue;
       }
-      silent_pings = 0;
+      unanswered_pings = 0;
       if (!messages.next() || messages.type() == 'E' || messages.type() == 'c') return;
       pgwire::Reader in(messages.body());
       if (messages.type() != 'd' || in.bytes(1) != "w") continue;

@@ -74,24 +74,24 @@ class Commands {
     return out;
   }
 
-  // Ends backups that no client has used for kIdleMs. An open backup retains WAL, and may keep the
+  // Ends backups that no client has used for kBackupIdleTimeoutMs. An open backup retains WAL, and may keep the
   // delivery of at_commit commands paused.
   void drop_idle_backups() {
     const std::lock_guard lock(mutex_);
     std::erase_if(backups_, [this](const auto& each) {
       return each.second.backup.use_count() == 1 &&
-             environment_.clock.now_ms() > each.second.used_at_ms + kIdleMs;
+             environment_.clock.now_ms() > each.second.last_used_ms + kBackupIdleTimeoutMs;
     });
   }
 
  private:
-  static constexpr std::uint64_t kIdleMs = 30'000;
+  static constexpr std::uint64_t kBackupIdleTimeoutMs = 30'000;
 
   using Connection = postgres::Connection;
   using Words = std::span<const std::string>;
   struct Backup {
     std::shared_ptr<postgres::BaseBackup> backup;
-    std::uint64_t used_at_ms = 0;
+    std::uint64_t last_used_ms = 0;
   };
 
   [[nodiscard]] Result<std::string> run_action(const std::string& action, Words words,
@@ -100,7 +100,7 @@ class Commands {
     if (action == "extension" && (words.size() == 2 || words.size() == 3))
       return change_extension(words, now);
     if (action == "log" && words.size() <= 1)
-      return explain_wal(words.empty() ? "20" : words[0], now);
+      return dump_wal_records(words.empty() ? "20" : words[0], now);
     if (action == "clone" && words.empty()) return clone(now);
     if (action == "backup" && words.size() == 1 && to_lower(words[0]) == "begin")
       return begin_backup(now);
@@ -108,20 +108,22 @@ class Commands {
       return continue_backup(to_lower(words[0]), words[1]);
     return change_user(action, words);
   }
-  [[nodiscard]] std::uint32_t version() const {
+  [[nodiscard]] std::uint32_t postgres_major_version() const {
     return environment_.status.now()->view.log.database.major;
   }
   [[nodiscard]] Result<std::unique_ptr<Connection>> open(const std::string& database) const {
     if (database == postgres::kKeysDatabase) return Error{"keys is not an SQL database"};
-    return Connection::open(environment_.home,
-                            {postgres::Port::kPrimary, database, false, {}, version()});
+    return Connection::open(
+        environment_.home,
+        {postgres::Port::kPrimary, database, false, {}, postgres_major_version()});
   }
 
   static void write_status(const Status& now, resp::Writer& reply);
   void write_users(resp::Writer& reply) const;
   [[nodiscard]] Result<std::string> change_user(const std::string& action, Words words) const;
   [[nodiscard]] Result<std::string> change_extension(Words words, const Status& now) const;
-  [[nodiscard]] Result<std::string> explain_wal(const std::string& count, const Status& now) const;
+  [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count,
+                                                     const Status& now) const;
   [[nodiscard]] Result<std::string> clone(const Status& now) const;
   [[nodiscard]] Result<std::string> begin_backup(const Status& now);
   [[nodiscard]] Result<std::string> continue_backup(const std::string& step, const std::string& id);
@@ -160,7 +162,8 @@ inline void Commands::write_status(const Status& now, resp::Writer& reply) {
 
 inline void Commands::write_users(resp::Writer& reply) const {
   const auto primary = open("postgres");
-  const auto rows = primary ? Users(**primary, {}, version()).list() : primary.error();
+  const auto rows =
+      primary ? Users(**primary, {}, postgres_major_version()).list() : primary.error();
   if (!rows) return reply.error("ERR " + rows.error().text);
   reply.array(rows->size());
   for (const Connection::Row& row : *rows) {
@@ -178,18 +181,20 @@ inline void Commands::write_users(resp::Writer& reply) const {
 inline Result<std::string> Commands::change_user(const std::string& action, Words words) const {
   const auto primary = open("postgres");
   if (!primary) return primary.error();
-  Users users(**primary, [this](const std::string& database) { return open(database); }, version());
+  Users users(
+      **primary, [this](const std::string& database) { return open(database); },
+      postgres_major_version());
   const std::string how = words.size() == 2 ? to_lower(words[1]) : "";
-  if (action == "user" && words.size() == 2) return users.set_owner(words[0], words[1]);
+  if (action == "user" && words.size() == 2) return users.upsert_owner(words[0], words[1]);
   if (action == "reader" && words.size() == 3)
-    return users.set_reader(words[0], words[1], words[2]);
-  if (action == "operator" && words.size() == 2) return users.set_operator(words[0], words[1]);
+    return users.upsert_reader(words[0], words[1], words[2]);
+  if (action == "operator" && words.size() == 2) return users.upsert_operator(words[0], words[1]);
   if (action == "keys" && (how == "on" || how == "off"))
     return users.allow_keys(words[0], how == "on");
   if (action == "group" && words.size() == 1) return users.add_group(words[0]);
   if (const std::string is = words.size() == 3 ? to_lower(words[2]) : "";
       action == "member" && (is == "on" || is == "off"))
-    return users.set_member(words[0], words[1], is == "on");
+    return users.set_membership(words[0], words[1], is == "on");
   if ((action == "lock" || action == "unlock") && words.size() == 1)
     return users.lock(words[0], action == "lock");
   if (action == "remove" && (words.size() == 1 || how == "force"))
@@ -237,13 +242,13 @@ inline Result<std::string> Commands::change_extension(Words words, const Status&
 // failure of pg_waldump is ignored if it has printed records, because the last record may be
 // incomplete. The WAL files are named explicitly; otherwise pg_waldump first opens an arbitrary
 // file, and fails if that file is empty.
-inline Result<std::string> Commands::explain_wal(const std::string& count,
-                                                 const Status& now) const {
+inline Result<std::string> Commands::dump_wal_records(const std::string& count,
+                                                      const Status& now) const {
   constexpr sql::Lsn kLookBackBytes = 1 << 20;
   const auto wanted = parse_number<std::size_t>(count);
   if (!wanted || *wanted == 0 || *wanted > 10'000)
     return Error{"the count must be from 1 to 10000"};
-  if (now.own().database == 0 || now.bin.empty())
+  if (now.own_report().database == 0 || now.bin.empty())
     return Error{"this node has no copy of the database: ask another one"};
   const sql::WalLog& log = now.view.log;
   const postgres::WalFiles files(environment_.home);
@@ -293,7 +298,7 @@ inline Result<std::string> Commands::clone(const Status& now) const {
 
 inline Result<std::string> Commands::begin_backup(const Status& now) {
   constexpr std::size_t kMaxBackups = 4;
-  if (now.bin.empty()) return Error{now.own().problem};
+  if (now.bin.empty()) return Error{now.own_report().problem};
   {
     const std::lock_guard lock(mutex_);
     if (backups_.size() >= kMaxBackups) return Error{"too many backups are under way on this node"};
@@ -322,7 +327,7 @@ inline Result<std::string> Commands::continue_backup(const std::string& step,
   if (step == "read") bytes = backup->read();
   if (step != "read" && !done) bytes = done.error();
   lock.lock();
-  backups_[id].used_at_ms = environment_.clock.now_ms();
+  backups_[id].last_used_ms = environment_.clock.now_ms();
   if (!bytes || (step == "read" && bytes->empty() && backup->is_complete())) backups_.erase(id);
   return bytes;
 }

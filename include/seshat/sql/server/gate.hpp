@@ -25,15 +25,15 @@
 namespace seshat::sql_server {
 
 // Holds back the replies of the PostgreSQL primary until they are safe to send to clients.
-class Gate {
+class ReplyGate {
  public:
-  Gate(sql::Group& group, const postgres::Home& home, postgres::EarlyCommits& early_commits)
+  ReplyGate(sql::Group& group, const postgres::Home& home, postgres::EarlyCommits& early_commits)
       : group_(group), home_(home), early_commits_(early_commits) {}
 
   // Waits until a reply of the primary is safe to send. Call it after reading the reply. Returns
   // false if the reply must never be sent.
   [[nodiscard]] bool may_reply(sql::Term term, const std::atomic<bool>& is_ended) {
-    return !is_ended && has_logged_all() && still_leads(term, is_ended);
+    return !is_ended && await_early_commits_logged() && still_leads(term, is_ended);
   }
 
   // Returns true if a reply is safe to send without waiting. Otherwise, call may_reply().
@@ -59,13 +59,13 @@ class Gate {
  private:
   // Waits until the Raft log has every commit that PostgreSQL has made visible without waiting for
   // replication. Returns false on failure.
-  [[nodiscard]] bool has_logged_all() {
+  [[nodiscard]] bool await_early_commits_logged() {
     const std::optional<std::uint64_t> count = early_commits_.count();
     if (!count || *count <= logged_early_commits_) return count.has_value();
     const std::lock_guard lock(mutex_);
     if (*count <= logged_early_commits_) return true;
     const auto connection = postgres::Connection::open(home_, {});
-    if (!connection || !(*connection)->await_log()) return false;
+    if (!connection || !(*connection)->await_wal_in_raft_log()) return false;
     logged_early_commits_ = *count;
     return true;
   }
@@ -75,8 +75,7 @@ class Gate {
   postgres::EarlyCommits& early_commits_;
   std::mutex mutex_;
   // The highest value of `early_commits_.count()` whose commits are known to be in the Raft log.
-  std::atomic<std::uint64_t> logged_early_commits_{
-      0};
+  std::atomic<std::uint64_t> logged_early_commits_{0};
 };
 
 }  // namespace seshat::sql_server

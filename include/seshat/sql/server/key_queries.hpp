@@ -57,7 +57,7 @@ namespace seshat::sql_server {
 
 class KeyQueries {
  public:
-  using Announce = std::function<Result<void>(const postgres::Outbox::Call&)>;
+  using RegisterCall = std::function<Result<void>(const postgres::Outbox::Call&)>;
 
   struct Environment {
     sql::Keys& keys;
@@ -65,8 +65,8 @@ class KeyQueries {
     const std::atomic<bool>& is_ended;
     // Registers an at_commit call. It is set if the client is an SQL function of
     // sql/postgres/schema.hpp, and null for a user who is connected to the database `keys`.
-    Announce announce;
-    std::function<bool()> is_allowed = {};  // returns whether the user may still use Redis keys
+    RegisterCall register_call;
+    std::function<bool()> may_use_keys = {};  // returns whether the user may still use Redis keys
   };
 
   explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
@@ -74,32 +74,35 @@ class KeyQueries {
   // Returns the messages with which a PostgreSQL server accepts a client without a password.
   [[nodiscard]] static std::string greeting() {
     return pgwire::Body().number(0, 4).message('R') +
-           pgwire::Body().text("client_encoding").text("UTF8").message('S') + ready();
+           pgwire::Body().text("client_encoding").text("UTF8").message('S') + ready_for_query();
   }
 
   // Answers queries until the client disconnects. `received` has the bytes already read from it.
   void serve(postgres::Pipe& client, std::string received) {
-    postgres::Messages messages(client, environment_.max_query_bytes, std::move(received));
+    postgres::PgMessageReader messages(client, environment_.max_query_bytes, std::move(received));
     while (messages.next() && messages.type() != 'X') {
-      if (environment_.is_allowed && !environment_.is_allowed()) {
+      if (environment_.may_use_keys && !environment_.may_use_keys()) {
         return (void)client.write(
             pgwire::error("FATAL", "57P01",
                           "the primary or the rights of this user have changed: connect again"));
       }
       std::string reply;
-      if (messages.type() == 'Q') reply = answer(pgwire::Reader(messages.body()).text()) + ready();
+      if (messages.type() == 'Q')
+        reply = answer(pgwire::Reader(messages.body()).text()) + ready_for_query();
       if (messages.type() == 'S') {
         reply = pgwire::error("ERROR", "0A000",
                               "the database keys takes only simple queries; in "
                               "other databases, use seshat.call()") +
-                ready();
+                ready_for_query();
       }
       if (!client.write(reply)) return;
     }
   }
 
  private:
-  [[nodiscard]] static std::string ready() { return pgwire::Body().bytes("I").message('Z'); }
+  [[nodiscard]] static std::string ready_for_query() {
+    return pgwire::Body().bytes("I").message('Z');
+  }
   [[nodiscard]] static std::string command_complete(std::string_view tag) {
     return pgwire::Body().text(tag).message('C');
   }
@@ -115,7 +118,7 @@ class KeyQueries {
   }
 
   [[nodiscard]] std::string answer(std::string_view query) {
-    return environment_.announce ? answer_function_query(query) : answer_user_query(query);
+    return environment_.register_call ? answer_function_query(query) : answer_user_query(query);
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
@@ -134,13 +137,13 @@ class KeyQueries {
     if (environment_.keys.lacks_lua_for(command))
       return error_response("scripts need Lua on every node");
     using postgres::number_of;
-    const Result<void> announced = environment_.announce(
+    const Result<void> announced = environment_.register_call(
         {number_of(words[1]), number_of(words[2]), number_of(words[3]), words[4] == "t"});
     if (!announced) {
       return pgwire::error("ERROR", "57P03",
                            "at_commit has done nothing: " + announced.error().text);
     }
-    return table_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
+    return result_set_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
   }
 
   [[nodiscard]] std::string answer_user_query(std::string_view query) {
@@ -173,10 +176,10 @@ class KeyQueries {
     if (parser.parse(future.get()) != resp::Status::kComplete)
       return error_response("there was no reply");
     const resp::Value& reply = parser.value();
-    return reply.kind == resp::Kind::kError ? error_response(reply.text) : table_of(reply);
+    return reply.kind == resp::Kind::kError ? error_response(reply.text) : result_set_of(reply);
   }
 
-  [[nodiscard]] std::string table_of(const resp::Value& reply) const {
+  [[nodiscard]] std::string result_set_of(const resp::Value& reply) const {
     constexpr std::uint32_t kTextType = 25;
     pgwire::Body column;
     column.number(1, 2)
@@ -200,7 +203,7 @@ class KeyQueries {
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
     if (!is_text(text)) text = as_bytea(text);
     // Seshat's SQL functions expect a bytea, which they convert to the encoding of their database.
-    if (environment_.announce) text = as_bytea(text);
+    if (environment_.register_call) text = as_bytea(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
     pgwire::Body row;
     is_null ? row.number(1, 2).number(~0ULL, 4)

@@ -39,11 +39,11 @@ class Logins {
     bool may_use_keys = false;
     // Whether the role may stay connected: neither the role nor its creator is locked out.
     bool is_admitted = false;
-    bool is_managed = false;    // the role was created by `seshat sql`
+    bool is_managed = false;  // the role was created by `seshat sql`
     // For an operator in a user's database: the role that the session must switch to, which has
     // only the rights of the database's owner. Empty for all other sessions.
-    std::string stand_in = {};
-    std::string owner = {};     // owner of the session's database
+    std::string stand_in_role = {};
+    std::string owner = {};  // owner of the session's database
   };
 
   Logins(const postgres::Home& home, std::uint64_t max_connections)
@@ -53,14 +53,14 @@ class Logins {
   // counts as having one.
   [[nodiscard]] Result<bool> has_passwords(sql::Term term) {
     if (term_with_passwords_ == term.value) return true;
-    Result<bool> has =
-        exists("pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
-               std::string(postgres::kManagedRoles));
+    Result<bool> has = any_row_exists(
+        "pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
+        std::string(postgres::kManagedRoles));
     if (has && *has) term_with_passwords_ = term.value;
     return has;
   }
   [[nodiscard]] Result<bool> has_database(const std::string& name) {
-    return exists("pg_database WHERE datname = " + postgres::in_quotes(name));
+    return any_row_exists("pg_database WHERE datname = " + postgres::in_quotes(name));
   }
   // Returns the rights of the session whose backend process is `pid`.
   [[nodiscard]] Result<Rights> rights_of(std::uint64_t pid) {
@@ -71,7 +71,8 @@ class Logins {
         OR EXISTS (SELECT FROM aclexplode(datacl)
                    WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
         pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
-        postgres::is_admitted() + ", usesysid IN " + std::string(postgres::kManagedRoles) +
+        postgres::may_stay_connected_sql() + ", usesysid IN " +
+        std::string(postgres::kManagedRoles) +
         R"sql(,
         CASE WHEN datdba <> 10 AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')
           THEN concat_ws('_', 'seshat', usesysid, datdba) END, pg_get_userbyid(datdba)
@@ -87,19 +88,19 @@ class Logins {
                   row->at(6)};
   }
 
-  // Creates the role `rights.stand_in` on the primary if it is missing, and waits until the role
+  // Creates the role `rights.stand_in_role` on the primary if it is missing, and waits until the role
   // is visible in this node's PostgreSQL.
-  [[nodiscard]] Result<void> prepare_stand_in(const Rights& rights) {
+  [[nodiscard]] Result<void> ensure_stand_in_role(const Rights& rights) {
     if (rights.owner.starts_with("seshat_") && rights.owner != postgres::kLocalUser)
       return Error{"the database belongs to " + rights.owner + ": give it to a user first"};
-    const std::string rows =
-        std::string(postgres::kStandIns) + " WHERE id = to_regrole('" + rights.stand_in + "')";
+    const std::string rows = std::string(postgres::kStandInRolesQuery) +
+                             " WHERE id = to_regrole('" + rights.stand_in_role + "')";
     Result<void> created;
     for (int attempt = 0; attempt < 150; ++attempt) {
-      const Result<bool> found = exists(rows);
+      const Result<bool> found = any_row_exists(rows);
       if (!found || *found) return found ? Result<void>() : found.error();
       // The creation fails harmlessly if another session creates the role first.
-      if (attempt == 0) created = create_stand_in(rights);
+      if (attempt == 0) created = create_stand_in_role(rights);
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
     }
     return created ? Error{"this replica is too far behind for the first login of an operator"}
@@ -112,24 +113,24 @@ class Logins {
   [[nodiscard]] bool acquire_connection(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
-        is_managed && users_.count(user) < 2 ? postgres::kSpareConnections : 0;
-    if (users_.size() >= max_connections_ + spare) return false;
-    users_.insert(user);
+        is_managed && connected_users_.count(user) < 2 ? postgres::kSpareConnections : 0;
+    if (connected_users_.size() >= max_connections_ + spare) return false;
+    connected_users_.insert(user);
     return true;
   }
   void release_connection(const std::string& user) {
     const std::lock_guard lock(users_mutex_);
-    users_.erase(users_.find(user));
+    connected_users_.erase(connected_users_.find(user));
   }
 
  private:
-  // Creates the role `rights.stand_in` on the primary. From PostgreSQL 16 on, a user may have
+  // Creates the role `rights.stand_in_role` on the primary. From PostgreSQL 16 on, a user may have
   // created a role of that name, which is renamed first.
-  [[nodiscard]] Result<void> create_stand_in(const Rights& rights) const {
+  [[nodiscard]] Result<void> create_stand_in_role(const Rights& rights) const {
     const auto primary = postgres::Connection::open(
         home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});
     if (!primary) return primary.error();
-    const std::string& name = rights.stand_in;
+    const std::string& name = rights.stand_in_role;
     return (*primary)->run(
         "DO $$ BEGIN IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = '" +
         name + "') THEN EXECUTE format('ALTER ROLE " + name +
@@ -137,7 +138,7 @@ class Logins {
         " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " + postgres::in_quotes(rights.owner, '"'));
   }
 
-  [[nodiscard]] Result<bool> exists(const std::string& rows) {
+  [[nodiscard]] Result<bool> any_row_exists(const std::string& rows) {
     const auto row = query_row("SELECT EXISTS (SELECT FROM " + rows + ")");
     if (!row) return row.error();
     return row->front() == "t";
@@ -158,12 +159,11 @@ class Logins {
   const postgres::Home& home_;
   const std::uint64_t max_connections_;
   // The last Raft term in which has_passwords() returned true.
-  std::atomic<std::uint64_t> term_with_passwords_{
-      0};
+  std::atomic<std::uint64_t> term_with_passwords_{0};
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex users_mutex_;
-  std::multiset<std::string> users_;  // one entry for each connection
+  std::multiset<std::string> connected_users_;  // one entry for each connection
 };
 
 }  // namespace seshat::sql_server

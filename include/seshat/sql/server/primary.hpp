@@ -41,7 +41,7 @@ class Primary {
       : outbox(environment, databases),
         probe(environment.home, clock),
         home_(environment.home),
-        accepted_(databases) {}
+        accepted_databases_(databases) {}
 
   // A function that returns why the named locale can't be used, or "" if it can.
   using LocaleCheck = std::function<std::string(const std::string&)>;
@@ -50,7 +50,7 @@ class Primary {
   // locale check of accept_new_databases().
   [[nodiscard]] bool is_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
-    return accepted_.contains(oid);
+    return accepted_databases_.contains(oid);
   }
   // Checks the locales of the new databases that `condition` selects from pg_database, and opens
   // them to clients. If a node lacks a database's locale, the function drops that database and
@@ -68,9 +68,9 @@ class Primary {
       const std::string why =
           std::max(why_locale_unusable(row.at(2)), why_locale_unusable(row.at(3)));
       std::unique_lock lock(mutex_);
-      if (why.empty() && !refused_.contains(oid)) accepted_.insert(oid);
-      if (accepted_.contains(oid)) continue;
-      refused_.insert(oid);
+      if (why.empty() && !refused_databases_.contains(oid)) accepted_databases_.insert(oid);
+      if (accepted_databases_.contains(oid)) continue;
+      refused_databases_.insert(oid);
       lock.unlock();
       const Result<void> dropped =
           (*control)->run("DROP DATABASE " + postgres::in_quotes(row[1], '"') + " (FORCE)");
@@ -86,8 +86,8 @@ class Primary {
  private:
   const postgres::Home& home_;
   std::mutex mutex_;  // guards the members below
-  std::set<postgres::Oid> accepted_;
-  std::set<postgres::Oid> refused_;
+  std::set<postgres::Oid> accepted_databases_;
+  std::set<postgres::Oid> refused_databases_;
 };
 
 }  // namespace seshat::sql_server

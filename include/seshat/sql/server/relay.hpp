@@ -41,7 +41,7 @@ namespace seshat::sql_server {
 // must outlive the relays.
 class RelayLoops {
  public:
-  [[nodiscard]] asio::io_context& next() { return loops_[next_++ % loops_.size()].io; }
+  [[nodiscard]] asio::io_context& next() { return loops_[next_loop_index_++ % loops_.size()].io; }
 
  private:
   struct Loop {
@@ -53,7 +53,7 @@ class RelayLoops {
     asio::io_context io{1};
     // An unused descriptor. Constructing it makes asio open its internal file descriptors now,
     // instead of on first use.
-    asio::posix::stream_descriptor unused{io};
+    asio::posix::stream_descriptor warm_up_descriptor{io};
     std::thread thread{[this] {
       name_this_thread("seshat-relay");
       const auto keeps_running = asio::make_work_guard(io);
@@ -63,7 +63,7 @@ class RelayLoops {
 
   std::deque<Loop> loops_ =
       std::deque<Loop>(std::clamp(std::thread::hardware_concurrency() / 4, 1U, 4U));
-  std::atomic<std::size_t> next_{0};
+  std::atomic<std::size_t> next_loop_index_{0};
 };
 
 class Relay {
@@ -72,23 +72,24 @@ class Relay {
   // A read of at least this size is taken as a chunk of a large query result; PostgreSQL sends
   // results in chunks of this size. After the blocking check of such a chunk, the session's thread
   // waits for the next chunk itself, so that the result does not occupy the shared event loop.
-  static constexpr std::size_t kLargeBytes = 8 << 10;
+  static constexpr std::size_t kLargeReadBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.
-  struct Check {
-    // Returns true to forward the bytes at once, or false to let `slow` decide. It must not block.
-    std::function<bool(std::string_view)> quick;
+  struct ForwardingChecks {
+    // Returns true to forward the bytes at once, or false to let `slow_check` decide. It must not block.
+    std::function<bool(std::string_view)> quick_check;
     // Returns true to forward the bytes, or false to end this direction of the relay. The callback
     // may block. It may also point the view at other bytes, which must stay valid until the
     // callback runs again.
-    std::function<bool(std::string_view&)> slow;
+    std::function<bool(std::string_view&)> slow_check;
   };
 
-  Relay(asio::io_context& loop, Pipe& client, Pipe& server, Check requests, Check replies)
+  Relay(asio::io_context& loop, Pipe& client, Pipe& server, ForwardingChecks requests,
+        ForwardingChecks replies)
       : loop_(loop),
         server_(server),
-        requests_(*this, client, server, std::move(requests)),
-        replies_(*this, server, client, std::move(replies)) {}
+        client_to_server_(*this, client, server, std::move(requests)),
+        server_to_client_(*this, server, client, std::move(replies)) {}
   ~Relay() {
     for (auto& [number, socket] : sockets_) socket.release();
   }
@@ -99,11 +100,11 @@ class Relay {
   // from the client. When the requests end, the server's pipe is closed for writing. When the
   // replies end, this thread calls `close`, which must close both pipes.
   void run(std::string_view received, const std::function<void()>& close) {
-    requests_.start(received);
-    replies_.start({});
-    serve_until(have_replies_ended_);
+    client_to_server_.start(received);
+    server_to_client_.start({});
+    run_slow_checks_until(have_replies_ended_);
     close();
-    serve_until(have_requests_ended_);
+    run_slow_checks_until(have_requests_ended_);
   }
 
  private:
@@ -114,42 +115,42 @@ class Relay {
   // member function may hand the object to another thread, so no member may be touched afterwards.
   class Direction final : private postgres::PipeWatcher {
    public:
-    Direction(Relay& relay, Pipe& from, Pipe& to, Check check)
-        : relay_(relay), from_(from), to_(to), check_(std::move(check)) {}
+    Direction(Relay& relay, Pipe& from, Pipe& to, ForwardingChecks check)
+        : relay_(relay), from_(from), to_(to), checks_(std::move(check)) {}
 
     void start(std::string_view bytes) { bytes.empty() ? read() : check(bytes); }
     void run_slow_check() {
-      is_streaming_ = unsent_.size() >= kLargeBytes;
-      check_.slow(unsent_) ? write() : relay_.end(*this);
+      polls_on_session_thread_ = unsent_bytes_.size() >= kLargeReadBytes;
+      checks_.slow_check(unsent_bytes_) ? write() : relay_.end(*this);
     }
 
    private:
-    void resume() { unsent_.empty() ? read() : write(); }
+    void resume() { unsent_bytes_.empty() ? read() : write(); }
     void read() {
-      is_streaming_ = false;
+      polls_on_session_thread_ = false;
       const std::optional<std::string_view> bytes = from_.try_read();
       if (!bytes) return from_.watch(PipeEvent::kReadable, *this);
       bytes->empty() ? relay_.end(*this) : check(*bytes);
     }
     void check(std::string_view bytes) {
-      unsent_ = bytes;
-      check_.quick(bytes) ? write() : relay_.queue_slow_check(*this);
+      unsent_bytes_ = bytes;
+      checks_.quick_check(bytes) ? write() : relay_.queue_slow_check(*this);
     }
     void write() {
-      if (!to_.try_write(unsent_)) return relay_.end(*this);
-      unsent_.empty() ? from_.watch(PipeEvent::kReadable, *this)
-                      : to_.watch(PipeEvent::kWritable, *this);
+      if (!to_.try_write(unsent_bytes_)) return relay_.end(*this);
+      unsent_bytes_.empty() ? from_.watch(PipeEvent::kReadable, *this)
+                            : to_.watch(PipeEvent::kWritable, *this);
     }
 
     void pipe_is_ready(bool may_run_inline) override {
-      is_streaming_ = false;
+      polls_on_session_thread_ = false;
       may_run_inline ? resume() : asio::post(relay_.loop_, [this] { resume(); });
     }
     void watch_socket(int number, PipeEvent what) override {
       constexpr int kPollTimeoutMs = 200;
       pollfd socket{number, what == PipeEvent::kReadable ? short{POLLIN} : short{POLLOUT}, 0};
-      if (is_streaming_ && ::poll(&socket, 1, kPollTimeoutMs) > 0) return resume();
-      is_streaming_ = false;
+      if (polls_on_session_thread_ && ::poll(&socket, 1, kPollTimeoutMs) > 0) return resume();
+      polls_on_session_thread_ = false;
       asio::dispatch(relay_.loop_, [this, number, what] {
         const auto [place, is_new] = relay_.sockets_.try_emplace(number, relay_.loop_);
         asio::error_code ignored;  // if assign() fails, async_wait() reports an error
@@ -163,29 +164,29 @@ class Relay {
     Relay& relay_;
     Pipe& from_;
     Pipe& to_;
-    const Check check_;
-    std::string_view unsent_;
+    const ForwardingChecks checks_;
+    std::string_view unsent_bytes_;
     // Whether the session's thread, not the event loop, waits for this direction's sockets.
-    bool is_streaming_ = false;
+    bool polls_on_session_thread_ = false;
   };
 
   void queue_slow_check(Direction& direction) {
     const std::lock_guard lock(mutex_);
-    awaiting_slow_check_.push_back(&direction);
-    changed_.notify_one();
+    slow_check_queue_.push_back(&direction);
+    state_changed_.notify_one();
   }
   void end(const Direction& direction) {
-    if (&direction == &requests_) server_.finish();
+    if (&direction == &client_to_server_) server_.finish();
     const std::lock_guard lock(mutex_);
-    (&direction == &requests_ ? have_requests_ended_ : have_replies_ended_) = true;
-    changed_.notify_one();
+    (&direction == &client_to_server_ ? have_requests_ended_ : have_replies_ended_) = true;
+    state_changed_.notify_one();
   }
-  void serve_until(const bool& has_ended) {
+  void run_slow_checks_until(const bool& has_ended) {
     for (std::unique_lock lock(mutex_);; lock.lock()) {
-      changed_.wait(lock, [&] { return has_ended || !awaiting_slow_check_.empty(); });
+      state_changed_.wait(lock, [&] { return has_ended || !slow_check_queue_.empty(); });
       if (has_ended) return;
-      Direction* direction = awaiting_slow_check_.front();
-      awaiting_slow_check_.pop_front();
+      Direction* direction = slow_check_queue_.front();
+      slow_check_queue_.pop_front();
       lock.unlock();
       direction->run_slow_check();
     }
@@ -193,15 +194,15 @@ class Relay {
 
   asio::io_context& loop_;
   Pipe& server_;
-  Direction requests_;
-  Direction replies_;
+  Direction client_to_server_;
+  Direction server_to_client_;
   // asio's wrappers of the sockets, by file descriptor. Only the event loop uses them; the pipes
   // own the sockets.
   std::map<int, Descriptor> sockets_;
 
   std::mutex mutex_;  // guards the members below
-  std::condition_variable changed_;
-  std::deque<Direction*> awaiting_slow_check_;
+  std::condition_variable state_changed_;
+  std::deque<Direction*> slow_check_queue_;
   bool have_requests_ended_ = false;
   bool have_replies_ended_ = false;
 };

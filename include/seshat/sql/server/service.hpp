@@ -56,7 +56,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   Service(Environment environment, postgres::Home home, const Logger& logger)
       : environment_(std::move(environment)),
         home_(std::move(home)),
-        logger_(logger.of(LogPart::kNode)) {}
+        logger_(logger.of(LogComponent::kNode)) {}
   ~Service() override;
   Service(const Service&) = delete;
   Service& operator=(const Service&) = delete;
@@ -65,8 +65,8 @@ class Service final : public SqlServer, private sql::Group::Listener {
     if (Result<void> listening = sessions_.listen(); !listening) return listening;
     environment_.group.listen(this);
     command_pool_.start(2, "seshat-sql-ask");
-    thread_ = std::thread([this] { run(); });
-    start_watchers();
+    keeper_thread_ = std::thread([this] { run(); });
+    start_periodic_threads();
     return {};
   }
 
@@ -90,11 +90,12 @@ class Service final : public SqlServer, private sql::Group::Listener {
   // ---- sql::Group::Listener
   void view_changed() override {
     const std::lock_guard lock(mutex_);
-    if (!std::exchange(has_changed_, true)) changed_.notify_one();
+    if (!std::exchange(needs_keeper_step_, true)) keeper_wakeup_.notify_one();
   }
   void received(NodeId from, const EncodedMessage& encoded) override {
     if (sql::Report report; encoded.kind == MessageKind::kSqlReport) {
-      if (protobuf::decode<proto::SqlReport>(encoded.bytes, report)) take_report(from, report);
+      if (protobuf::decode<proto::SqlReport>(encoded.bytes, report))
+        update_peer_report(from, report);
       return;
     }
     Message message;
@@ -110,7 +111,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
                      host});
     }
   }
-  bool received_early(NodeId from, const EncodedMessage& encoded) override {
+  bool try_receive_early(NodeId from, const EncodedMessage& encoded) override {
     Message message;
     return encoded.kind == MessageKind::kSqlTunnel &&
            protobuf::decode<proto::SqlTunnel>(encoded.bytes, message) &&
@@ -118,13 +119,13 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
   void disconnected(NodeId node) override {
     tunnels_.disconnected(node);
-    take_report(node, std::nullopt);
+    update_peer_report(node, std::nullopt);
   }
-  void take_report(NodeId node, const std::optional<sql::Report>& report) {
+  void update_peer_report(NodeId node, const std::optional<sql::Report>& report) {
     const std::lock_guard lock(mutex_);
     report ? reports_.record_report(node, *report, clock_.now_ms()) : reports_.disconnected(node);
-    has_changed_ = has_new_reports_ = true;
-    changed_.notify_one();
+    needs_keeper_step_ = has_new_reports_ = true;
+    keeper_wakeup_.notify_one();
   }
 
   [[nodiscard]] bool has_replica_port() const {
@@ -137,7 +138,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   void describe_installation(sql::Report& report, const postgres::Installation& installation);
 
   // ---- The keeper's thread or the watchdog
-  void start_watchers();
+  void start_periodic_threads();
   void publish();
   void replace_hung_server(const Status& now, const sql::Reports& reports, sql::Report& own);
   void log_changes(const sql::Report& report, const Status& now);
@@ -146,22 +147,23 @@ class Service final : public SqlServer, private sql::Group::Listener {
   postgres::Home home_;
   const Logger logger_;
   const BootClock clock_{};
-  postgres::Outbox::Counts counts_;
+  postgres::Outbox::Counts outbox_counts_;
   SharedStatus status_;
   Tunnels tunnels_{environment_.group, clock_};
   postgres::EarlyCommits early_commits_;
-  Gate gate_{environment_.group, home_, early_commits_};
+  ReplyGate reply_gate_{environment_.group, home_, early_commits_};
   Logins logins_{home_, environment_.config.sql.max_connections};
-  postgres::Guard guard_{home_, environment_.config.limits.min_free_disk_mb << 20, logger_};
+  postgres::ResourceGuard resource_guard_{home_, environment_.config.limits.min_free_disk_mb << 20,
+                                          logger_};
   postgres::Archive archive_{environment_.config.sql.archive_dir, environment_.group, logger_};
   std::atomic<bool> wants_clone_{false};
   std::atomic<bool> wants_restart_{false};
   std::atomic<bool> is_preparing_stop_{false};
-  std::uint64_t stop_at_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
+  std::uint64_t stop_deadline_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
   RelayLoops relay_loops_;
   const Session::Environment session_environment_{
-      environment_.config, home_,       status_, tunnels_, gate_,
-      environment_.keys,   clock_,      logins_, guard_,   logger_,
+      environment_.config, home_,       status_, tunnels_,        reply_gate_,
+      environment_.keys,   clock_,      logins_, resource_guard_, logger_,
       is_preparing_stop_,  relay_loops_};
   Sessions sessions_{session_environment_, environment_.tls};
   Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
@@ -169,29 +171,29 @@ class Service final : public SqlServer, private sql::Group::Listener {
 
   // Only the thread that runs the sql::Keeper uses the members from here to the next blank line.
   std::shared_ptr<Primary> primary_;
-  bool may_have_backup_ = true;  // the backup file left by `seshat restore` may still exist
+  bool may_have_restore_file_ = true;  // the backup file left by `seshat restore` may still exist
   std::string extensions_;
-  std::uint64_t extensions_at_ms_ = 0;
+  std::uint64_t next_extensions_scan_ms_ = 0;
   std::string locales_;
-  std::uint64_t locales_at_ms_ = 0;
+  std::uint64_t next_locales_scan_ms_ = 0;
 
   std::mutex publish_mutex_;  // guards the members of this block
   // The status after the last sql::Keeper::step(). It contains only this node's report.
   Status last_step_status_;
   std::atomic<std::uint64_t> last_step_ms_{0};
   sql::Report sent_report_;
-  std::uint64_t report_at_ms_ = 0;
+  std::uint64_t next_report_ms_ = 0;
   std::string logged_problem_;
-  bool was_ready_ = false;
+  bool has_logged_readiness_ = false;
 
   std::mutex mutex_;      // guards the next four members
   sql::Reports reports_;  // latest reports of the other nodes
   bool has_new_reports_ = false;
-  bool has_changed_ = false;
+  bool needs_keeper_step_ = false;
   bool is_stopping_ = false;
-  std::condition_variable changed_;
-  std::thread thread_;
-  std::list<PeriodicThread> watchers_;
+  std::condition_variable keeper_wakeup_;
+  std::thread keeper_thread_;
+  std::list<PeriodicThread> periodic_threads_;
 };
 
 // =================================================================================================
@@ -208,15 +210,15 @@ inline Service::~Service() {
     const std::lock_guard lock(mutex_);
     is_stopping_ = true;
   }
-  changed_.notify_one();
-  if (thread_.joinable()) thread_.join();
+  keeper_wakeup_.notify_one();
+  if (keeper_thread_.joinable()) keeper_thread_.join();
   sessions_.close();
-  watchers_.clear();
+  periodic_threads_.clear();
   command_pool_.stop();
 }
 
 inline bool Service::prepare_stop() {
-  constexpr std::uint64_t kHandoverMs = 25'000;
+  constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_stop_.exchange(true)) {
     const SharedStatus::Snapshot now = status_.now();
     const auto can_take_over = [&](NodeId voter) {
@@ -224,34 +226,35 @@ inline bool Service::prepare_stop() {
     };
     if (!now->view.log.is_established || std::ranges::none_of(now->view.voters, can_take_over))
       return true;
-    stop_at_ms_ = clock_.now_ms() + kHandoverMs;
+    stop_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_transfer(NodeId{});
     view_changed();
   }
-  return !environment_.group.view().transfer_to || clock_.now_ms() >= stop_at_ms_;
+  return !environment_.group.view().transfer_to || clock_.now_ms() >= stop_deadline_ms_;
 }
 
-inline void Service::start_watchers() {
-  watchers_.emplace_back().start("seshat-watchdog", kMaxStepInterval, [this] {
+inline void Service::start_periodic_threads() {
+  periodic_threads_.emplace_back().start("seshat-watchdog", kMaxStepInterval, [this] {
     if (last_step_ms_ != 0 && clock_.now_ms() > last_step_ms_ + 2 * kMaxStepInterval.count())
       publish();
   });
-  watchers_.emplace_back().start("seshat-probe", postgres::Probe::kInterval, [this] {
+  periodic_threads_.emplace_back().start("seshat-probe", postgres::Probe::kInterval, [this] {
     if (const auto primary = status_.now()->primary) primary->probe.run();
   });
-  watchers_.emplace_back().start("seshat-guard", postgres::Guard::kInterval, [this] {
-    const SharedStatus::Snapshot now = status_.now();
-    if (now->own().state == sql::State::kReplica) {
-      if (has_replica_port()) guard_.enforce_key_access();
-      if (sessions_.has_replica_clients()) guard_.protect_replay();
-      guard_.run(false);
-    }
-    if (now->primary && guard_.run(now->primary->probe.take_lock_table_full()))
-      now->primary->probe.restart_timers();
-  });
+  periodic_threads_.emplace_back().start(
+      "seshat-guard", postgres::ResourceGuard::kInterval, [this] {
+        const SharedStatus::Snapshot now = status_.now();
+        if (now->own_report().state == sql::State::kReplica) {
+          if (has_replica_port()) resource_guard_.enforce_key_access();
+          if (sessions_.has_replica_clients()) resource_guard_.free_locks_for_replay();
+          resource_guard_.run(false);
+        }
+        if (now->primary && resource_guard_.run(now->primary->probe.take_lock_table_full()))
+          now->primary->probe.restart_timers();
+      });
   if (environment_.config.sql.archive_dir.empty()) return;
-  watchers_.emplace_back().start("seshat-archive", postgres::Archive::kInterval,
-                                 [this] { archive_.run(); });
+  periodic_threads_.emplace_back().start("seshat-archive", postgres::Archive::kInterval,
+                                         [this] { archive_.run(); });
 }
 
 inline void Service::run() {
@@ -260,7 +263,7 @@ inline void Service::run() {
   sql::Keeper keeper(environment_.group, server, {system_random});
   std::unique_lock lock(mutex_);
   while (!is_stopping_) {
-    has_changed_ = false;
+    needs_keeper_step_ = false;
     if (std::exchange(has_new_reports_, false)) {
       keeper.reports() = reports_;
       keeper.reports().record_report(keeper.view().self, keeper.report(), clock_.now_ms());
@@ -270,7 +273,8 @@ inline void Service::run() {
     std::this_thread::sleep_for(keeper.is_busy() ? kMinStepInterval : kStepInterval);
     lock.lock();
     if (!keeper.is_busy())
-      changed_.wait_for(lock, kMaxStepInterval, [this] { return has_changed_ || is_stopping_; });
+      keeper_wakeup_.wait_for(lock, kMaxStepInterval,
+                              [this] { return needs_keeper_step_ || is_stopping_; });
   }
   lock.unlock();
   if (primary_) primary_->outbox.stop();
@@ -283,16 +287,16 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (wants_clone_.exchange(false)) keeper.request_clone();
   if (wants_restart_.exchange(false) && primary_)
     keeper.restart({"the primary has stopped serving"});
-  keeper.set_archives_from(archive_.next_piece());
+  keeper.set_first_unarchived_piece(archive_.next_piece());
   if (keeper.report().state == sql::State::kReplica && sessions_.has_replica_clients())
-    guard_.protect_replay();
+    resource_guard_.free_locks_for_replay();
   keeper.step(clock_.now_ms());
   const sql::View& view = keeper.view();
   if (keeper.report().primary_in != Term{} && !primary_) {
     const std::size_t workers =
         environment_.config.sql.max_connections + postgres::kSpareConnections;
-    auto started = Primary::start({home_, environment_.keys, counts_, logger_, view.log.database,
-                                   view.history_name(), workers},
+    auto started = Primary::start({home_, environment_.keys, outbox_counts_, logger_,
+                                   view.log.database, view.history_name(), workers},
                                   clock_);
     if (!started) keeper.restart({"the outbox can't start: " + started.error().text});
     if (started) primary_ = *std::move(started);
@@ -306,25 +310,25 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
                          {{view.self, report}},
                          server.installation() ? server.installation()->bin : "",
                          keeper.failures(),
-                         keeper.commits_wait(),
+                         keeper.are_commits_blocked(),
                          primary_};
     last_step_ms_ = clock_.now_ms();
   }
   publish();
   if (ended) ended->outbox.stop();
   commands_.drop_idle_backups();
-  if (report.admits_clients && std::exchange(may_have_backup_, false))
+  if (report.admits_clients && std::exchange(may_have_restore_file_, false))
     home_.remove(backup::kRestoredSqlFile);
 }
 
 inline void Service::describe_installation(sql::Report& report,
                                            const postgres::Installation& installation) {
-  if (clock_.now_ms() >= extensions_at_ms_) {
-    extensions_at_ms_ = clock_.now_ms() + 4 * sql::Reports::kIntervalMs;
+  if (clock_.now_ms() >= next_extensions_scan_ms_) {
+    next_extensions_scan_ms_ = clock_.now_ms() + 4 * sql::Reports::kIntervalMs;
     extensions_ = postgres::extensions_of(installation);
   }
-  if (clock_.now_ms() >= locales_at_ms_) {
-    locales_at_ms_ = clock_.now_ms() + 10'000;
+  if (clock_.now_ms() >= next_locales_scan_ms_) {
+    next_locales_scan_ms_ = clock_.now_ms() + 10'000;
     locales_.clear();
     const auto add = [this](std::string_view name) {
       locales_ += postgres::normalize_locale(name) + " ";
@@ -358,7 +362,7 @@ inline void Service::publish() {
     if (const sql::Report* report = reports.of(node, now_ms)) now.reports[node] = *report;
     if (now.report_of(node).can_lead && now.report_of(node).is_current) candidates.push_back(node);
   }
-  environment_.group.set_candidates(std::move(candidates));
+  environment_.group.set_transfer_candidates(std::move(candidates));
   sessions_.check(now);
   log_changes(own, now);
   status_.publish(now);
@@ -367,8 +371,8 @@ inline void Service::publish() {
                     report.primary_in, report.admits_clients, report.replica_in, report.source_in,
                     report.is_current);
   };
-  if (now_ms < report_at_ms_ && urgent_fields(own) == urgent_fields(sent_report_)) return;
-  report_at_ms_ = now_ms + sql::Reports::kIntervalMs;
+  if (now_ms < next_report_ms_ && urgent_fields(own) == urgent_fields(sent_report_)) return;
+  next_report_ms_ = now_ms + sql::Reports::kIntervalMs;
   sent_report_ = own;
   for (const NodeId node : now.view.members) {
     if (node != now.view.self)
@@ -380,10 +384,10 @@ inline void Service::publish() {
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
 // probe keeps failing; any other server, if it blocks sql::Keeper::step(). A hung primary is also
-// restarted: at once if another node can take over, otherwise after kRestartMs.
+// restarted: at once if another node can take over, otherwise after kRestartAfterHangMs.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
                                          sql::Report& own) {
-  constexpr std::uint64_t kRestartMs = 20'000;
+  constexpr std::uint64_t kRestartAfterHangMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
   const bool is_primary = own.primary_in != Term{};
   const postgres::Probe::Failure failure =
@@ -399,7 +403,8 @@ inline void Service::replace_hung_server(const Status& now, const sql::Reports& 
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
   // Let Raft check for a stalled disk, which a restart of PostgreSQL would not cure.
   if (!is_replaced) environment_.group.probe_disk();
-  if (is_primary && (is_replaced || failure.duration_ms > kRestartMs)) wants_restart_ = true;
+  if (is_primary && (is_replaced || failure.duration_ms > kRestartAfterHangMs))
+    wants_restart_ = true;
 }
 
 inline void Service::log_changes(const sql::Report& report, const Status& now) {
@@ -414,7 +419,7 @@ inline void Service::log_changes(const sql::Report& report, const Status& now) {
     logger_.log(is_transient ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
                 {{"state", name_of(report.state)}});
   }
-  if (now.admits_clients() && !std::exchange(was_ready_, true)) {
+  if (now.admits_clients() && !std::exchange(has_logged_readiness_, true)) {
     logger_.info("ready for SQL clients", {{"address", environment_.config.sql.addr}});
   }
 }
@@ -427,27 +432,27 @@ inline sql::Metrics Service::metrics() const {
   };
   sql::Metrics metrics;
   metrics.not_serving = now->why_not_serving();
-  metrics.is_primary = now->own().state == sql::State::kPrimary;
+  metrics.is_primary = now->own_report().state == sql::State::kPrimary;
   metrics.primary = now->admits_clients() ? now->view.leader.value : 0;
   // The SQL group's term is 0 while SQL is being enabled node by node; that is not a problem.
-  if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own().is_current)) {
+  if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own_report().is_current)) {
     metrics.not_current_reason =
         "this node has no current copy of the SQL database; see seshat sql status";
   }
-  metrics.commits_wait = now->commits_wait;
-  metrics.archive_fails = !archive_.problem().empty();
+  metrics.are_commits_blocked = now->are_commits_blocked;
+  metrics.is_archiving_failing = !archive_.problem().empty();
   metrics.archive_lag_secs = archive_.lag_secs();
   metrics.archive_gaps = archive_.gaps();
-  metrics.outbox_waiting = now->primary ? now->primary->outbox.waiting() : 0;
-  metrics.has_copy = has_copy(now->own());
+  metrics.outbox_waiting = now->primary ? now->primary->outbox.pending_transaction_count() : 0;
+  metrics.has_copy = has_copy(now->own_report());
   for (const auto& [node, report] : now->reports) metrics.copies += has_copy(report) ? 1 : 0;
   metrics.wal_end_bytes = log.end;
   metrics.kept_wal_bytes = log.kept_bytes();
-  metrics.replay_lag_bytes = now->own().lag_bytes;
+  metrics.replay_lag_bytes = now->own_report().lag_bytes;
   metrics.connections = sessions_.count();
   metrics.failures = now->failures;
-  metrics.outbox_executed = counts_.executed;
-  metrics.outbox_failed = counts_.failed;
+  metrics.outbox_executed = outbox_counts_.executed_commands;
+  metrics.outbox_failed = outbox_counts_.failed_commands;
   return metrics;
 }
 

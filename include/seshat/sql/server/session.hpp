@@ -3,7 +3,7 @@
 //
 //   first packets: TLS, then a startup or a request to cancel
 //       │
-//       ├── this node has the primary ──> who may log in ──> its socket; replies pass the Gate
+//       ├── this node has the primary ──> who may log in ──> its socket; replies pass ReplyGate
 //       ├── another node has it ────────> a tunnel, and there another Session
 //       └── sql.replica_addr ───────────> who may log in ──> this node's replica
 //
@@ -55,9 +55,9 @@ class Session {
  public:
   using Pipe = postgres::Pipe;
   enum class EndpointKind : std::uint8_t {
-    kPort,         // the TCP port sql.addr
-    kReplicaPort,  // the TCP port sql.replica_addr
-    kTunnel,  // a connection that another node forwards to this node, the leader
+    kPort,           // the TCP port sql.addr
+    kReplicaPort,    // the TCP port sql.replica_addr
+    kTunnel,         // a connection that another node forwards to this node, the leader
     kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
     kKeysSocket,     // the Unix socket by which SQL functions reach the Redis keys
   };
@@ -76,11 +76,11 @@ class Session {
     const postgres::Home& home;
     const SharedStatus& status;
     Tunnels& tunnels;
-    Gate& gate;
+    ReplyGate& gate;
     sql::Keys& keys;
     const Clock& clock;
     Logins& logins;
-    const postgres::Guard& guard;
+    const postgres::ResourceGuard& resource_guard;
     const Logger& logger;
     const std::atomic<bool>& is_stopping;
     RelayLoops& relay_loops;
@@ -91,7 +91,7 @@ class Session {
         connection_(std::move(connection)),
         client_(connection_.client),
         caller_(connection_.caller),
-        deadline_ms_(environment.clock.now_ms() + kFirstPacketMs) {}
+        deadline_ms_(environment.clock.now_ms() + kFirstPacketTimeoutMs) {}
 
   void run() {
     if (const std::optional<Refusal> refusal = serve()) {
@@ -102,7 +102,7 @@ class Session {
   }
   // Stops counting this session towards sql.max_connections. Call it after run().
   void release_connection() {
-    if (counted_user_) environment_.logins.release_connection(*counted_user_);
+    if (connection_slot_user_) environment_.logins.release_connection(*connection_slot_user_);
   }
 
   // Ends the session if its PostgreSQL server is no longer the primary (or replica) that the
@@ -110,12 +110,14 @@ class Session {
   void check(const Status& now) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
-        (route_ == Route::kPrimary && (now.primary != primary_ || now.own().primary_in != term_)) ||
-        (route_ == Route::kCloneSource && now.own().source_in != term_) ||
+        (route_ == Route::kPrimary &&
+         (now.primary != primary_ || now.own_report().primary_in != term_)) ||
+        (route_ == Route::kCloneSource && now.own_report().source_in != term_) ||
         (route_ == Route::kTunnel && now.view.term > term_) ||
-        (route_ == Route::kReplica && (now.view.leads || now.own().state != sql::State::kReplica));
+        (route_ == Route::kReplica &&
+         (now.view.leads || now.own_report().state != sql::State::kReplica));
     const bool has_lost_access =
-        is_trusted_ && environment_.keys.access() == sql::Keys::Access::kRestricted;
+        is_passwordless_login_ && environment_.keys.access() == sql::Keys::Access::kRestricted;
     const bool must_stop = now.view.is_stopping && server_ != nullptr;
     if ((has_lost_role || has_lost_access || must_stop) && !is_ended_.exchange(true)) {
       deadline_ms_ = environment_.clock.now_ms() + kFinalErrorTimeoutMs;
@@ -141,7 +143,7 @@ class Session {
   // kCloneSource is this leader's PostgreSQL replica, which other nodes clone before its promotion.
   enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
-  enum class Reply : std::uint8_t {
+  enum class ReplyKind : std::uint8_t {
     kOther,
     kReadOnlyError,
     kNewDatabase,
@@ -156,15 +158,15 @@ class Session {
   using MaybeError = std::optional<Refusal>;  // the fatal error to send to the client, if any
   using Kind = pgwire::FirstPacket::Kind;
 
-  static constexpr std::uint64_t kFirstPacketMs = 10'000;
+  static constexpr std::uint64_t kFirstPacketTimeoutMs = 10'000;
   static constexpr std::uint64_t kFinalErrorTimeoutMs = 1'000;
-  static constexpr std::uint64_t kLoginMs = 60'000;
+  static constexpr std::uint64_t kLoginTimeoutMs = 60'000;
   static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // size limit of one login message
 
   // How long a new client waits for a server to become available, as during an election.
   static constexpr std::chrono::milliseconds kServerWaitTimeout{3'000};
 
-  [[nodiscard]] static Refusal lost_server() {
+  [[nodiscard]] static Refusal lost_server_error() {
     return {"57P01",
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
@@ -172,11 +174,11 @@ class Session {
   [[nodiscard]] static Refusal cannot_connect_now(const std::string& why) {
     return {"57P03", why + "; see `seshat sql status`"};
   }
-  [[nodiscard]] KeyQueries key_queries(KeyQueries::Announce announce,
+  [[nodiscard]] KeyQueries key_queries(KeyQueries::RegisterCall register_call,
                                        std::function<bool()> is_allowed = {}) const {
     const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
     return KeyQueries(
-        {environment_.keys, max_bytes, is_ended_, std::move(announce), std::move(is_allowed)});
+        {environment_.keys, max_bytes, is_ended_, std::move(register_call), std::move(is_allowed)});
   }
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPort ||
@@ -196,47 +198,46 @@ class Session {
   [[nodiscard]] MaybeError serve();
   [[nodiscard]] MaybeError read_first_packet();
   [[nodiscard]] MaybeError connect();
-  [[nodiscard]] MaybeError admit();
+  [[nodiscard]] MaybeError check_startup_parameters();
   [[nodiscard]] MaybeError cancel();
-  [[nodiscard]] MaybeError serve_functions();
-  [[nodiscard]] MaybeError serve_node();
+  [[nodiscard]] MaybeError serve_sql_functions();
+  [[nodiscard]] MaybeError serve_internal_client();
   [[nodiscard]] MaybeError serve_client();
   [[nodiscard]] MaybeError pause_outbox();
   [[nodiscard]] MaybeError log_in();
   [[nodiscard]] MaybeError authorize();
-  [[nodiscard]] MaybeError change_to_stand_in(std::string& greeting);
+  [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& greeting);
   [[nodiscard]] MaybeError relay();
   // The next three functions decide whether the Relay may forward bytes. Only the last may block.
-  [[nodiscard]] bool may_pass_request_now(std::string_view bytes);
-  [[nodiscard]] bool may_pass_replies_now(std::string_view bytes);
-  [[nodiscard]] bool may_pass_replies(std::string_view& bytes);
-  [[nodiscard]] static Reply kind_of(const pgwire::Scanner& reply);
-  [[nodiscard]] std::optional<std::string> complete_reply();
-  void note_passed_replies() {
-    may_send_error_ = replies_.is_between_messages() && replies_.type() != 'E';
+  [[nodiscard]] bool may_forward_request_now(std::string_view bytes);
+  [[nodiscard]] bool may_forward_replies_now(std::string_view bytes);
+  [[nodiscard]] bool may_forward_replies(std::string_view& bytes);
+  [[nodiscard]] static ReplyKind kind_of(const pgwire::Scanner& reply);
+  [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
+  void note_forwarded_replies() {
+    may_send_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
 
   const Environment& environment_;
   const NewConnection connection_;
   std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if the client uses TLS
   Caller caller_;
-  pgwire::FirstPacket packet_;
-  bool is_for_keys_ = false;  // the client has connected to the database `keys`
-  postgres::Pid pid_ = 0;  // process id of the session's PostgreSQL backend
+  pgwire::FirstPacket first_packet_;
+  bool uses_keys_database_ = false;  // the client has connected to the database `keys`
+  postgres::Pid pid_ = 0;            // process id of the session's PostgreSQL backend
   // The oid of the client's database. It is set only after a login at this node's primary.
   postgres::Oid database_ = 0;
-  std::string login_error_;     // why the login has failed, for the node's log
+  std::string login_error_;  // why the login has failed, for the node's log
   Logins::Rights rights_;
-  std::optional<std::string> counted_user_;
-  std::string last_request_bytes_;
+  std::optional<std::string> connection_slot_user_;
+  std::string previous_request_tail_;
   std::optional<Refusal> final_error_;
   // Whether the client has logged in at a TCP port without a password.
-  std::atomic<bool> is_trusted_{false};
-  std::string received_;  // bytes read from the client, but not processed yet
-  pgwire::Scanner replies_{512};
+  std::atomic<bool> is_passwordless_login_{false};
+  std::string unprocessed_input_;  // bytes read from the client, but not processed yet
+  pgwire::Scanner reply_scanner_{512};
   // The bytes of the last read from PostgreSQL, with Seshat's own notices inserted.
-  std::string
-      replies_with_notices_;
+  std::string replies_with_notices_;
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
   bool may_send_error_ = true;
@@ -258,30 +259,33 @@ class Session {
 
 inline Session::MaybeError Session::serve() {
   if (MaybeError fatal_error = read_first_packet();
-      fatal_error || packet_.kind == Kind::kIncomplete)
+      fatal_error || first_packet_.kind == Kind::kIncomplete)
     return fatal_error;
-  set_deadline(caller_ == Caller::kNode ? 0 : environment_.clock.now_ms() + kLoginMs);
-  if (connection_.endpoint_kind == EndpointKind::kKeysSocket) return serve_functions();
+  set_deadline(caller_ == Caller::kNode ? 0 : environment_.clock.now_ms() + kLoginTimeoutMs);
+  if (connection_.endpoint_kind == EndpointKind::kKeysSocket) return serve_sql_functions();
   if (MaybeError fatal_error = connect()) return fatal_error;
-  if (packet_.kind == Kind::kCancel) return cancel();
-  pgwire::Parameters& parameters = packet_.parameters;
+  if (first_packet_.kind == Kind::kCancel) return cancel();
+  pgwire::Parameters& parameters = first_packet_.parameters;
   if (parameters["database"].empty()) parameters["database"] = parameters["user"];
-  is_for_keys_ = route_ != Route::kTunnel && parameters["database"] == postgres::kKeysDatabase;
-  return caller_ == Caller::kNode ? serve_node() : serve_client();
+  uses_keys_database_ =
+      route_ != Route::kTunnel && parameters["database"] == postgres::kKeysDatabase;
+  return caller_ == Caller::kNode ? serve_internal_client() : serve_client();
 }
 
-inline Session::MaybeError Session::serve_functions() {
-  const auto announce = [this](const postgres::Outbox::Call& call) {
+inline Session::MaybeError Session::serve_sql_functions() {
+  const auto register_call = [this](const postgres::Outbox::Call& call) {
     const std::shared_ptr<Primary> primary = environment_.status.now()->primary;
-    return primary ? primary->outbox.announce(call) : Error{"this node has no primary"};
+    return primary ? primary->outbox.register_call(call) : Error{"this node has no primary"};
   };
-  if (client_->write(KeyQueries::greeting())) key_queries(announce).serve(*client_, received_);
+  if (client_->write(KeyQueries::greeting()))
+    key_queries(register_call).serve(*client_, unprocessed_input_);
   return std::nullopt;
 }
 
-inline Session::MaybeError Session::serve_node() {
-  if (is_for_keys_ && primary_) return pause_outbox();
-  if (!server_->write(pgwire::startup(packet_.parameters, packet_.version))) return lost_server();
+inline Session::MaybeError Session::serve_internal_client() {
+  if (uses_keys_database_ && primary_) return pause_outbox();
+  if (!server_->write(pgwire::startup(first_packet_.parameters, first_packet_.version)))
+    return lost_server_error();
   return relay();
 }
 
@@ -301,9 +305,9 @@ inline Session::MaybeError Session::pause_outbox() {
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
 // checks the password, and this node answers the queries.
 inline Session::MaybeError Session::serve_client() {
-  const std::string user = packet_.parameters["user"].substr(0, 63);
-  const std::string database = packet_.parameters["database"].substr(0, 63);
-  MaybeError fatal_error = route_ == Route::kTunnel ? std::nullopt : admit();
+  const std::string user = first_packet_.parameters["user"].substr(0, 63);
+  const std::string database = first_packet_.parameters["database"].substr(0, 63);
+  MaybeError fatal_error = route_ == Route::kTunnel ? std::nullopt : check_startup_parameters();
   if (!fatal_error) fatal_error = log_in();
   if (fatal_error) login_error_ = fatal_error->text;
   const std::string address = connection_.host + ":" + std::to_string(connection_.port);
@@ -318,16 +322,16 @@ inline Session::MaybeError Session::serve_client() {
         {{"address", address}, {"user", user}, {"database", database}, {"pid", pid_}});
   }
   set_deadline(0);
-  if (!is_for_keys_) return relay();
+  if (!uses_keys_database_) return relay();
   const auto is_allowed = [this] {
     const Result<Logins::Rights> rights = environment_.logins.rights_of(pid_);
     return !is_ended_ && rights && rights->may_use_keys;
   };
-  key_queries(nullptr, is_allowed).serve(*client_, received_);
+  key_queries(nullptr, is_allowed).serve(*client_, unprocessed_input_);
   return std::nullopt;
 }
 
-// Reads the startup or cancel packet into `packet_`. Before that packet, a client may request GSS
+// Reads the startup or cancel packet into `first_packet_`. Before that packet, a client may request GSS
 // encryption and then TLS. Bytes that directly follow an encryption request are refused, because
 // they are not encrypted.
 inline Session::MaybeError Session::read_first_packet() {
@@ -337,28 +341,30 @@ inline Session::MaybeError Session::read_first_packet() {
   constexpr char kTlsHandshake = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
   for (int requests = 0;;) {
-    if (requests == 0 && !has_tls && connection_.tls && received_.starts_with(kTlsHandshake)) {
-      client_ = std::make_shared<TlsPipe>(client_, connection_.tls, std::exchange(received_, {}));
+    if (requests == 0 && !has_tls && connection_.tls &&
+        unprocessed_input_.starts_with(kTlsHandshake)) {
+      client_ = std::make_shared<TlsPipe>(client_, connection_.tls,
+                                          std::exchange(unprocessed_input_, {}));
       has_tls = true;
     }
-    packet_ = pgwire::first_packet(received_);
-    if (packet_.kind == Kind::kInvalid) return invalid;
-    if (packet_.kind == Kind::kIncomplete) {
+    first_packet_ = pgwire::first_packet(unprocessed_input_);
+    if (first_packet_.kind == Kind::kInvalid) return invalid;
+    if (first_packet_.kind == Kind::kIncomplete) {
       const std::string_view bytes = client_->read();
       if (bytes.empty()) return std::nullopt;
-      received_ += bytes;
+      unprocessed_input_ += bytes;
       continue;
     }
-    received_.erase(0, packet_.size_bytes);
-    if (packet_.kind != Kind::kTls && packet_.kind != Kind::kGss) break;
-    if (!received_.empty() || has_tls || ++requests > 2) return invalid;
-    has_tls = packet_.kind == Kind::kTls && connection_.tls != nullptr;
+    unprocessed_input_.erase(0, first_packet_.size_bytes);
+    if (first_packet_.kind != Kind::kTls && first_packet_.kind != Kind::kGss) break;
+    if (!unprocessed_input_.empty() || has_tls || ++requests > 2) return invalid;
+    has_tls = first_packet_.kind == Kind::kTls && connection_.tls != nullptr;
     (void)client_->write(has_tls ? "S" : "N");
     if (has_tls) client_ = std::make_shared<TlsPipe>(client_, connection_.tls);
   }
   const bool needs_tls =
       is_tcp_client() && environment_.config.sql.tls == Config::SqlTls::kRequired;
-  if (!needs_tls || has_tls || packet_.kind == Kind::kCancel) return std::nullopt;
+  if (!needs_tls || has_tls || first_packet_.kind == Kind::kCancel) return std::nullopt;
   return Refusal{"28000",
                  "this node takes only connections with TLS (sql.tls): use sslmode=require"};
 }
@@ -376,7 +382,7 @@ inline Session::MaybeError Session::connect() {
       return now.has_primary() ? Route::kPrimary : Route::kCloneSource;
     if (is_replica_port) {
       const bool has_replica =
-          now.own().state == sql::State::kReplica && now.view.log.is_established;
+          now.own_report().state == sql::State::kReplica && now.view.log.is_established;
       return has_replica && !now.view.leads ? Route::kReplica : Route::kNone;
     }
     return is_open && connection_.endpoint_kind != EndpointKind::kTunnel ? Route::kTunnel
@@ -392,9 +398,9 @@ inline Session::MaybeError Session::connect() {
   if (is_stopping()) return Refusal{"57P03", "this node is stopping: connect to another one"};
   const Route route = choose_route(*now);
   if (route == Route::kNone) {
-    const std::string why = is_replica_port
-                                ? "this node's server is " + std::string(name_of(now->own().state))
-                                : now->why_not_serving();
+    const std::string why =
+        is_replica_port ? "this node's server is " + std::string(name_of(now->own_report().state))
+                        : now->why_not_serving();
     return cannot_connect_now(why.empty() ? "this node is starting, or the primary has just changed"
                                           : why);
   }
@@ -421,8 +427,8 @@ inline Session::MaybeError Session::connect() {
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
 // may use any user name. If that client asks for the database named after its user (the default),
 // and no such database exists, it is connected to the database "app".
-inline Session::MaybeError Session::admit() {
-  pgwire::Parameters& parameters = packet_.parameters;
+inline Session::MaybeError Session::check_startup_parameters() {
+  pgwire::Parameters& parameters = first_packet_.parameters;
   const std::string user = parameters["user"];
   if (user == postgres::kAdmin || user == postgres::kLocalUser) {
     return Refusal{
@@ -437,7 +443,7 @@ inline Session::MaybeError Session::admit() {
   // client has left. Parameters are sent in sorted order, so this lower-case name overrides any
   // other capitalization that the client has used.
   parameters["post_auth_delay"] = "0";
-  if (is_for_keys_) parameters["database"] = "postgres";
+  if (uses_keys_database_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {
     parameters["default_transaction_read_only"] = "on";
   }
@@ -459,7 +465,7 @@ inline Session::MaybeError Session::admit() {
 
 // Forwards a cancel request. There is no reply; the client waits until the connection is closed.
 inline Session::MaybeError Session::cancel() {
-  if (server_->write(pgwire::cancel(packet_.cancel_key))) (void)server_->read();
+  if (server_->write(pgwire::cancel(first_packet_.cancel_key))) (void)server_->read();
   return std::nullopt;
 }
 
@@ -467,59 +473,60 @@ inline Session::MaybeError Session::cancel() {
 // authentication requests are forwarded, so no query runs before authorize().
 inline Session::MaybeError Session::log_in() {
   const std::shared_ptr<Pipe> first_server = server_;
-  postgres::Messages replies(*first_server, kMaxLoginBytes);
-  postgres::Messages answers(*client_, kMaxLoginBytes, std::exchange(received_, {}));
+  postgres::PgMessageReader server_messages(*first_server, kMaxLoginBytes);
+  postgres::PgMessageReader client_messages(*client_, kMaxLoginBytes,
+                                            std::exchange(unprocessed_input_, {}));
   const bool needs_password =
-      route_ != Route::kTunnel && packet_.parameters["user"] != postgres::kLocalUser;
-  (void)server_->write(pgwire::startup(packet_.parameters, packet_.version));
+      route_ != Route::kTunnel && first_packet_.parameters["user"] != postgres::kLocalUser;
+  (void)server_->write(pgwire::startup(first_packet_.parameters, first_packet_.version));
   std::string unsent;
   std::size_t greeting_at = 0;  // offset in `unsent` of the messages after AuthenticationOk
 
   bool has_password = false;
-  while (replies.type() != 'Z') {
-    if (!replies.next()) return cannot_connect_now("the primary is changing");
-    const std::uint64_t number = pgwire::Reader(replies.body()).number(4);
-    if (replies.type() == 'K') pid_ = number;
-    unsent += replies.bytes();
-    if (replies.type() == 'E') {
-      login_error_ = pgwire::field_of(replies.body(), 'M');
-      if (pgwire::field_of(replies.body(), 'C') == "57P01")
+  while (server_messages.type() != 'Z') {
+    if (!server_messages.next()) return cannot_connect_now("the primary is changing");
+    const std::uint64_t number = pgwire::Reader(server_messages.body()).number(4);
+    if (server_messages.type() == 'K') pid_ = number;
+    unsent += server_messages.bytes();
+    if (server_messages.type() == 'E') {
+      login_error_ = pgwire::field_of(server_messages.body(), 'M');
+      if (pgwire::field_of(server_messages.body(), 'C') == "57P01")
         return cannot_connect_now("the primary is changing");
       (void)client_->write(unsent);
       return std::nullopt;
     }
-    if (replies.type() == 'R' && number == 0) {
+    if (server_messages.type() == 'R' && number == 0) {
       if (needs_password && !has_password)
         return Refusal{"28000", "this role is for Seshat itself"};
       greeting_at = unsent.size();
     }
-    if (replies.type() != 'R' || (number != 10 && number != 11))
+    if (server_messages.type() != 'R' || (number != 10 && number != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
     has_password = true;
-    if (!client_->write(std::exchange(unsent, {})) || !answers.next()) return std::nullopt;
-    (void)server_->write(answers.bytes());
+    if (!client_->write(std::exchange(unsent, {})) || !client_messages.next()) return std::nullopt;
+    (void)server_->write(client_messages.bytes());
   }
   if (MaybeError fatal_error = authorize()) return fatal_error;
-  std::string_view rest = replies.unread();
-  if (!rights_.stand_in.empty()) {
+  std::string_view rest = server_messages.unread();
+  if (!rights_.stand_in_role.empty()) {
     unsent.resize(greeting_at);
     rest = {};
-    if (MaybeError fatal_error = change_to_stand_in(unsent)) return fatal_error;
+    if (MaybeError fatal_error = reconnect_as_stand_in_role(unsent)) return fatal_error;
   }
-  received_ = answers.unread();
-  is_trusted_ = is_tcp_client() && !has_password;
+  unprocessed_input_ = client_messages.unread();
+  is_passwordless_login_ = is_tcp_client() && !has_password;
   has_logged_in_ = true;
 
-  if (!client_->write(unsent) || !may_pass_replies(rest) || !client_->write(rest))
+  if (!client_->write(unsent) || !may_forward_replies(rest) || !client_->write(rest))
     has_logged_in_ = false;
   return std::nullopt;
 }
 
-// Reconnects an operator's session as the role `rights_.stand_in`, which has only the rights of
+// Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights of
 // the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
 // `greeting`.
-inline Session::MaybeError Session::change_to_stand_in(std::string& greeting) {
-  const Result<void> prepared = environment_.logins.prepare_stand_in(rights_);
+inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& greeting) {
+  const Result<void> prepared = environment_.logins.ensure_stand_in_role(rights_);
   const auto socket =
       prepared ? environment_.home.connect(postgres::Port::kServer) : prepared.error();
   if (!socket) return Refusal{"57P03", socket.error().text};
@@ -528,17 +535,19 @@ inline Session::MaybeError Session::change_to_stand_in(std::string& greeting) {
     if (is_ended_) return cannot_connect_now("the primary is changing");
     server_ = *socket;
   }
-  pgwire::Parameters parameters = packet_.parameters;
-  parameters["user"] = rights_.stand_in;
+  pgwire::Parameters parameters = first_packet_.parameters;
+  parameters["user"] = rights_.stand_in_role;
   parameters.emplace("role", rights_.owner);
-  (void)server_->write(pgwire::startup(parameters, packet_.version));
-  for (postgres::Messages replies(*server_, kMaxLoginBytes); replies.next();) {
-    const char type = replies.type();
-    if (type == 'E') return Refusal{"28000", std::string(pgwire::field_of(replies.body(), 'M'))};
-    if (type == 'K') pid_ = pgwire::Reader(replies.body()).number(4);
+  (void)server_->write(pgwire::startup(parameters, first_packet_.version));
+  for (postgres::PgMessageReader server_messages(*server_, kMaxLoginBytes);
+       server_messages.next();) {
+    const char type = server_messages.type();
+    if (type == 'E')
+      return Refusal{"28000", std::string(pgwire::field_of(server_messages.body(), 'M'))};
+    if (type == 'K') pid_ = pgwire::Reader(server_messages.body()).number(4);
     // Skip the authentication ('R') and protocol version ('v') messages, because the client gets
     // them from its original login.
-    if (type != 'R' && type != 'v') greeting += replies.bytes();
+    if (type != 'R' && type != 'v') greeting += server_messages.bytes();
     if (type == 'Z') return std::nullopt;
   }
   return cannot_connect_now("the primary is changing");
@@ -546,23 +555,23 @@ inline Session::MaybeError Session::change_to_stand_in(std::string& greeting) {
 
 inline Session::MaybeError Session::authorize() {
   // PostgreSQL truncates names to 63 bytes.
-  const std::string user = packet_.parameters["user"].substr(0, 63);
+  const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const Result<Logins::Rights> rights = route_ == Route::kTunnel
                                             ? Logins::Rights{.is_managed = true}
                                             : environment_.logins.rights_of(pid_);
   if (!rights) return cannot_connect_now(rights.error().text);
   if (!environment_.logins.acquire_connection(user, rights->is_managed))
     return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
-  counted_user_ = user;
+  connection_slot_user_ = user;
   rights_ = *rights;
   if (route_ == Route::kTunnel) return std::nullopt;  // the leader has done the checks below
   if (!rights->is_admitted)
     return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};
-  if (route_ == Route::kReplica && environment_.guard.is_banned(user))
+  if (route_ == Route::kReplica && environment_.resource_guard.is_banned(user))
     return Refusal{"53200",
                    "this replica refuses " + user +
                        " for ten minutes, because its advisory locks have filled the lock table"};
-  if (is_for_keys_ && !rights->may_use_keys)
+  if (uses_keys_database_ && !rights->may_use_keys)
     return Refusal{"42501", "permission denied for the keys: see `seshat sql keys`"};
   if (!rights->may_connect) {
     return Refusal{"42501",
@@ -580,24 +589,24 @@ inline Session::MaybeError Session::authorize() {
 // Returns whether request bytes may be forwarded at once. No database may be dropped or copied
 // until the Outbox has scanned all databases, so until then requests with the word "database" must
 // wait. DROP and CREATE DATABASE can't run inside a function, so their text is always in a request.
-inline bool Session::may_pass_request_now(std::string_view bytes) {
+inline bool Session::may_forward_request_now(std::string_view bytes) {
   has_sent_terminate_ = bytes.ends_with(pgwire::Body().message('X'));
   constexpr std::string_view kKeyword = "database";
-  if (!primary_ || primary_->outbox.is_scanned()) return true;
-  const std::string text = last_request_bytes_ + to_lower(bytes);
-  last_request_bytes_ = text.substr(text.size() - std::min(text.size(), kKeyword.size()));
+  if (!primary_ || primary_->outbox.is_initial_scan_done()) return true;
+  const std::string text = previous_request_tail_ + to_lower(bytes);
+  previous_request_tail_ = text.substr(text.size() - std::min(text.size(), kKeyword.size()));
   return text.find(kKeyword) == std::string::npos;
 }
 
 inline Session::MaybeError Session::relay() {
   Relay relay(environment_.relay_loops.next(), *client_, *server_,
-              {std::bind_front(&Session::may_pass_request_now, this),
+              {std::bind_front(&Session::may_forward_request_now, this),
                [this](std::string_view&) { return primary_->outbox.await_scan(); }},
-              {std::bind_front(&Session::may_pass_replies_now, this),
-               std::bind_front(&Session::may_pass_replies, this)});
-  relay.run(received_, [this] {
+              {std::bind_front(&Session::may_forward_replies_now, this),
+               std::bind_front(&Session::may_forward_replies, this)});
+  relay.run(unprocessed_input_, [this] {
     if (may_send_error_ && (is_ended_ || !has_sent_terminate_)) {
-      const Refusal last = final_error_.value_or(lost_server());
+      const Refusal last = final_error_.value_or(lost_server_error());
       (void)client_->write(pgwire::error("FATAL", last.code, last.text));
     }
     client_->finish();
@@ -606,48 +615,50 @@ inline Session::MaybeError Session::relay() {
   return std::nullopt;
 }
 
-// Classifies a message from PostgreSQL. Returns Reply::kCommit for any message after which a
+// Classifies a message from PostgreSQL. Returns ReplyKind::kCommit for any message after which a
 // transaction may have committed.
-inline Session::Reply Session::kind_of(const pgwire::Scanner& reply) {
+inline Session::ReplyKind Session::kind_of(const pgwire::Scanner& reply) {
   const char type = reply.type();
-  if (type == 'E' && pgwire::field_of(reply.body(), 'C') == "25006") return Reply::kReadOnlyError;
+  if (type == 'E' && pgwire::field_of(reply.body(), 'C') == "25006")
+    return ReplyKind::kReadOnlyError;
   const std::string_view tag = type == 'C' ? pgwire::Reader(reply.body()).text() : "";
-  if (tag == "CREATE DATABASE") return Reply::kNewDatabase;
-  if (tag == "COMMIT PREPARED") return Reply::kPreparedCommit;
-  return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT") ? Reply::kCommit
-                                                                           : Reply::kOther;
+  if (tag == "CREATE DATABASE") return ReplyKind::kNewDatabase;
+  if (tag == "COMMIT PREPARED") return ReplyKind::kPreparedCommit;
+  return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT") ? ReplyKind::kCommit
+                                                                           : ReplyKind::kOther;
 }
 
 // Returns whether reply bytes may be forwarded without waiting. Returns false if `bytes` is
 // large, because scanning it would delay the other clients of the event loop.
-inline bool Session::may_pass_replies_now(std::string_view bytes) {
-  if (bytes.size() >= Relay::kLargeBytes) return false;
-  pgwire::Scanner replies = replies_;
+inline bool Session::may_forward_replies_now(std::string_view bytes) {
+  if (bytes.size() >= Relay::kLargeReadBytes) return false;
+  pgwire::Scanner replies = reply_scanner_;
   while (!bytes.empty()) {
-    const Reply kind = replies.next(bytes) && database_ != 0 ? kind_of(replies) : Reply::kOther;
-    if (kind == Reply::kOther) continue;
-    if (kind != Reply::kCommit || !primary_->outbox.has_nothing_to_await(database_, pid_))
+    const ReplyKind kind =
+        replies.next(bytes) && database_ != 0 ? kind_of(replies) : ReplyKind::kOther;
+    if (kind == ReplyKind::kOther) continue;
+    if (kind != ReplyKind::kCommit || !primary_->outbox.has_nothing_to_await(database_, pid_))
       return false;
   }
   if (primary_ && (is_ended_ || !environment_.gate.may_reply_now(term_))) return false;
-  replies_ = std::move(replies);
-  note_passed_replies();
+  reply_scanner_ = std::move(replies);
+  note_forwarded_replies();
   return true;
 }
 
 // Does the work that is due before PostgreSQL's latest message is forwarded, such as awaiting the
 // at_commit commands of a COMMIT. Returns a notice for the client, "" if there is none, or nullopt
 // if the message must not be sent.
-inline std::optional<std::string> Session::complete_reply() {
+inline std::optional<std::string> Session::prepare_to_forward_reply() {
   const auto notice = [](std::string_view code, const std::string& text) {
     return text.empty() ? text : pgwire::error("WARNING", code, text);
   };
-  const Reply kind = kind_of(replies_);
-  if (kind == Reply::kReadOnlyError) {
-    const std::string why = environment_.status.now()->own().problem;
+  const ReplyKind kind = kind_of(reply_scanner_);
+  if (kind == ReplyKind::kReadOnlyError) {
+    const std::string why = environment_.status.now()->own_report().problem;
     return notice("53100", why.starts_with("transactions are read-only") ? why : "");
   }
-  if (kind == Reply::kNewDatabase) {
+  if (kind == ReplyKind::kNewDatabase) {
     const Result<void> accepted =
         accept_new_databases("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
                              std::to_string(pid_) + ")), datdba, 'MEMBER')");
@@ -655,23 +666,23 @@ inline std::optional<std::string> Session::complete_reply() {
     final_error_ = {"22023", accepted.error().text};
     return std::nullopt;
   }
-  if (kind == Reply::kOther) return "";
+  if (kind == ReplyKind::kOther) return "";
   const std::optional<std::string> warning =
-      primary_->outbox.await(database_, kind == Reply::kPreparedCommit ? 0 : pid_);
+      primary_->outbox.await_commands(database_, kind == ReplyKind::kPreparedCommit ? 0 : pid_);
   return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
 }
 
 // Waits until the reply `bytes` may be forwarded, and inserts Seshat's warnings into them.
 // Returns false if the bytes must never be sent. A warning goes before the message that caused
 // it, or after that message if its beginning was already sent.
-inline bool Session::may_pass_replies(std::string_view& bytes) {
+inline bool Session::may_forward_replies(std::string_view& bytes) {
   replies_with_notices_.clear();
   std::size_t copied = 0;  // how much of `bytes` was copied to `replies_with_notices_`
   for (std::string_view rest = bytes; !rest.empty();) {
-    const bool begins_here = replies_.is_between_messages();
+    const bool begins_here = reply_scanner_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();
-    if (!replies_.next(rest) || database_ == 0) continue;
-    const std::optional<std::string> notice = complete_reply();
+    if (!reply_scanner_.next(rest) || database_ == 0) continue;
+    const std::optional<std::string> notice = prepare_to_forward_reply();
     if (!notice) {
       is_ended_ = true;
       return false;
@@ -681,7 +692,7 @@ inline bool Session::may_pass_replies(std::string_view& bytes) {
     replies_with_notices_.append(bytes.substr(copied, place - copied)).append(*notice);
     copied = place;
   }
-  Gate& gate = environment_.gate;
+  ReplyGate& gate = environment_.gate;
   if (primary_ && !bytes.empty() &&
       !(caller_ == Caller::kNode ? gate.still_leads(term_, is_ended_)
                                  : gate.may_reply(term_, is_ended_))) {
@@ -689,7 +700,7 @@ inline bool Session::may_pass_replies(std::string_view& bytes) {
     return false;
   }
   if (!replies_with_notices_.empty()) bytes = replies_with_notices_.append(bytes.substr(copied));
-  note_passed_replies();
+  note_forwarded_replies();
   return true;
 }
 

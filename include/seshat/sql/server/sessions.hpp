@@ -45,14 +45,14 @@ class Sessions {
   Sessions(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
       : environment_(environment), tls_(std::move(tls)) {
     const std::size_t files = file_shares(environment.config).sql;
-    max_external_ =
+    max_client_sessions_ =
         std::min<std::size_t>(environment.config.sql.max_connections + postgres::kSpareConnections +
                                   postgres::kLoginConnections,
                               std::max<std::size_t>(files * 2 / 5, 4));
   }
   ~Sessions() {
     close();
-    for (auto& [id, running] : running_) running.thread.join();
+    for (auto& [id, running] : running_sessions_) running.thread.join();
   }
   Sessions(const Sessions&) = delete;
   Sessions& operator=(const Sessions&) = delete;
@@ -63,7 +63,7 @@ class Sessions {
     is_closed_ = true;
     acceptors_.stop();
     const std::lock_guard lock(mutex_);
-    for (const auto& [id, running] : running_) running.session->abort();
+    for (const auto& [id, running] : running_sessions_) running.session->abort();
   }
 
   // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
@@ -73,19 +73,20 @@ class Sessions {
   void check(const Status& now) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
-    for (const auto& [id, running] : running_) running.session->check(now);
+    for (const auto& [id, running] : running_sessions_) running.session->check(now);
   }
   void set_tls(std::shared_ptr<const tls::Context> tls) {
     const std::lock_guard lock(mutex_);
     tls_ = std::move(tls);
   }
   // Returns the number of client connections, including those that other nodes forward to this one.
-  [[nodiscard]] std::size_t count() const { return external_count_; }
+  [[nodiscard]] std::size_t count() const { return client_session_count_; }
 
   [[nodiscard]] bool has_replica_clients() {
     const std::lock_guard lock(mutex_);
-    return std::ranges::any_of(
-        running_, [](const auto& each) { return each.second.session->is_replica_client(); });
+    return std::ranges::any_of(running_sessions_, [](const auto& each) {
+      return each.second.session->is_replica_client();
+    });
   }
 
  private:
@@ -103,7 +104,7 @@ class Sessions {
   void keep_alive(Acceptors::Socket& socket) const;
   // The next two functions require that `mutex_` is held.
   void remove_ended_sessions();
-  [[nodiscard]] bool make_room();
+  [[nodiscard]] bool make_room_for_client();
 
   [[nodiscard]] static std::string host_of(const Acceptors::Protocol::endpoint& address) {
     const std::string host = Acceptors::as_tcp(address).address().to_string();
@@ -116,16 +117,16 @@ class Sessions {
   }
 
   const Session::Environment& environment_;
-  std::size_t max_external_ = 0;
+  std::size_t max_client_sessions_ = 0;
   Acceptors acceptors_;
   std::atomic<bool> is_closed_{false};
 
   std::mutex mutex_;  // guards writes to the members below
   std::shared_ptr<const tls::Context> tls_;
-  std::map<std::uint64_t, RunningSession> running_;
+  std::map<std::uint64_t, RunningSession> running_sessions_;
   std::uint64_t next_id_ = 0;
-  std::atomic<std::size_t> external_count_{0};
-  UnauthenticatedConnections unauthenticated_;
+  std::atomic<std::size_t> client_session_count_{0};
+  UnauthenticatedConnections unauthenticated_connections_;
 };
 
 // =================================================================================================
@@ -198,7 +199,7 @@ inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
   const auto set = [&](int option, std::string_view name, int value) {
     for (std::size_t i = 0; given && i < given->size(); ++i) {
       if ((*given)[i].first == name)
-        value = config::tcp_setting(name, (*given)[i].second).value_or(0);
+        value = config::parse_tcp_setting(name, (*given)[i].second).value_or(0);
     }
     if (value != 0) ::setsockopt(socket.native_handle(), IPPROTO_TCP, option, &value, sizeof value);
   };
@@ -228,12 +229,12 @@ inline void Sessions::add(Session::NewConnection connection) {
   };
   const std::lock_guard lock(mutex_);
   const bool is_external = !host.empty();
-  if (is_closed_ || (is_external && !make_room())) return refuse();
+  if (is_closed_ || (is_external && !make_room_for_client())) return refuse();
   if (environment_.config.has_sql_tls() && is_external &&
       connection.endpoint_kind != EndpointKind::kTunnel)
     connection.tls = tls_;
   const std::uint64_t id = next_id_++;
-  RunningSession& running = running_[id];
+  RunningSession& running = running_sessions_[id];
   running.session = std::make_unique<Session>(environment_, std::move(connection));
   try {
     running.thread = std::thread([&running] {
@@ -243,34 +244,36 @@ inline void Sessions::add(Session::NewConnection connection) {
       running.has_ended = true;
     });
   } catch (const std::system_error&) {
-    running_.erase(id);
+    running_sessions_.erase(id);
     return refuse();
   }
   running.is_external = is_external;
-  if (is_external) ++external_count_;
-  if (is_external) unauthenticated_.add(id, host);
+  if (is_external) ++client_session_count_;
+  if (is_external) unauthenticated_connections_.add(id, host);
 }
 
 inline void Sessions::remove_ended_sessions() {
-  for (auto at = running_.begin(); at != running_.end();) {
+  for (auto at = running_sessions_.begin(); at != running_sessions_.end();) {
     RunningSession& running = at->second;
     const bool has_ended = running.has_ended;
-    if (has_ended || running.session->has_logged_in()) unauthenticated_.remove(at->first);
+    if (has_ended || running.session->has_logged_in())
+      unauthenticated_connections_.remove(at->first);
     if (has_ended) running.thread.join();
-    if (has_ended && running.is_external) --external_count_;
-    at = has_ended ? running_.erase(at) : std::next(at);
+    if (has_ended && running.is_external) --client_session_count_;
+    at = has_ended ? running_sessions_.erase(at) : std::next(at);
   }
 }
 
 // Returns whether another client may connect. At the limit, it aborts a session that has not logged
 // in. An aborted session may take a moment to end, so the limit can be exceeded by up to 64.
-inline bool Sessions::make_room() {
-  if (external_count_ >= max_external_) remove_ended_sessions();
-  if (external_count_ < max_external_) return true;
-  const std::optional<UnauthenticatedConnections::Id> oldest = unauthenticated_.next_to_close();
-  if (!oldest || external_count_ >= max_external_ + 64) return false;
-  unauthenticated_.remove(*oldest);
-  running_.at(*oldest).session->abort();
+inline bool Sessions::make_room_for_client() {
+  if (client_session_count_ >= max_client_sessions_) remove_ended_sessions();
+  if (client_session_count_ < max_client_sessions_) return true;
+  const std::optional<UnauthenticatedConnections::Id> oldest =
+      unauthenticated_connections_.next_to_close();
+  if (!oldest || client_session_count_ >= max_client_sessions_ + 64) return false;
+  unauthenticated_connections_.remove(*oldest);
+  running_sessions_.at(*oldest).session->abort();
   return true;
 }
 

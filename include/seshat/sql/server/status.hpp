@@ -32,8 +32,8 @@ struct Status {
   sql::View view;
   std::map<NodeId, sql::Report> reports;  // recent reports by node, including this node's
   std::string bin;                        // directory of PostgreSQL's programs; empty: not found
-  std::uint64_t failures = 0;  // how often this node's PostgreSQL has failed
-  bool commits_wait = false;  // commits are blocked until a majority has the database
+  std::uint64_t failures = 0;             // how often this node's PostgreSQL has failed
+  bool are_commits_blocked = false;       // commits are blocked until a majority has the database
   std::shared_ptr<Primary> primary = {};  // null unless this node runs the primary
 
   [[nodiscard]] const sql::Report& report_of(NodeId node) const {
@@ -41,7 +41,7 @@ struct Status {
     const auto found = reports.find(node);
     return found == reports.end() ? kNoReport : found->second;
   }
-  [[nodiscard]] const sql::Report& own() const { return report_of(view.self); }
+  [[nodiscard]] const sql::Report& own_report() const { return report_of(view.self); }
   [[nodiscard]] bool has_primary() const {
     return view.term != Term{} && report_of(view.leader).primary_in == view.term;
   }
@@ -92,32 +92,32 @@ class SharedStatus {
   void publish(Status status) {
     auto next = std::make_shared<const Status>(std::move(status));
     const std::lock_guard lock(mutex_);
-    now_ = std::move(next);
-    changed_.notify_all();
+    latest_status_ = std::move(next);
+    status_changed_.notify_all();
   }
   // Returns the most recently published status.
   [[nodiscard]] Snapshot now() const {
     const std::lock_guard lock(mutex_);
-    return now_;
+    return latest_status_;
   }
   // Waits up to `time` until the status satisfies `predicate`, and returns the latest status.
   template <class Predicate>
   [[nodiscard]] Snapshot await(std::chrono::milliseconds time, Predicate predicate) const {
     std::unique_lock lock(mutex_);
-    changed_.wait_for(lock, time, [&] { return is_closed_ || predicate(*now_); });
-    return now_;
+    status_changed_.wait_for(lock, time, [&] { return is_closed_ || predicate(*latest_status_); });
+    return latest_status_;
   }
   // Makes all current and future calls of await() return at once.
   void close() {
     const std::lock_guard lock(mutex_);
     is_closed_ = true;
-    changed_.notify_all();
+    status_changed_.notify_all();
   }
 
  private:
   mutable std::mutex mutex_;
-  mutable std::condition_variable changed_;
-  Snapshot now_ = std::make_shared<const Status>();
+  mutable std::condition_variable status_changed_;
+  Snapshot latest_status_ = std::make_shared<const Status>();
   bool is_closed_ = false;
 };
 

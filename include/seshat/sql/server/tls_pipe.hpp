@@ -26,20 +26,20 @@ class TlsPipe final : public postgres::Pipe {
       : transport_(std::move(transport)),
         context_(std::move(context)),
         session_(*context_),
-        received_(std::move(received)) {}
+        initial_input_(std::move(received)) {}
 
   [[nodiscard]] std::string_view read() override {
     std::size_t end = 0;
     while (end == 0 && !session_.has_ended()) {
-      const std::string first = std::exchange(received_, {});
+      const std::string first = std::exchange(initial_input_, {});
       const std::string_view bytes = first.empty() ? transport_->read() : first;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = session_.is_established();
-      (void)session_.open(bytes, plain_, end);
+      (void)session_.open(bytes, plaintext_, end);
       if (!was_established && !transport_->write(std::exchange(session_.output(), {}))) break;
     }
-    return {plain_.data(), end};
+    return {plaintext_.data(), end};
   }
   [[nodiscard]] bool write(std::string_view bytes) override {
     std::string encrypted(bytes);
@@ -65,20 +65,20 @@ class TlsPipe final : public postgres::Pipe {
     if (!bytes || bytes->empty()) return bytes;
     std::size_t end = 0;
     const std::lock_guard lock(mutex_);
-    (void)session_.open(*bytes, plain_, end);
+    (void)session_.open(*bytes, plaintext_, end);
     if (end == 0) return std::nullopt;
-    return std::string_view(plain_.data(), end);
+    return std::string_view(plaintext_.data(), end);
   }
   // Encrypts and writes `bytes` without blocking. The view `bytes` stays unchanged until all of
   // its TLS records are written, and is then emptied.
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
-    if (unsent_.empty()) {
+    if (unsent_records_.empty()) {
       const std::lock_guard lock(mutex_);
-      if (!session_.seal(records_.assign(bytes))) return false;
-      unsent_ = records_;
+      if (!session_.seal(encrypted_records_.assign(bytes))) return false;
+      unsent_records_ = encrypted_records_;
     }
-    if (!transport_->try_write(unsent_)) return false;
-    if (unsent_.empty()) bytes = {};
+    if (!transport_->try_write(unsent_records_)) return false;
+    if (unsent_records_.empty()) bytes = {};
     return true;
   }
   void watch(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
@@ -96,10 +96,10 @@ class TlsPipe final : public postgres::Pipe {
   const std::shared_ptr<const tls::Context> context_;
   std::mutex mutex_;  // guards session_
   tls::Session session_;
-  std::string received_;
-  std::string plain_;
-  std::string records_;
-  std::string_view unsent_;  // the part of `records_` that is not written yet
+  std::string initial_input_;
+  std::string plaintext_;
+  std::string encrypted_records_;
+  std::string_view unsent_records_;  // the part of `encrypted_records_` that is not written yet
 };
 
 }  // namespace seshat::sql_server

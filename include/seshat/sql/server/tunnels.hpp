@@ -46,23 +46,23 @@ struct Message {
   enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
 
   Kind kind = Kind::kData;
-  std::uint64_t tunnel = 0;  // id of the tunnel
-  std::uint64_t number = 0;  // sequence number, counted per tunnel and direction
+  std::uint64_t tunnel = 0;      // id of the tunnel
+  std::uint64_t number = 0;      // sequence number, counted per tunnel and direction
   std::uint64_t read_bytes = 0;  // total bytes that the sender has read, for flow control
   // The payload, possibly empty; in a kOpen message, the client's host.
   std::string bytes = {};
-  Term term = {};                // in a kOpen message, the term in which the receiver leads
+  Term term = {};  // in a kOpen message, the term in which the receiver leads
   Caller caller = Caller::kClient;
 };
 
 class Tunnel final : public postgres::Pipe {
  public:
   static constexpr std::size_t kWindowBytes = 256 << 10;
-  static constexpr std::uint64_t kPingMs = 1'000;
+  static constexpr std::uint64_t kPingIntervalMs = 1'000;
   static constexpr std::uint64_t kPeerTimeoutMs = 10'000;
 
   Tunnel(sql::Group& group, NodeId peer, std::uint64_t id, const Clock& clock)
-      : group_(group), peer_(peer), id_(id), clock_(clock), received_at_ms_(clock.now_ms()) {}
+      : group_(group), peer_(peer), id_(id), clock_(clock), last_receive_ms_(clock.now_ms()) {}
 
   void open(Term term, Caller caller, const std::string& host) {
     const std::lock_guard lock(mutex_);
@@ -71,7 +71,7 @@ class Tunnel final : public postgres::Pipe {
 
   [[nodiscard]] std::string_view read() override {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [this] { return is_readable(); });
+    state_changed_.wait(lock, [this] { return is_readable(); });
     lock.unlock();
     return try_read().value_or("");
   }
@@ -79,7 +79,7 @@ class Tunnel final : public postgres::Pipe {
     while (try_write(bytes)) {
       if (bytes.empty()) return true;
       std::unique_lock lock(mutex_);
-      changed_.wait(lock, [this] { return is_writable(); });
+      state_changed_.wait(lock, [this] { return is_writable(); });
     }
     return false;
   }
@@ -90,21 +90,21 @@ class Tunnel final : public postgres::Pipe {
   // Closes the tunnel. Bytes that have already arrived can still be read.
   void close() override {
     const std::lock_guard lock(mutex_);
-    end();
+    close_locked();
   }
 
   [[nodiscard]] std::optional<std::string_view> try_read() override {
     const std::lock_guard lock(mutex_);
     if (!is_readable()) return std::nullopt;
-    last_read_ = std::exchange(received_, {});
-    read_bytes_ += last_read_.size();
-    if (read_bytes_ - reported_bytes_ >= kPartBytes) send({Message::Kind::kData});
-    return last_read_;
+    last_read_buffer_ = std::exchange(receive_buffer_, {});
+    read_bytes_ += last_read_buffer_.size();
+    if (read_bytes_ - reported_read_bytes_ >= kMaxPayloadBytes) send({Message::Kind::kData});
+    return last_read_buffer_;
   }
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     const std::lock_guard lock(mutex_);
     while (!bytes.empty() && !is_closed_ && is_writable()) {
-      const std::string_view part = bytes.substr(0, kPartBytes);
+      const std::string_view part = bytes.substr(0, kMaxPayloadBytes);
       written_bytes_ += part.size();
       send({.kind = Message::Kind::kData, .bytes = std::string(part)});
       bytes.remove_prefix(part.size());
@@ -113,14 +113,14 @@ class Tunnel final : public postgres::Pipe {
   }
   void watch(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
     const std::lock_guard lock(mutex_);
-    (what == postgres::PipeEvent::kReadable ? reader_ : writer_) = &watcher;
+    (what == postgres::PipeEvent::kReadable ? read_watcher_ : write_watcher_) = &watcher;
     notify();
   }
 
   void receive(const Message& message) {
     const std::lock_guard lock(mutex_);
-    if (!can_accept(message) || message.kind == Message::Kind::kClose) return end();
-    take(message);
+    if (!can_accept(message) || message.kind == Message::Kind::kClose) return close_locked();
+    accept_message(message);
   }
   // Handles `message` without the node's event loop, if it is the next in sequence and has a
   // payload. Returns whether it was handled. The calling thread itself runs the tunnel's reader
@@ -130,8 +130,8 @@ class Tunnel final : public postgres::Pipe {
     std::unique_lock lock(mutex_);
     if (!can_accept(message) || message.kind != Message::Kind::kData || message.bytes.empty())
       return false;
-    postgres::PipeWatcher* reader = std::exchange(reader_, nullptr);
-    take(message);
+    postgres::PipeWatcher* reader = std::exchange(read_watcher_, nullptr);
+    accept_message(message);
     lock.unlock();
     if (reader != nullptr) reader->pipe_is_ready(message.bytes.size() <= kSmallBytes);
     return true;
@@ -141,47 +141,50 @@ class Tunnel final : public postgres::Pipe {
   [[nodiscard]] bool tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
-    if (now_ms - received_at_ms_ > kPeerTimeoutMs) end();
-    if (now_ms - sent_at_ms_ >= kPingMs) send({Message::Kind::kData});
+    if (now_ms - last_receive_ms_ > kPeerTimeoutMs) close_locked();
+    if (now_ms - last_send_ms_ >= kPingIntervalMs) send({Message::Kind::kData});
     return !is_closed_;
   }
 
  private:
-  static constexpr std::size_t kPartBytes = kWindowBytes / 4;
+  static constexpr std::size_t kMaxPayloadBytes = kWindowBytes / 4;
 
   // The functions below require that `mutex_` is held.
   [[nodiscard]] bool is_readable() const {
-    return !received_.empty() || is_finished_ || is_closed_;
+    return !receive_buffer_.empty() || has_peer_finished_writing_ || is_closed_;
   }
   [[nodiscard]] bool is_writable() const {
-    return is_closed_ || written_bytes_ + kPartBytes - peer_read_bytes_ <= kWindowBytes;
+    return is_closed_ || written_bytes_ + kMaxPayloadBytes - peer_read_bytes_ <= kWindowBytes;
   }
   [[nodiscard]] bool can_accept(const Message& message) const {
     return !is_closed_ && message.number == next_receive_number_ &&
-           received_.size() + message.bytes.size() <= kWindowBytes;
+           receive_buffer_.size() + message.bytes.size() <= kWindowBytes;
   }
-  void take(const Message& message) {
+  void accept_message(const Message& message) {
     ++next_receive_number_;
-    received_at_ms_ = clock_.now_ms();
-    if (message.kind == Message::Kind::kData) received_ += message.bytes;
+    last_receive_ms_ = clock_.now_ms();
+    if (message.kind == Message::Kind::kData) receive_buffer_ += message.bytes;
     peer_read_bytes_ = message.read_bytes;
-    is_finished_ = is_finished_ || message.kind == Message::Kind::kFinish;
+    has_peer_finished_writing_ =
+        has_peer_finished_writing_ || message.kind == Message::Kind::kFinish;
     notify();
   }
   void notify() {
-    changed_.notify_all();
-    if (reader_ != nullptr && is_readable()) std::exchange(reader_, nullptr)->pipe_is_ready(false);
-    if (writer_ != nullptr && is_writable()) std::exchange(writer_, nullptr)->pipe_is_ready(false);
+    state_changed_.notify_all();
+    if (read_watcher_ != nullptr && is_readable())
+      std::exchange(read_watcher_, nullptr)->pipe_is_ready(false);
+    if (write_watcher_ != nullptr && is_writable())
+      std::exchange(write_watcher_, nullptr)->pipe_is_ready(false);
   }
   void send(Message message) {
     if (is_closed_) return;
     message.tunnel = id_;
     message.number = next_send_number_++;
-    message.read_bytes = reported_bytes_ = read_bytes_;
-    sent_at_ms_ = clock_.now_ms();
+    message.read_bytes = reported_read_bytes_ = read_bytes_;
+    last_send_ms_ = clock_.now_ms();
     group_.send(peer_, {MessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
   }
-  void end() {
+  void close_locked() {
     send({Message::Kind::kClose});
     is_closed_ = true;
     notify();
@@ -191,22 +194,23 @@ class Tunnel final : public postgres::Pipe {
   const NodeId peer_;
   const std::uint64_t id_;
   const Clock& clock_;
-  std::string last_read_;  // the bytes that the last read returned; only the reader uses them
+  std::string
+      last_read_buffer_;  // the bytes that the last read returned; only the reader uses them
 
   std::mutex mutex_;  // guards the members below
-  std::condition_variable changed_;
-  postgres::PipeWatcher* reader_ = nullptr;
-  postgres::PipeWatcher* writer_ = nullptr;
-  std::string received_;
+  std::condition_variable state_changed_;
+  postgres::PipeWatcher* read_watcher_ = nullptr;
+  postgres::PipeWatcher* write_watcher_ = nullptr;
+  std::string receive_buffer_;
   std::uint64_t next_send_number_ = 0;
   std::uint64_t next_receive_number_ = 0;
   std::uint64_t read_bytes_ = 0;
-  std::uint64_t reported_bytes_ = 0;
+  std::uint64_t reported_read_bytes_ = 0;
   std::uint64_t written_bytes_ = 0;
   std::uint64_t peer_read_bytes_ = 0;
-  std::uint64_t received_at_ms_;
-  std::uint64_t sent_at_ms_ = 0;
-  bool is_finished_ = false;
+  std::uint64_t last_receive_ms_;
+  std::uint64_t last_send_ms_ = 0;
+  bool has_peer_finished_writing_ = false;
   bool is_closed_ = false;
 };
 
@@ -243,7 +247,7 @@ class Tunnels {
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
-  // was handled. See sql::Group::Listener::received_early().
+  // was handled. See sql::Group::Listener::try_receive_early().
   [[nodiscard]] bool receive_early(NodeId from, const Message& message) {
     std::unique_lock lock(mutex_);
     const auto found = tunnels_.find({from, message.tunnel});

@@ -27,25 +27,28 @@ namespace seshat::sql_server {
 class Users {
  public:
   using Connection = postgres::Connection;
-  using Open = std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
+  using OpenDatabase =
+      std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
 
   // Manages users through `primary`, a connection to the primary's database `postgres`. `open`
   // connects to other databases. `major` is PostgreSQL's major version.
-  Users(Connection& primary, Open open, std::uint32_t major)
-      : primary_(primary), open_(std::move(open)), major_(major) {}
+  Users(Connection& primary, OpenDatabase open, std::uint32_t major)
+      : primary_(primary), open_database_(std::move(open)), major_version_(major) {}
 
   // The next three functions create a database owner, a read-only user and an operator,
   // respectively. If the user exists, they change its password.
-  [[nodiscard]] Result<std::string> set_owner(const std::string& name, const std::string& password);
-  [[nodiscard]] Result<std::string> set_reader(const std::string& name, const std::string& database,
-                                               const std::string& password);
-  [[nodiscard]] Result<std::string> set_operator(const std::string& name,
+  [[nodiscard]] Result<std::string> upsert_owner(const std::string& name,
                                                  const std::string& password);
+  [[nodiscard]] Result<std::string> upsert_reader(const std::string& name,
+                                                  const std::string& database,
+                                                  const std::string& password);
+  [[nodiscard]] Result<std::string> upsert_operator(const std::string& name,
+                                                    const std::string& password);
   [[nodiscard]] Result<std::string> allow_keys(const std::string& name, bool is_allowed);
   [[nodiscard]] Result<std::string> add_group(const std::string& name);
   // Adds `name` to `group`, or removes it. `group` may also be a user.
-  [[nodiscard]] Result<std::string> set_member(const std::string& name, const std::string& group,
-                                               bool is_member);
+  [[nodiscard]] Result<std::string> set_membership(const std::string& name,
+                                                   const std::string& group, bool is_member);
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
   [[nodiscard]] Result<std::string> lock(const std::string& name, bool is_locked);
   // Removes the user `name`, and the roles that this user has created.
@@ -53,7 +56,7 @@ class Users {
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
   [[nodiscard]] Result<Connection::Rows> list() {
-    return primary_.query("SELECT rolname, " + std::string(kKind) + R"sql(,
+    return primary_.query("SELECT rolname, " + std::string(kRoleKindSql) + R"sql(,
       pg_has_role(oid, 'seshat_keys', 'USAGE'), NOT rolcanlogin,
       (SELECT count(*) FROM pg_stat_activity WHERE r.oid::int8 = )sql" +
                           postgres::login_role_sql() + R"sql(),
@@ -63,13 +66,14 @@ class Users {
          OR r.oid IN (SELECT grantee FROM aclexplode(datacl) WHERE privilege_type = 'CONNECT'))
       FROM pg_authid r WHERE NOT rolsuper AND (rolcanlogin OR rolpassword IS NOT NULL
         OR rolname !~ '^(pg|seshat)_') AND oid NOT IN (SELECT id FROM )sql" +
-                          std::string(postgres::kStandIns) + ") ORDER BY 1");
+                          std::string(postgres::kStandInRolesQuery) + ") ORDER BY 1");
   }
 
  private:
   // SQL expression for the kind of the role in the pg_authid row `r`. The kind is "other" if a
   // user has created the role.
-  static constexpr std::string_view kKind = R"sql(coalesce((SELECT max(CASE roleid::regrole::text
+  static constexpr std::string_view kRoleKindSql =
+      R"sql(coalesce((SELECT max(CASE roleid::regrole::text
       WHEN 'seshat_users' THEN 'user' WHEN 'seshat_readers' THEN 'reader' WHEN 'seshat_operator' THEN 'operator'
       WHEN 'seshat_groups' THEN 'group' END)
     FROM pg_auth_members WHERE member = r.oid AND r.rolname <> 'seshat_operator'), 'other'))sql";
@@ -89,22 +93,22 @@ class Users {
     return text;
   }
   // Runs "SELECT `query`", and returns its single value, or "" if there is no row.
-  [[nodiscard]] Result<std::string> value_of(const std::string& query) {
+  [[nodiscard]] Result<std::string> select_value(const std::string& query) {
     const auto row = primary_.row("SELECT (SELECT " + query + ")");
     if (!row) return row.error();
     return row->front();
   }
   [[nodiscard]] Result<std::string> kind_of(const std::string& name) {
-    return value_of(std::string(kKind) +
-                    " FROM pg_authid r WHERE rolname = " + postgres::in_quotes(name));
+    return select_value(std::string(kRoleKindSql) +
+                        " FROM pg_authid r WHERE rolname = " + postgres::in_quotes(name));
   }
   [[nodiscard]] Result<std::string> owner_of(const std::string& database) {
-    return value_of("pg_get_userbyid(datdba) FROM pg_database WHERE datname = " +
-                    postgres::in_quotes(database));
+    return select_value("pg_get_userbyid(datdba) FROM pg_database WHERE datname = " +
+                        postgres::in_quotes(database));
   }
   // Validates the name and password for a role of this `kind`. Returns whether the role is new.
-  [[nodiscard]] Result<bool> check(const std::string& name, const std::string& password,
-                                   const std::string& kind);
+  [[nodiscard]] Result<bool> validate_role(const std::string& name, const std::string& password,
+                                           const std::string& kind);
   // Sets a user's password without logging it. `statements` run first, in the same transaction.
   [[nodiscard]] Result<void> set_password(const std::string& statements, const std::string& name,
                                           const std::string& password) {
@@ -123,8 +127,8 @@ class Users {
   [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
   // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
   // interrupted revoke() leaves the user locked out.
-  [[nodiscard]] std::string lock_note(const std::string& name) {
-    const auto is_locked = value_of(
+  [[nodiscard]] std::string locked_user_hint(const std::string& name) {
+    const auto is_locked = select_value(
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
     return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
@@ -136,7 +140,8 @@ class Users {
                                               const std::string& statement);
 
   // Runs each statement that `query` returns.
-  [[nodiscard]] static Result<void> run_each(Connection& connection, const std::string& query) {
+  [[nodiscard]] static Result<void> run_generated_statements(Connection& connection,
+                                                             const std::string& query) {
     const auto rows = connection.query(query);
     if (!rows) return rows.error();
     for (const Connection::Row& row : *rows) {
@@ -146,16 +151,16 @@ class Users {
   }
 
   Connection& primary_;
-  const Open open_;
-  const std::uint32_t major_;
+  const OpenDatabase open_database_;
+  const std::uint32_t major_version_;
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Result<bool> Users::check(const std::string& name, const std::string& password,
-                                 const std::string& kind) {
+inline Result<bool> Users::validate_role(const std::string& name, const std::string& password,
+                                         const std::string& kind) {
   constexpr std::size_t kMaxNameBytes = 63;
   const bool is_taken = name.starts_with("seshat") || name.starts_with("template") ||
                         name == "postgres" || name == postgres::kKeysDatabase ||
@@ -181,8 +186,9 @@ inline Result<bool> Users::check(const std::string& name, const std::string& pas
 
 // Creates a user who owns a database of the same name, or changes that user's password. The user
 // gets CREATEROLE only from PostgreSQL 16 on; in older versions it could then become a superuser.
-inline Result<std::string> Users::set_owner(const std::string& name, const std::string& password) {
-  const Result<bool> is_new = check(name, password, "user");
+inline Result<std::string> Users::upsert_owner(const std::string& name,
+                                               const std::string& password) {
+  const Result<bool> is_new = validate_role(name, password, "user");
   if (!is_new) return is_new.error();
   const std::string local(postgres::kLocalUser);
   const Result<std::string> owner = owner_of(name);
@@ -197,7 +203,7 @@ inline Result<std::string> Users::set_owner(const std::string& name, const std::
   const std::string creation =
       (renames ? "ALTER ROLE " + local + " RENAME TO " + role
                : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
-      "; ALTER ROLE " + role + " LOGIN CREATEDB" + (major_ >= 16 ? " CREATEROLE" : "");
+      "; ALTER ROLE " + role + " LOGIN CREATEDB" + (major_version_ >= 16 ? " CREATEROLE" : "");
   Result<void> done = set_password(*is_new ? creation : "", name, password);
   if (done && owner->empty()) done = primary_.run("CREATE DATABASE " + role + " OWNER " + role);
   return text_or_error(
@@ -207,15 +213,16 @@ inline Result<std::string> Users::set_owner(const std::string& name, const std::
 
 // Creates or updates a user who may only read `database`. The user gets a grant for each object,
 // because the role pg_read_all_data would also expose the password hashes of all users.
-inline Result<std::string> Users::set_reader(const std::string& name, const std::string& database,
-                                             const std::string& password) {
-  const Result<bool> is_new = check(name, password, "reader");
+inline Result<std::string> Users::upsert_reader(const std::string& name,
+                                                const std::string& database,
+                                                const std::string& password) {
+  const Result<bool> is_new = validate_role(name, password, "reader");
   if (!is_new) return is_new.error();
   Result<std::string> owner = owner_of(database);
   if (!owner) return owner;
   if (owner->empty() || *owner == postgres::kAdmin)
     return Error{"no user has a database " + database + "; see seshat sql users"};
-  const auto connection = open_(database);
+  const auto connection = open_database_(database);
   if (!connection) return connection.error();
   const std::string role = quoted(name);
   Result<void> done =
@@ -224,9 +231,9 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
                            : "",
                    name, password);
   if (!done) return done.error();
-  done =
-      run_each(**connection, "BEGIN; SELECT format('%s TO %I', what, " + postgres::in_quotes(name) +
-                                 R"sql() FROM (
+  done = run_generated_statements(**connection, "BEGIN; SELECT format('%s TO %I', what, " +
+                                                    postgres::in_quotes(name) +
+                                                    R"sql() FROM (
       SELECT format('GRANT CONNECT ON DATABASE %I', current_database())
       UNION ALL SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT %s', datdba::regrole, later)
         FROM pg_database, unnest('{USAGE ON SCHEMAS,SELECT ON TABLES,SELECT ON SEQUENCES}'::text[]) AS later
@@ -242,9 +249,9 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
 // Creates an operator, who may act as the owner of any database, or changes its password. Its
 // search_path is set to pg_catalog, because nodes of Seshat 1.0 rely on that path to protect
 // operators from users' code. Newer nodes switch roles instead (sql/server/logins.hpp).
-inline Result<std::string> Users::set_operator(const std::string& name,
-                                               const std::string& password) {
-  const Result<bool> is_new = check(name, password, "operator");
+inline Result<std::string> Users::upsert_operator(const std::string& name,
+                                                  const std::string& password) {
+  const Result<bool> is_new = validate_role(name, password, "operator");
   if (!is_new) return is_new.error();
   const std::string creation = "CREATE ROLE " + quoted(name) +
                                " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
@@ -265,17 +272,17 @@ inline Result<std::string> Users::allow_keys(const std::string& name, bool is_al
     return text_or_error(primary_.run("GRANT seshat_keys TO " + quoted(name)),
                          name + " may read and change all keys");
   if (Result<void> revoked = revoke("seshat_keys", name); !revoked) return revoked.error();
-  Result<std::string> groups = value_of(
+  Result<std::string> groups = select_value(
       "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
       "'seshat_keys', 'MEMBER') AND member = " +
       oid_of(name));
   if (!groups) return groups;
-  if (groups->empty()) return name + " may not use keys" + lock_note(name);
+  if (groups->empty()) return name + " may not use keys" + locked_user_hint(name);
   return Error{name + " may still use keys, as a member of " + *groups + ": see seshat sql member"};
 }
 
 inline Result<std::string> Users::add_group(const std::string& name) {
-  const Result<bool> is_new = check(name, "it needs no password", "group");
+  const Result<bool> is_new = validate_role(name, "it needs no password", "group");
   if (!is_new) return is_new.error();
   if (!*is_new) return "the group " + name + " exists already";
   return text_or_error(
@@ -283,8 +290,8 @@ inline Result<std::string> Users::add_group(const std::string& name) {
       "created the group " + name);
 }
 
-inline Result<std::string> Users::set_member(const std::string& name, const std::string& group,
-                                             bool is_member) {
+inline Result<std::string> Users::set_membership(const std::string& name, const std::string& group,
+                                                 bool is_member) {
   const Result<std::string> member_kind = kind_of(name);
   const Result<std::string> group_kind = kind_of(group);
   if (!member_kind || !group_kind) return member_kind ? group_kind : member_kind;
@@ -296,7 +303,7 @@ inline Result<std::string> Users::set_member(const std::string& name, const std:
                  "the member first"};
   if (!is_member) {
     const Result<void> revoked = revoke(group, name);
-    return text_or_error(revoked, name + " is no member of " + group + lock_note(name) +
+    return text_or_error(revoked, name + " is no member of " + group + locked_user_hint(name) +
                                       (*group_kind == "user" ? "; functions that it has made as " +
                                                                    group + " keep those rights"
                                                              : ""));
@@ -332,10 +339,10 @@ inline Result<void> Users::revoke(const std::string& role, const std::string& na
   const bool locks = (*state)[1] == "t";
   Result<void> done = locks ? lock_out(name) : Result<void>();
   if (done)
-    done = run_each(primary_, std::string("SELECT format('REVOKE %s FROM %s") +
-                                  (major_ >= 16 ? " GRANTED BY %s" : "") +
-                                  " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
-                                  grants);
+    done = run_generated_statements(
+        primary_, std::string("SELECT format('REVOKE %s FROM %s") +
+                      (major_version_ >= 16 ? " GRANTED BY %s" : "") +
+                      " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" + grants);
   if (done)
     done = primary_.run(
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
@@ -371,7 +378,7 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
                  : primary_.run("ALTER DATABASE " + quoted(row[0]) + " ALLOW_CONNECTIONS " + how);
     };
     Result<void> done = allow("true");
-    const auto connection = done ? open_(row[0]) : done.error();
+    const auto connection = done ? open_database_(row[0]) : done.error();
     if (done) done = allow("false");
     if (done) done = connection ? (*connection)->run(statement) : connection.error();
     if (!done) return done;
@@ -383,7 +390,7 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
 // query takes a role's creator to be the member that has the ADMIN option from the superuser (oid
 // 10). On a new role, only the creator has that option.
 inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
-  Result<std::string> oids = value_of(
+  Result<std::string> oids = select_value(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
       "pg_authid WHERE rolname = " +
       postgres::in_quotes(name) +
@@ -391,7 +398,7 @@ inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
       "'^pg_|^seshat_(local|keys|owner|users|readers|groups|operator|stand_ins|nobody)$' "
       "UNION SELECT roleid FROM pg_auth_members, family WHERE member = family.oid AND admin_option "
       "AND grantor = 10) TABLE family UNION SELECT id FROM " +
-      std::string(postgres::kStandIns) +
+      std::string(postgres::kStandInRolesQuery) +
       ", family WHERE family.oid::int8 IN (operator, owner)) AS roles");
   if (oids && oids->empty()) return Error{"there is no user " + name + "; see seshat sql users"};
   return oids;
@@ -411,14 +418,15 @@ inline Result<std::string> Users::lock(const std::string& name, bool is_locked) 
 
 // Forbids a user to log in, and ends its sessions. The sessions are ended first, because a
 // session could make ALTER ROLE fail by changing the user's password. On PostgreSQL replicas,
-// `Guard` ends the sessions.
+// `ResourceGuard` ends the sessions.
 inline Result<void> Users::lock_out(const std::string& name) {
   constexpr int kRounds = 30;
   Result<void> locked = Error{};
   for (int round = 0; round < kRounds; ++round) {
-    Result<std::string> ended = value_of(
-        "count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
-        postgres::in_quotes(name) + " OR usesysid <> 10 AND NOT " + postgres::is_admitted());
+    Result<std::string> ended =
+        select_value("count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
+                     postgres::in_quotes(name) + " OR usesysid <> 10 AND NOT " +
+                     postgres::may_stay_connected_sql());
     if (!ended) return ended.error();
     if (locked && *ended == "0") return {};
     if (!locked) locked = primary_.run("ALTER ROLE " + quoted(name) + " NOLOGIN");
@@ -436,15 +444,15 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
   Result<std::string> role_oids = dependent_roles_of(name);
   if (!role_oids) return role_oids;
   Result<std::string> owned =
-      value_of("string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
-               " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " +
-               *role_oids + ")");
+      select_value("string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
+                   " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " +
+                   *role_oids + ")");
   if (!owned) return owned;
   if (!owned->empty() && !drops_data) {
     return Error{name + " owns data in " + *owned +
                  ": `seshat sql lock` keeps it, and --force deletes it; nothing was done"};
   }
-  Result<std::string> members = value_of(
+  Result<std::string> members = select_value(
       "string_agg(member::regrole::text, ', ') FROM pg_auth_members WHERE NOT admin_option AND "
       "member <> 'seshat_operator'::regrole AND roleid = " +
       oid_of(name) + " AND member NOT IN " + *role_oids);
@@ -454,13 +462,14 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
                  ": --force takes its rights from them; nothing was done"};
   if (Result<void> locked = lock_out(name); !locked) return locked.error();
   if (role_oids = dependent_roles_of(name); !role_oids) return role_oids;
-  Result<void> done = run_each(primary_,
+  Result<void> done =
+      run_generated_statements(primary_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
                                "DATABASE %I IS_TEMPLATE false', 'DROP DATABASE %I']) AS step "
                                "WHERE (datistemplate OR step ~ '^DROP') AND datdba IN " +
                                    *role_oids + " ORDER BY step");
-  const auto roles =
-      value_of("string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *role_oids);
+  const auto roles = select_value(
+      "string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *role_oids);
   if (!roles) return roles.error();
   if (done)
     done = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *role_oids,
