@@ -209,7 +209,7 @@ struct AppendEntries {
 // The time that a follower took to process an AppendEntries, by its own clock. Used for tracing.
 struct FollowerTimes {
   std::uint32_t held_us = 0;  // time from receiving the entries until the reply; 0: unknown
-  std::uint32_t sync_us = 0;  // time from receiving the entries until they were on disk
+  std::uint32_t sync_us = 0;  // time that writing the entries to the disk took
 };
 
 struct AppendEntriesReply {

@@ -137,8 +137,6 @@ struct TransactionRecord {
   std::vector<Command> commands;
 };
 
-// ---- Replies ------------------------------------------------------------------------------------
-
 // Reads the arguments of a log entry in order. After an error, failed() stays true.
 class ArgumentReader {
  public:

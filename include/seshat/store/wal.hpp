@@ -153,7 +153,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // system's journal. The journal is shared, so that commit waits for others, and for the data of
 // other files such as flushed tables. Reserving space with fallocate does not help, because marking
 // it as written is a journal change too. So this writes kZeroFillBytes of zeros ahead, and records
-// overwrite them. docs/performance.md has the effect.
+// overwrite them.
 //
 // Format:  RocksDB's records are unchanged and in the same places. Recovery skips zeros up to the
 //          next block of 32 KB, and so to the end; WalContinuity detects missing records in
