@@ -20,18 +20,18 @@ BITFIELD = "--command BITFIELD,b,INCRBY,u8,NUMBER,1"
 MANY_ELEMENTS = "--keys 1000000 --count 1020 --clients 2"  # 510,000 random ones, of which 400,000 differ
 MANY_KEYS = 3_000_000
 GET = f"--op get --keys {MANY_KEYS}"
-# The options of the generator. The loads of one group run on the same data. Those without a name only prepare it.
+# The options of the generator. The loads of one group run on the same data. Those that begin with _ only prepare it.
 GROUPS = [
-    {"set-256B": ""},
-    {"": f"{BITFIELD} --keys 8000000", "bitmap-1MB": f"{BITFIELD} --keys 8000000"},
-    {"": f"{BITFIELD} --keys 96000000", "bitmap-12MB": f"{BITFIELD} --keys 96000000"},
-    {"": "--command SET,a,VALUE --value-size 1000000 --count 1", "append-1MB": "--command APPEND,a,VALUE --value-size 20"},
+    {"_": f"{BITFIELD} --keys 8000000", "bitmap-1MB": f"{BITFIELD} --keys 8000000"},
+    {"_": f"{BITFIELD} --keys 96000000", "bitmap-12MB": f"{BITFIELD} --keys 96000000"},
+    {"_": "--command SET,a,VALUE --value-size 1000000 --count 1", "append-1MB": "--command APPEND,a,VALUE --value-size 20"},
     {"set-64KB": "--value-size 65000 --duration-ms 15000"},
     {"set-1MB": "--value-size 1000000 --clients 8 --duration-ms 15000"},
-    {"": f"--command ZADD,z{',NUMBER,mNUMBER' * 500} {MANY_ELEMENTS}", "zadd": f"{ZADD} --keys 1000000"},
-    {"": f"--command HSET,h{',fNUMBER,VALUE' * 500} --value-size 50 {MANY_ELEMENTS}", "hset": f"{HSET} --keys 1000000"},
+    {"_z": f"--command ZADD,z{',NUMBER,mNUMBER' * 500} {MANY_ELEMENTS}",
+     "_h": f"--command HSET,h{',fNUMBER,VALUE' * 500} --value-size 50 {MANY_ELEMENTS}", "_": "--count 100000",
+     "zadd": f"{ZADD} --keys 1000000", "set-256B": "", "hset": f"{HSET} --keys 1000000"},
     {"fill": f"--clients 8 --pipeline 64 --keys {MANY_KEYS} --count {MANY_KEYS}", "get-at-once": GET,
-     "": f"{GET} --duration-ms 25000", "get": GET},
+     "_": f"{GET} --duration-ms 25000", "get": GET},
 ]
 
 
@@ -70,7 +70,7 @@ def measure(peer, load, seconds):
 
 
 def main(parser):
-    names = [name for group in GROUPS for name in group if name]
+    names = [name for group in GROUPS for name in group if name[0] != "_"]
     parser.add_argument("--only", nargs="+", choices=names, default=names)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=5, help="of a load; large SETs get 15, to include compactions")
@@ -86,8 +86,8 @@ def main(parser):
         for kind in kinds * options.rounds:
             with server(kind, "fill" in group) as peer:
                 for name, load in group.items():
-                    with profiled(peer, name) if name and options.profile else contextlib.nullcontext():
+                    with profiled(peer, name) if name in names and options.profile else contextlib.nullcontext():
                         results[name][kind].append(measure(peer, load, options.seconds))
-        for name in filter(None, group):
+        for name in (name for name in group if name in names):
             medians = [list(map(statistics.median, zip(*runs))) for runs in results[name].values()]
             print(f"{name:12}", *("{:12.0f} {:7.0f} {:9.0f}".format(*each) for each in medians), f"{medians[0][0] / medians[-1][0]:7.2f}", flush=True)
