@@ -12,7 +12,7 @@ of the machine, but on the compiler and the libraries, so each major version of 
 the file. Without such a section, the counts are printed, and the test is skipped.
 
 A round is counted by strace on three real nodes (SESHAT_BIN, ./seshat; tests/budget/real_nodes.py). Each version of
-gRPC has a section for it. docs/performance.md explains what to do about a regression.
+gRPC has a section for it. docs/testing.md explains what to do about a regression.
 """
 
 import json
@@ -124,7 +124,7 @@ def compare(counted, allowed, section):
             above += [f"{name}: {what}"] * (change > ROOM)
     if not allowed:
         pytest.skip(f"the budget has no section for {section}; `make budget ARGS=--update` adds it")
-    assert not above, "see \"Find a regression\" in docs/performance.md"
+    assert not above, "see \"Find a regression\" in docs/testing.md"
 
 
 def section_name(about):
