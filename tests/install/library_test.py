@@ -103,6 +103,7 @@ def test_docs_show_an_example():
     """The program in docs/embedding.md is docs/examples/hello.cpp, which the other checks build and run."""
     page = (ROOT / "docs/embedding.md").read_text()
     assert (EXAMPLES / "hello.cpp").read_text() in page, "docs/embedding.md shows another program"
+    assert (EXAMPLES / "hello.cpp").read_text() in (ROOT / "README.md").read_text(), "README.md shows another program"
 
 
 def test_builds_with_pkg_config(prefix, build):
