@@ -35,6 +35,7 @@
 
 namespace seshat {
 
+// A node's HTTP server for Prometheus metrics, health probes and the cluster's web page.
 class HttpEndpoint {
  public:
   struct Options {
@@ -75,6 +76,7 @@ class HttpEndpoint {
   static constexpr std::uint64_t kMetricsTimeoutMs = 800;
 };
 
+// Creates the HTTP server for the admin pages.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<HttpEndpoint>> open_http(HttpEndpoint::Options options);
 

@@ -47,6 +47,7 @@ namespace seshat::backup {
 
 inline constexpr std::size_t kBlockSizeBytes = 1 << 20;
 
+// Writes a backup file, as compressed blocks of records.
 class Writer final : public Sink {
  public:
   using Write = std::function<Result<void>(std::string_view bytes)>;
@@ -62,6 +63,8 @@ class Writer final : public Sink {
   [[nodiscard]] Result<void> finish() override;
 
  private:
+  // Compresses and writes one block. First writes the file header and the INFO block, if they are
+  // due.
   [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
 
   struct ContextDeleter {
@@ -78,6 +81,7 @@ class Writer final : public Sink {
   bool has_written_header_ = false;
 };
 
+// Reads the records of a backup file, and verifies its checksums.
 class Reader final : public Source {
  public:
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
@@ -131,6 +135,7 @@ class Reader final : public Source {
   };
 
   Read read_;
+  // The optional callback that receives the backup's SQL database in chunks.
   Writer::Write on_sql_;
   std::unique_ptr<ZSTD_DCtx, ContextDeleter> zstd_{ZSTD_createDCtx()};
   Info info_;
@@ -141,6 +146,7 @@ class Reader final : public Source {
   std::uint64_t record_count_ = 0;
   std::uint64_t read_bytes_ = 0;
   bool has_read_end_block_ = false;
+  // Whether the backup's INFO block has been read.
   bool has_info_ = false;
 };
 
@@ -153,6 +159,7 @@ namespace detail {
 inline constexpr std::string_view kMagic = "seshat backup ";
 inline constexpr std::string_view kFileHeader = "seshat backup 1\n";
 inline constexpr std::string_view kFileHeaderWithSql = "seshat backup 2\n";
+// The four-byte tags that identify the kinds of blocks in a backup file.
 inline constexpr std::string_view kSqlBlock = "SQL ";
 inline constexpr std::string_view kInfoBlock = "INFO";
 inline constexpr std::string_view kDataBlock = "DATA";
@@ -166,6 +173,7 @@ inline void append_line(std::string_view name, std::string_view value, std::stri
   out.append(name).append(" ").append(value) += '\n';
 }
 
+// Finds the line "name value" in `lines` and returns the value, or "" if there is no such line.
 inline std::string_view field_value(std::string_view name, std::string_view lines) {
   while (!lines.empty()) {
     const std::size_t end = std::min(lines.find('\n'), lines.size());
@@ -182,6 +190,7 @@ inline std::uint64_t field_number(std::string_view name, std::string_view lines)
   return parse_number<std::uint64_t>(field_value(name, lines)).value_or(0);
 }
 
+// Returns the text of the backup file's INFO block.
 inline std::string format_info(const Info& info) {
   std::string lines;
   append_line("cluster", info.cluster_id, lines);
@@ -201,6 +210,7 @@ inline std::string format_info(const Info& info) {
   return lines;
 }
 
+// Parses a backup's metadata from its text form.
 inline Info parse_info(std::string_view lines) {
   Info info;
   info.cluster_id = field_value("cluster", lines);

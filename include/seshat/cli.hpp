@@ -138,6 +138,8 @@ class ArgumentParser {
     }
   }
 
+  // Records a usage error if the positional argument is missing or invalid, or if the flags
+  // conflict.
   void check_argument() {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.moves_keys) return record_usage_error(move_usage_error(options_));
@@ -296,6 +298,7 @@ class ArgumentParser {
     return options_.target_database ? text.substr(0, slash) : text;
   }
 
+  // Parses the source URL of `seshat import`, and validates the flags that go with it.
   void read_import_source() {
     if ((options_.follows_source || options_.finishes_import || options_.verify) &&
         !options_.targets_running_cluster)
@@ -392,6 +395,7 @@ class ArgumentParser {
     options_.verifies_host_name = has_address;
   }
 
+  // Validates --archive and --until, and stores them in `options_` together with the SQL settings.
   void resolve_archive_options(const Config::Sql& sql) {
     options_.sql = sql;
     if (!archive_dir_.empty() || until_text_.empty()) options_.sql.archive_dir = archive_dir_;
@@ -444,6 +448,7 @@ namespace detail {
 
 inline bool is_system_group(const resp::Value& row) { return number(row, "group") == 0U; }
 
+// Returns the text for the group column of a status table row.
 inline std::string group_cell(const resp::Value& row) {
   if (cell(row, "kind") == "sql") return "sql";
   if (cell(row, "kind") == "spare") return cell(row, "group") + "(spare)";

@@ -89,6 +89,7 @@ struct CommandLine {
     std::string source;
     std::size_t line = 0;
   };
+  // Maps the path of each setting to the place where the setting was given.
   std::map<std::string, Location, std::less<>> locations = {};
 };
 
@@ -117,6 +118,7 @@ namespace config {
 // A flag that takes no value. It requests an action, or sets the setting `path` to `value`.
 struct ValuelessFlag {
   std::string_view name;
+  // The flag's description in --help.
   std::string_view comment;
   CommandLine::Action action = CommandLine::Action::kRun;
   std::string_view path = {};
@@ -187,6 +189,7 @@ struct AddressEntry {
   std::string addr;
 };
 
+// Returns the name of one element of a list setting, in the form "name[2]".
 [[nodiscard]] inline std::string element_key(std::string_view list, std::int64_t position_or_id) {
   return std::string(list) + "[" + std::to_string(position_or_id) + "]";
 }
@@ -226,6 +229,7 @@ struct AddressEntry {
   return node.is_boolean() ? "true or false" : "a date or time";
 }
 
+// Converts a TOML integer, boolean or string to a Value. Returns nullopt for any other type.
 [[nodiscard]] inline std::optional<Value> scalar_of(const toml::node& node) {
   if (const auto* number = node.as_integer()) return number->get();
   if (const auto* boolean = node.as_boolean()) return boolean->get();
@@ -282,6 +286,7 @@ struct AddressEntry {
 // that all problems are reported together.
 class Reader {
  public:
+  // Reads the settings from the configuration file, the environment and the flags, in this order.
   [[nodiscard]] CommandLine read(const Arguments& arguments, const Environment& environment) {
     using Action = CommandLine::Action;
     read_arguments(arguments);
@@ -368,6 +373,7 @@ class Reader {
     return true;
   }
 
+  // Handles a command-line flag that takes a value. Reports an error if the flag is unknown.
   void read_value_flag(const std::string& name, const std::string& value) {
     if (name == kConfigFlag) {
       if (value.empty()) add_error("", {name}, "", "needs the name of a file");
@@ -562,6 +568,7 @@ class Reader {
     return AddressEntry{key, location, id->get(), addr->get()};
   }
 
+  // Reads cluster.dial, which overrides the addresses at which this node connects to its peers.
   void read_dial_overrides(const Key& key, const toml::table& table) {
     std::vector<AddressEntry> entries;
     Location location = location_in_file(table.source());
@@ -579,6 +586,8 @@ class Reader {
     assign_entries(key, location, entries);
   }
 
+  // Sets a setting to `value` and records where it was given. Reports an error instead if `value`
+  // is invalid.
   void assign(const Key& key, const Location& location, const Value& value) {
     if (const auto reason = why_invalid(key, value)) {
       add_error(key.path, location, show(value), *reason);
@@ -589,6 +598,7 @@ class Reader {
     given_keys_.emplace(key.path);
   }
 
+  // Validates a list of node ids and addresses, and assigns it to the setting `key`.
   void assign_entries(const Key& key, const Location& location,
                       const std::vector<AddressEntry>& entries) {
     const bool is_dial = key.type == KeyType::kDial;
@@ -653,6 +663,7 @@ class Reader {
   CommandLine result_;
   std::string file_path_;  // value of --config; empty: no file
   std::vector<SettingFlag> setting_flags_;
+  // The paths of the settings that the user has set explicitly.
   GivenKeys given_keys_;
   // The settings with invalid values. Rules between settings are not reported for these.
   std::set<std::string, std::less<>> invalid_keys_;

@@ -69,6 +69,7 @@ struct DatabaseError {
   }
 };
 
+// A replicated key-value store that runs as a Seshat node inside your program.
 class Database {
  public:
   struct Options {
@@ -206,6 +207,7 @@ class Database {
 
   // ---- The interface to the node (database/embedded_node.hpp)
 
+  // The interface through which a Database runs requests on its embedded node.
   class Node {
    public:
     using Done = Callback<std::vector<resp::Value>>;
@@ -225,6 +227,7 @@ class Database {
 
   template <class T, class Start>
   [[nodiscard]] Result<T> run_and_wait(Start start) const;
+  // Executes Redis requests. `done` gets the first error, or else convert(last reply).
   template <class T, class Convert>
   void execute(std::string&& requests, Callback<T> done, Convert convert) const;
 
@@ -288,6 +291,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
     pattern_ += '*';
   }
 
+  // Requests the next page of keys with SCAN, and then their values.
   void read_page() {
     send_request(encode_request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}),
                  [this](resp::Value& page) {
@@ -313,6 +317,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
     });
   }
 
+  // Delivers the rows if the SCAN is complete. Otherwise requests its next page.
   void finish_page() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
 
   template <class Then>
@@ -415,8 +420,8 @@ inline void Database::command(const std::vector<std::string_view>& words,
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-// Starts an operation with `start` and waits for its result. Retries while there is no leader or no
-// majority, which is safe because the operation was not executed then.
+// Starts an operation with `start` and waits for its result. Retries after a "no leader" or "no
+// majority" error. Retrying is safe, because these errors mean that the operation was not executed.
 template <class T, class Start>
 Database::Result<T> Database::run_and_wait(Start start) const {
   if (node_->is_in_callback()) {

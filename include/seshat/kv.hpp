@@ -118,8 +118,8 @@ inline const Command* read_only_variant(const Command& command, Args args) {
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
-// Checks keys against the key limit, and the other arguments of a write against the value limit. A
-// script's arguments are exempt from the value limit, which applies when the script stores them.
+// Checks keys against the key size limit, and the other arguments of a write against the value size
+// limit. A script's arguments are checked against the value limit only when the script stores them.
 inline TooLarge too_large(const Command& command, Args args, const Limits& limits) {
   bool key_too_large = false;
   for_each_key(command, args, [&](std::string_view key) {
@@ -335,6 +335,8 @@ inline bool is_allowed_in_operation(OperationType type, const Command& command) 
   return command.accesses_keys() && (!command.has(kScripting) || has_scripts(type));
 }
 
+// Returns whether `operation` holds a well-formed transaction whose commands are allowed and within
+// `limits`.
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
   const auto transaction =
       read_transaction(Args(operation.arguments).subspan(is_commit_step(operation.type) ? 1 : 0));

@@ -26,6 +26,7 @@ namespace seshat {
 
 inline constexpr std::uint64_t kMaxTickIntervalMs = 1000;
 
+// One node of the cluster. It opens the node's Raft groups and drives them from the event loop.
 class Node final : public LocalNode, private LeadershipObserver {
  public:
   // Starts a node: restores its state from disk and opens the peer port. The node calls one of
@@ -61,11 +62,13 @@ class Node final : public LocalNode, private LeadershipObserver {
     }
     return interval_ms;
   }
+  // Runs the callbacks that are queued for the event loop.
   void drain() override {
     mailbox_.take(events_);
     for (const std::function<void()>& handle : events_) handle();
   }
   void set_short_of_cpu(bool is_short) override { groups_.set_short_of_cpu(is_short); }
+  // Returns when the Raft proposals that wait for a larger batch must be sent.
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const override {
     return groups_.batch_deadline();
   }
@@ -79,6 +82,7 @@ class Node final : public LocalNode, private LeadershipObserver {
     return background_save_->status();
   }
   [[nodiscard]] sql::Group* sql_group() override { return sql_.get(); }
+  // Returns the component that exchanges Pub/Sub messages with other nodes.
   [[nodiscard]] Publishing& publishing() override { return publishing_; }
   void set_key_event_classes(KeyEventClasses classes) override {
     key_event_classes_ = classes;
@@ -87,6 +91,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_security(PeerSecurity security) override {
     if (network_) network_->set_security(std::move(security));
   }
+  // Sets the rate limit for moving keys between shards. `latencies` returns the clients' latencies.
   void pace_moves(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) override {
     moves_.pace(mb_per_sec, std::move(latencies));
   }
@@ -96,6 +101,7 @@ class Node final : public LocalNode, private LeadershipObserver {
     is_status_dirty_ = true;
   }
   void set_dial(const config::DialOverrides& dial) override { cluster_.set_dial(dial); }
+  // Returns the object that records Raft events for request traces.
   [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
 
   // ---- stopping
@@ -106,6 +112,8 @@ class Node final : public LocalNode, private LeadershipObserver {
     groups_.begin_stop();
     store_.backups().begin_stop();
   }
+  // Returns whether the shutdown can finish: no request is pending, and this node has no leadership
+  // left to transfer.
   [[nodiscard]] bool may_stop() const override {
     if (forwarding_.pending_requests() != 0) return false;
     return std::all_of(groups_.replicas().begin(), groups_.replicas().end(),
@@ -116,6 +124,7 @@ class Node final : public LocalNode, private LeadershipObserver {
                          return replica.pending_requests() == 0 && !must_transfer_leadership;
                        });
   }
+  // Fails all requests that wait for the disk or for other nodes.
   void refuse_waiting() override {
     for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting();
     forwarding_.abandon(Refusal::kNotLeader);
@@ -159,11 +168,15 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored);
+  // Applies leader preferences, and deletes local replicas that were reassigned to other nodes.
   void tick_placement();
+  // Notifies this node's components of the shards whose replica or remote leader has changed.
   void refresh_placement();
   // Records the fatal error `what`, logs it under `headline`, and fails all pending requests.
   void fail(std::string what, std::string_view headline);
   void log_status_changes();
+  // Sends this node's status to its peers. Stops the node if its data differs from the other
+  // replicas.
   void send_status();
   void leadership_changed(GroupId group) override;
 
@@ -200,6 +213,7 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   // Services for clients and operators
   WriteLimits limits_{config_, cluster_};
+  // Exchanges Pub/Sub messages with the other nodes.
   Publishing publishing_{cluster_.id(), clock_, cluster_};
   ShardReports shard_reports_{groups_, cluster_, publishing_, clock_,
                               config_.client.on_follower == Config::OnFollower::kRedirect};
@@ -222,7 +236,9 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   // Events and reports
   RoundTrips round_trips_;
+  // Detects whether this node's data differs from that of other replicas.
   StateCheck state_check_{logger_};
+  // Passes events from other threads to the event loop.
   Inbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_, *snapshot_exchange_,
                 forwarding_, publishing_, shard_reports_, round_trips_, sql_.get(), logger_,
                 [this] { refresh_placement(); }, std::bind_front(&Node::fail, this)}};
@@ -231,9 +247,10 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
-  std::vector<std::function<void()>> events_;  // buffer that drain() reuses
+  std::vector<std::function<void()>> events_;  // buffer into which drain() takes mailbox events
   std::map<GroupId, NodeId> leaders_;          // last known leader of each group; 0: none
   std::uint64_t next_status_report_ms_ = 0;
+  // The time until which this node reports a stalled disk, so that it is not chosen to lead again.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
   bool has_reported_disk_low_ = false;
   bool has_logged_disk_low_ = false;

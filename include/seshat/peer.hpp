@@ -79,6 +79,7 @@
 
 namespace seshat {
 
+// The gRPC implementation of Network: this node's connections to all other nodes.
 class Peers final : public Network {
  public:
   // Starts to listen. Connects to peers only after set_hello(). `events` must outlive the result.
@@ -180,9 +181,9 @@ class Peers final : public Network {
     }
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
-  // Closes the callback queue and joins its thread. gRPC can't release a call while the call's
-  // connection accepts no data. In that case the thread is detached, which is safe because it uses
-  // only the shared Core.
+  // Closes the callback queue and joins its thread. Detaches the thread if it does not end in time,
+  // which happens when a connection accepts no data and gRPC can't release its call. Detaching is
+  // safe, because the thread uses only the shared Core.
   void stop_callback_thread() {
     core_->callbacks->close();
     std::unique_lock lock(core_->mutex);
@@ -227,6 +228,7 @@ namespace peer_detail {
   return found == core.accepted_streams.end() ? "" : found->second->source_ip();
 }
 
+// Records a failed connection attempt to a peer whose host name has no known IP address.
 inline void fail_unresolved_dial(Core& core, Peer& peer) {
   {
     const std::lock_guard lock(peer.mutex);
@@ -241,6 +243,7 @@ inline void fail_unresolved_dial(Core& core, Peer& peer) {
   });
 }
 
+// Opens an outgoing stream to `peer`, and sends `hello` as the handshake.
 inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
   const IpAddresses candidates = core.addresses->candidates(peer->addr, source_ip(core, peer->id));
   if (candidates.empty()) return fail_unresolved_dial(core, *peer);
@@ -256,6 +259,7 @@ inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hel
   peer->stream = nullptr;
 }
 
+// Returns whether `peer` has no stream and its next connection attempt is due.
 [[nodiscard]] inline bool dial_due(Core& core, const Peer& peer) {
   const std::lock_guard lock(peer.mutex);
   return !peer.stream && peer.link.dial_due(core.now_ms());
@@ -276,6 +280,8 @@ inline void dial_due_peers(Core& core) {
   }
 }
 
+// Forwards gRPC's log lines to the node's log, and runs the periodic work of all streams, calls and
+// snapshot transfers.
 inline void tick(Core& core) {
   for (const GrpcLogLine& line : take_grpc_log()) core.log_repeated_fault(line.text, line.from);
   // Tick outgoing streams first: their keepalives make keepalives on incoming streams unnecessary.

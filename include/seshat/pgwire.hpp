@@ -49,15 +49,18 @@ class Body {
   // Appends `text` and a terminating zero byte. If `text` contains a zero byte, it is cut there.
   Body& text(std::string_view text) { return bytes(text.substr(0, text.find('\0'))).number(0, 1); }
 
+  // Returns the body with a length prefix but no type byte, the format of startup packets.
   [[nodiscard]] std::string packet() const {
     return Body().number(bytes_.size() + 4, 4).bytes_ + bytes_;
   }
+  // Returns the complete message: the byte `type`, the length, and this body.
   [[nodiscard]] std::string message(char type) const { return type + packet(); }
 
  private:
   std::string bytes_;
 };
 
+// Encodes a StartupMessage, with which a client opens a session.
 [[nodiscard]] inline std::string startup(const Parameters& parameters,
                                          std::uint32_t version = kVersion3) {
   Body body;
@@ -121,10 +124,12 @@ class Reader {
   return {};
 }
 
+// The packet with which a PostgreSQL client begins: a startup, encryption or cancel request.
 struct FirstPacket {
   enum class Kind : std::uint8_t { kIncomplete, kInvalid, kTls, kGss, kCancel, kStartup };
 
   Kind kind = Kind::kIncomplete;
+  // The size of the whole packet, including its length field.
   std::size_t size_bytes = 0;
   std::uint32_t version = 0;  // the protocol version of a StartupMessage
   // The parameters of a StartupMessage. If a name occurs twice, the last value wins.
@@ -132,6 +137,7 @@ struct FirstPacket {
   std::string cancel_key = {};  // the BackendKeyData in a CancelRequest
 };
 
+// Parses the first packet of a connection: a startup message, or a TLS, GSS or cancel request.
 [[nodiscard]] inline FirstPacket first_packet(std::string_view input) {
   using Kind = FirstPacket::Kind;
   Reader head(input);
@@ -152,7 +158,8 @@ struct FirstPacket {
   return packet;
 }
 
-// Finds the messages in a stream that arrives in parts of any size.
+// Splits a byte stream into PostgreSQL protocol messages. The bytes may arrive in chunks of any
+// size.
 class Scanner {
  public:
   // Creates a scanner that keeps only the first `kept_bytes` of each message body.
@@ -176,6 +183,7 @@ class Scanner {
   // These three functions describe the message that next() has completed.
   [[nodiscard]] char type() const { return header_.empty() ? '\0' : header_.front(); }
   [[nodiscard]] std::string_view body() const { return body_; }
+  // Returns whether body() holds only the beginning of the message's body.
   [[nodiscard]] bool is_truncated() const { return size_bytes() > body_.size(); }
   // Returns whether the stream is at a message boundary, where another message could be inserted.
   [[nodiscard]] bool is_between_messages() const {

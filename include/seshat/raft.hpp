@@ -267,11 +267,11 @@ struct Config {
   // clock drift.
   std::uint64_t lease_ms = 250;
 
-  std::size_t max_append_size_bytes = 512 * 1024;      // limit for entries in one AppendEntries
+  std::size_t max_append_size_bytes = 512 * 1024;      // size limit for one AppendEntries
   std::size_t max_inflight_size_bytes = 4 << 20;       // limit for unacknowledged entries per peer
   std::size_t max_apply_size_bytes = 4 << 20;          // limit for one batch of committed entries
   std::size_t applied_tail_size_bytes = 16 << 20;      // applied entries kept for slow followers
-  std::size_t max_log_memory_size_bytes = 512u << 20;  // a larger log in memory refuses proposals
+  std::size_t max_log_memory_size_bytes = 512u << 20;  // above this size, proposals are refused
   // How long the leader keeps log entries for a member that has stopped answering, so that a node
   // that restarts does not need a snapshot.
   std::uint64_t keep_log_for_ms = 10'000;
@@ -334,8 +334,9 @@ struct Ready {
   std::vector<Entry> committed;
   std::vector<ReadResult> reads;
   std::vector<Fetch> fetches;
-  // Peers that need deleted log entries. Send each a snapshot at last_applied() or later, or an
-  // older one if the log still contains the entry after it. Then call sending_snapshot().
+  // The peers that need log entries which were compacted away. Send each peer a snapshot, then call
+  // sending_snapshot(). The snapshot may be older than last_applied() only if the log still
+  // contains the entry that follows the snapshot.
   std::vector<NodeId> snapshots;
 };
 
@@ -480,10 +481,16 @@ class Log {
 // One member of a Raft group. Its "owner" is the code that calls it and does its I/O. `now_ms` is
 // always the time of a monotonic clock, in milliseconds.
 class Raft {
+  // The maximum number of outgoing messages that wait for a disk write. Beyond it, the oldest is
+  // dropped.
   static constexpr std::size_t kMaxHeldMessages = 256;
+  // The time without activity after which the group counts as idle.
   static constexpr std::uint64_t kIdleAfterMs = 1000;
-  // The size up to which several Writes may share one disk write. A single Write can be larger.
+  // The size limit for combining several Write requests into one disk write. A single Write may
+  // exceed it.
   static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
+  // The assumed speed of a slow disk. It sets how long a large write may take without counting as a
+  // stall.
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
   // The most time that a series of small writes may add to the timeout of disk_stalled().
   static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
@@ -506,8 +513,8 @@ class Raft {
   void step(std::uint64_t now_ms, const Message& message);
 
   // Appends `data` to the leader's log (§5.3), and returns the entry's term and index. The proposal
-  // has succeeded when an entry with both appears in Ready::committed. Fails with kNotLeader,
-  // kTransferring or kLogFull, and then appends nothing.
+  // has succeeded when an entry with that term and index appears in Ready::committed. Fails with
+  // kNotLeader, kTransferring or kLogFull, and then appends nothing.
   [[nodiscard]] Proposed propose(std::uint64_t now_ms, Payload data);
 
   // Requests a linearizable read (§8; thesis 6.4). The answer appears in Ready::reads under `id`,
@@ -660,8 +667,9 @@ class Raft {
   // Returns whether this replica's data was deleted with begin_drop(). An empty replica accepts no
   // entries and does not vote until it gets a snapshot.
   [[nodiscard]] bool is_empty() const { return is_empty_; }
-  // Makes this node the only voter of a group whose majority is lost for good. Entries that it
-  // lacks are lost, even committed ones. The owner must keep the other members away forever.
+  // Makes this node the only voter of a group whose majority is lost for good. Entries that this
+  // node lacks are lost, even committed ones. The caller must ensure that the old replicas never
+  // contact the group again.
   void recover_alone(std::uint64_t now_ms) {
     constexpr std::uint64_t kMaxMissedTerms = 1'000'000;
     become_follower(now_ms, Term{current_term_.value + kMaxMissedTerms}, {});
@@ -739,7 +747,8 @@ class Raft {
   [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
     return timer_ms(now_ms) - election_since_ms_;
   }
-  // Returns the `now_ms` since which this node has known no leader. Valid only while leader() is 0.
+  // Returns the time since which this node has known no leader, on the caller's clock (`now_ms`).
+  // The result is valid only while leader() is 0.
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
 
  private:
@@ -748,11 +757,13 @@ class Raft {
     Index last_index;
     std::size_t size_bytes;
   };
+  // What this node tracks about another member: its vote and its replication progress.
   struct Peer {
     NodeId id;
     Index next_index;   // the next entry to send
     Index match_index;  // the last entry known to be on the peer's disk
-    Term prev_term;     // term at next_index - 1, in case that is not in memory; 0: unknown
+    // The term of entry next_index - 1, in case that entry is not in memory; 0: unknown.
+    Term prev_term;
     bool is_pipelining = false;  // true: messages are pipelined; false: probing, one at a time
     bool probe_pending = false;  // an AppendEntries with entries, sent while probing, is unanswered
     std::uint64_t probe_round = 0;  // number of the first heartbeat round after probing began
@@ -772,8 +783,9 @@ class Raft {
     std::uint64_t match_round = 0;  // the heartbeat round in which match_index last increased
     // The first heartbeat round after a loss of entries was detected. Older replies are ignored.
     std::uint64_t first_valid_round = 0;
-    Index catch_up_index;  // index the peer must reach to count for commits again; 0: no loss
+    Index catch_up_index;  // after data loss: the peer's acks count from this index on; else 0
   };
+  // A Raft configuration and its log index.
   struct IndexedConfiguration {
     Index index;
     Configuration configuration;
@@ -794,11 +806,13 @@ class Raft {
     std::uint64_t write_id;
     Message message;
   };
+  // A linearizable read that waits until a majority confirms this node's leadership (thesis 6.4).
   struct WaitingRead {
     std::uint64_t id;
     std::uint64_t round;  // the heartbeat round that will confirm the read; 0: none yet
     Index index;
   };
+  // A leadership transfer in progress (thesis 3.10).
   struct Transfer {
     NodeId to;
     std::uint64_t elapsed_ms = 0;
@@ -839,8 +853,10 @@ class Raft {
   [[nodiscard]] bool log_is_up_to_date(const RequestVote& request) const;
   [[nodiscard]] bool may_campaign(std::uint64_t now_ms) const;
   [[nodiscard]] bool is_eligible_to_lead() const;
+  // Returns whether this node is a voter in the last committed configuration or in a later one.
   [[nodiscard]] bool may_be_voter() const;
   void request_votes(bool pre_vote, bool transfer);
+  // Avoids a split vote by deciding whether this node or the pre-candidate `rival` campaigns first.
   void break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
                           bool is_granted);
   void vote_for(NodeId node) {
@@ -850,13 +866,15 @@ class Raft {
   }
   void count_votes(std::uint64_t now_ms);
 
-  // Members (§6)
+  // Group membership and its changes (§6)
   [[nodiscard]] bool is_voter() const { return configuration().is_voter(config_.id); }
   [[nodiscard]] bool is_only_voter() const {
     const Configuration& now = configuration();
     return !now.is_joint() && now.voters.size() == 1 && now.voters.front() == config_.id;
   }
+  // Returns when the next heartbeat is due, on the ticked_ms_ clock.
   [[nodiscard]] std::uint64_t heartbeat_due_ms() const;
+  // Returns whether the group has been inactive for long enough to slow down its heartbeats.
   [[nodiscard]] bool is_idle() const;
   // Switches to the membership of the log entry `index`, which was just appended.
   void adopt(Index index, Configuration configuration);
@@ -864,6 +882,7 @@ class Raft {
   void forget_configurations_from(Index from);
   // Returns whether this leader must now leave a joint configuration, or step down as a non-voter.
   [[nodiscard]] bool configuration_step_due() const;
+  // Takes the next step of a membership change: leaves the joint configuration, or steps down.
   void advance_configuration(std::uint64_t now_ms);
   void append_configuration(Configuration configuration);
   void step_down_as_removed(std::uint64_t now_ms);
@@ -881,17 +900,23 @@ class Raft {
 
   // Leaders (§5.3, §5.4.2)
   void append_as_leader(EntryType type, Payload data);
+  // Asks the owner, through the next Ready, to send `peer` a snapshot.
   void request_snapshot(Peer& peer);
+  // Starts a new heartbeat round, and sends a heartbeat to every peer.
   void heartbeat(std::uint64_t now_ms);
   void send_heartbeat(Peer& peer);
   void replicate(Peer& peer);
   void send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries);
   // Lowers the peer's next_index after the peer has refused an AppendEntries.
   void back_up(Peer& peer, const AppendEntriesReply& reply);
+  // Updates the peer's match_index and pipelining state after a successful AppendEntries.
   void advance_match(Peer& peer, const AppendEntriesReply& reply);
+  // Advances the commit index to the last entry of this term that a majority has on disk.
   void advance_commit();
   template <class Reached>
   [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own, Reached reached);
+  // Returns the highest value that a majority of `voters` has reached. `own` is this node's value,
+  // and reached(peer) returns a peer's value.
   template <class Reached>
   [[nodiscard]] std::uint64_t reached_by_majority_of(const std::vector<NodeId>& voters,
                                                      std::uint64_t own, Reached reached);
@@ -902,6 +927,7 @@ class Raft {
   // Returns whether `reply` proves that the peer has lost acknowledged entries.
   [[nodiscard]] static bool shows_forgetting(const Peer& peer, const AppendEntriesReply& reply);
   void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
+  // Records that this node has lost entries, and must not vote until its log reaches `to`.
   void begin_catch_up(Position to);
   void end_catch_up_if_done();
   [[nodiscard]] Position durable_position() const {
@@ -915,7 +941,10 @@ class Raft {
   // Leases and reads (thesis 6.4)
   // Renews the lease and confirms reads if a majority has answered a new heartbeat round.
   void count_round(std::uint64_t now_ms);
+  // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
+  // Completes the reads that wait for heartbeat `round` or an earlier one. Starts a new round if
+  // other reads need it.
   void confirm_reads(std::uint64_t now_ms, std::uint64_t round);
   void fail_reads() {
     for (const WaitingRead& read : waiting_reads_) read_results_.push_back({read.id, false, {}});
@@ -925,7 +954,9 @@ class Raft {
   // Leadership transfer (thesis 3.10)
   void advance_transfer(std::uint64_t elapsed_ms);
 
+  // Schedules the hard state to be saved with the next disk write.
   void save_hard_state() { hard_state_write_id_ = next_write_id_; }
+  // Returns whether the next take_ready() must include a write of the HardState.
   [[nodiscard]] bool hard_state_pending() const { return hard_state_write_id_ == next_write_id_; }
   // Returns the last index that may be sent to peers and written to disk now; see hold_proposals().
   [[nodiscard]] Index last_sendable_index() const {
@@ -942,6 +973,7 @@ class Raft {
   [[nodiscard]] bool log_memory_is_full() const {
     return log_.size_bytes() > config_.max_log_memory_size_bytes;
   }
+  // Returns the index up to which entries may be applied now. They must be committed and on disk.
   [[nodiscard]] Index last_appliable_index() const {
     return installing_snapshot_ ? applying_index_ : std::min(commit_index_, durable_index_);
   }
@@ -962,7 +994,8 @@ class Raft {
   Config config_;
   std::mt19937_64 random_;
 
-  // Persistent state (Figure 2): handed out in Ready::write before any message that depends on it.
+  // Persistent state (Figure 2). take_ready() returns each change in Ready::write before it returns
+  // any message that depends on the change.
   Term current_term_;
   NodeId voted_for_;
   Log log_;
@@ -1004,23 +1037,27 @@ class Raft {
   bool lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
   std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
-  // When an entry was last appended or a read without a lease was requested, by ticked_ms_.
+  // The value of ticked_ms_ at the last activity: an appended entry, or a read that was requested
+  // without a lease.
   std::uint64_t last_active_ms_ = 0;
-  // When a follower that lost the connection to its leader may start a pre-vote.
+  // The time at which a follower may start a pre-vote after losing the connection to its leader.
   std::uint64_t early_election_at_ms_ = 0;
-  Term yielded_term_;  // the last term for which this node yielded to another pre-candidate
+  Term yielded_term_;  // the last term whose pre-vote this node abandoned in favor of a rival
   std::uint64_t round_received_ = 0;  // the latest heartbeat round received in this term
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
-  std::uint64_t last_sync_ms_ = 0;  // ticked_ms_ when a write last completed
+  std::uint64_t last_sync_ms_ = 0;  // when a write last completed, on the clock ticked_ms_
   // The time, by ticked_ms_, before which a slow disk does not count as stalled.
   std::uint64_t disk_busy_until_ms_ = 0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
+  // Whether new entries are held back to form a batch; see hold_proposals().
   bool holds_proposals_ = false;
+  // The writes that were returned in Ready::write and are not on disk yet, oldest first.
   std::deque<PendingWrite> pending_writes_;
+  // Outgoing messages that wait until a disk write is durable.
   std::vector<HeldMessage> held_messages_;
 
   // Leaders and candidates
@@ -1170,8 +1207,8 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   return ready;
 }
 
-// Returns whether the commit index is up to date. That takes a committed entry of this term, which
-// proves that all earlier entries are committed (§8).
+// Returns whether the commit index is up to date. An entry of this term must be committed, because
+// that proves that all earlier entries are committed (§8).
 inline bool Raft::is_current() const {
   return leader_ != NodeId{} && !installing_snapshot_ && commit_index_ >= leader_commit_index_ &&
          log_.term_at(commit_index_) == current_term_;
@@ -1296,10 +1333,11 @@ inline bool Raft::election_timed_out() const {
   return ticked_ms_ >= election_since_ms_ + election_timeout_ms_;
 }
 
-// Returns whether the oldest pending write is overdue. Its age is counted in ticks, because after a
-// pause of the process its completion may still be unread. The limit grows with the size of the
-// writes: large ones take longer than an election timeout even on a good disk. They also delay
-// later writes, because the store has to apply and compact them.
+// Returns whether the oldest pending disk write is overdue. The write's age is counted in ticks,
+// because a process that was paused may not have seen the write's completion yet. The time limit
+// grows with the size of the writes, because large writes take longer than an election timeout even
+// on a good disk. Large writes also delay later ones, because the store has to apply and compact
+// them.
 inline bool Raft::disk_stalled() const {
   if (pending_writes_.empty() || ticked_ms_ < disk_busy_until_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
@@ -1357,8 +1395,9 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   return true;
 }
 
-// Replies to a request of an older term, so that its sender learns the current term (§5.1). The
-// reply carries nothing else, because the sender may have become this term's leader by now.
+// Rejects a request of an older term, so that its sender learns the current term (§5.1). The reply
+// holds only the term: the sender may lead the current term by now, and would take other fields as
+// the answer to a current request.
 inline void Raft::reply_to_stale_request(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
@@ -1510,7 +1549,8 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
   const bool is_equal =
       request.last_log_index == own.last_log_index && request.last_log_term == own.last_log_term;
   const bool should_yield = is_granted && (!is_equal || rival < config_.id);
-  // Yield only once per term, because the rival may be unable to win.
+  // Step back in favor of the rival candidate, but only once per term, because the rival may be
+  // unable to win.
   if (should_yield && std::exchange(yielded_term_, current_term_ + 1) <= current_term_)
     role_ = Role::kFollower;
   // Ask a rival with an older log again: it may have withheld its pre-vote the first time.
@@ -1545,7 +1585,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 }
 
 inline void Raft::count_votes(std::uint64_t now_ms) {
-  // Our own vote counts when it is on disk, like all others.
+  // Like any other vote, this node's own vote counts only once it is on disk. Pre-votes are not
+  // stored.
   const bool own = role_ == Role::kPreCandidate || is_hard_state_durable();
   const std::uint64_t won = reached_by_majority(
       own ? 1 : 0, [](const Peer& peer) -> std::uint64_t { return peer.vote_granted ? 1 : 0; });
@@ -1592,8 +1633,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, leader);
   set_leader(now_ms, leader);
-  // The sender has won this term's election. Voting for it now ensures that even a node that lost
-  // its data since it voted can't help to elect a second leader in this term.
+  // Record a vote for the leader, which has already won this term. This node may have lost its
+  // earlier vote along with its data, and must not help to elect a second leader in the same term.
   if (voted_for_ == NodeId{}) vote_for(leader);
   lost_quorum_ = false;
   lost_leader_connection_ = false;
@@ -1633,6 +1674,7 @@ inline void Raft::reject_append(NodeId leader, Index prev_log_index) {
 }
 
 inline void Raft::append_from_leader(const AppendEntries& request) {
+  // The last index at which this node's log is known to match the leader's.
   Index verified = request.prev_log_index;
   for (const Entry& entry : request.entries) {
     const bool known = entry.index <= commit_index_ || (entry.index <= log_.last_index() &&
@@ -1733,8 +1775,8 @@ inline void Raft::heartbeat(std::uint64_t now_ms) {
   count_round(now_ms);
 }
 
-// Sends `peer` an AppendEntries without entries. It names the entry before next_index, so that the
-// reply shows whether earlier entries were lost.
+// Sends `peer` an AppendEntries without entries. Its prev_log_index is next_index - 1, so the reply
+// shows whether entries that were sent earlier got lost.
 inline void Raft::send_heartbeat(Peer& peer) {
   AppendEntries request;
   request.commit_index = peer.commit_index_sent = commit_index_;
@@ -1876,8 +1918,8 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
   require(match_index <= log_.last_index(),
           "a follower acknowledged entries that its leader does not have");
-  // Resume pipelining only on a reply to the current probe. After an older reply, the peer would
-  // refuse the entries again, in an endless loop.
+  // Resume pipelining only on a reply to the current probe. If an older reply could resume it, the
+  // peer would refuse the same entries again and again.
   const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
   if (!peer.is_pipelining && answers_probe && !peer.needs_snapshot) {
     peer.is_pipelining = true;
@@ -2108,9 +2150,10 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// Turns this removed node into an empty replica: one that has no data and does not vote. With an
-// empty log it would vote for any outdated node that still counts it as a voter. The replica votes
-// again after a leader has added it back and has sent it a snapshot with that membership change.
+// Turns this removed node into an empty replica, which has no data. It must not vote, because with
+// an empty log it would accept any outdated candidate that still counts it as a voter. The replica
+// votes again after a leader has added it back and has sent it a snapshot with that membership
+// change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
@@ -2184,9 +2227,9 @@ inline void Raft::begin_catch_up(Position to) {
   save_hard_state();
 }
 
-// Lets a node that lost entries vote again once its log on disk has reached catch_up_to_. Any entry
-// of a later term also suffices, because all committed entries precede it. The later leader need
-// not know about the loss, because it counts replicas only for entries of its own term.
+// Lets this node vote again after it lost entries, once its durable log reaches catch_up_to_. Any
+// entry of a later term also suffices, because all committed entries precede that entry. The leader
+// of that term need not know about the loss, because it counts replicas only for its own entries.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
 }
@@ -2252,9 +2295,9 @@ inline void Raft::applied(std::uint64_t, Index index) {
 
 // ---- Leases and reads ---------------------------------------------------------------------------
 
-// Returns whether this leader may serve reads without asking a majority. Until this term's no-op
-// has committed, there is no lease: a follower may still count votes by an older membership, if it
-// lacks the entry that changed the voters.
+// Returns whether this leader may serve reads without asking a majority. The leader has no lease
+// until this term's no-op has committed. Before that, a follower may lack the latest membership
+// change, and could win an election with the old voters.
 inline bool Raft::has_lease(std::uint64_t now_ms) const {
   if (role_ != Role::kLeader || !config_.lease_reads || lease_forfeited_) return false;
   if (commit_index_ < term_start_index_) return false;

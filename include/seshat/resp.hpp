@@ -154,6 +154,7 @@ class RequestParser {
   Status parse_argument_count(std::string_view request);
   Status parse_bulk_header(std::string_view request);
   Status parse_bulk_body(std::string_view request);
+  // Splits an inline command into args_. Returns false if its quotes are unbalanced.
   bool split_inline(std::string_view line);
   bool append_token(std::string_view line, std::size_t& at);
   void append_quoted_char(std::string_view line, std::size_t& at, char quote);
@@ -163,6 +164,7 @@ class RequestParser {
       args_[i] = std::string_view(request.data() + arg_extents_[i].offset, arg_extents_[i].size);
     }
   }
+  // Resets the parser for the next request.
   void begin_request() {
     state_ = ParseState::kType;
     position_ = line_scan_offset_ = total_size_ = 0;
@@ -176,9 +178,11 @@ class RequestParser {
   }
 
   static constexpr std::int64_t kMaxUntrustedArguments = 10;
+  // The maximum size of one argument from a client that has not authenticated.
   static constexpr std::int64_t kMaxUntrustedSizeBytes = 16'384;
 
   Limits limits_;
+  // Whether the client is authenticated. If not, stricter size limits apply.
   bool is_trusted_ = true;
   // The state of an incomplete request. Positions are offsets from its first byte, so they stay
   // valid when the buffer moves.
@@ -187,6 +191,7 @@ class RequestParser {
   std::size_t line_scan_offset_ = 0;  // where the search for the end of the line continues
   std::size_t remaining_args_ = 0;
   std::size_t bulk_size_ = 0;
+  // The total length of the request's arguments so far.
   std::size_t total_size_ = 0;
   std::vector<Extent> arg_extents_;
   // The results of the last parse().
@@ -275,6 +280,7 @@ class Writer {
 
  private:
   [[nodiscard]] bool is_resp3() const { return protocol_ == Protocol::kResp3; }
+  // Writes a one-line reply: the `type` byte, `text` and CRLF. CR and LF in `text` become spaces.
   void line(char type, std::string_view text) {
     out_ += type;
     const std::size_t begin = out_.size();
@@ -387,6 +393,7 @@ class ReplyParser {
     bulk_type_ = type;
     return Status::kComplete;
   }
+  // Begins an aggregate, such as an array or a map. `text` is the length from its header.
   Status open_aggregate(char type, std::string_view text);
   Status parse_bulk_body(std::string_view unconsumed);
   // Adds a complete value to the innermost open aggregate.
@@ -450,6 +457,7 @@ void append_command(std::string& out, std::initializer_list<std::string_view> ar
 inline constexpr std::size_t kKeptArguments = 1024;
 inline constexpr std::size_t kKeptInlineSizeBytes = 1024;
 inline constexpr std::string_view kBlanks = " \t\r\n\v\f";
+// The characters that end an unquoted argument of an inline command.
 inline constexpr std::string_view kTokenEnds = " \t\r\n";
 
 // Formats a double with the fewest digits that identify it, or as "inf", "-inf" or "nan". It uses
@@ -477,6 +485,7 @@ inline constexpr std::string_view kTokenEnds = " \t\r\n";
          (exponent < 0 ? "0." + digits.insert(0, size - 1, '0') : digits.insert(size + 1, "."));
 }
 
+// The result of searching for the CR LF that ends a line.
 enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 
 // Finds the CR LF that ends the line beginning at offset `start`. The search resumes at offset
@@ -780,7 +789,7 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#' && text == "f") return add_element({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
-  if (type == '(') return parse_text(Kind::kBigNumber, text);  // Lua may send non-digits
+  if (type == '(') return parse_text(Kind::kBigNumber, text);  // scripts may return any text
   return open_aggregate(type, text);
 }
 

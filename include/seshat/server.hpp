@@ -22,6 +22,7 @@
 
 namespace seshat {
 
+// The interface of a Seshat node that serves Redis clients. open_server() creates one.
 class Server {
  public:
   // A callback that receives the RESP replies to the requests of execute().

@@ -28,6 +28,7 @@
 
 namespace seshat {
 
+// A node's SQL service: its PostgreSQL server and the ports for SQL clients.
 class SqlServer {
  public:
   // The server's dependencies. The referenced objects must outlive it.

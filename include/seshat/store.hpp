@@ -204,14 +204,15 @@ class Store final : public Storage {
 
   // ---- LogStore and Applier (cluster/replica_io.hpp)
 
-  // Queues a write of log entries, term and vote (Figure 2). on_synced follows when it is durable.
-  // The writes of a group keep their order.
+  // Queues a write of log entries, term and vote (Raft paper, Figure 2). Calls on_synced() once the
+  // write is durable. The writes of a group keep their order.
   void append(GroupId id, raft::Write write) override {
     queue_.add(LogWrite{&find(id), std::move(write)});
   }
   // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
   void hold_appends(bool holds) override { queue_.hold_writes(holds); }
-  // Queues a read of log entries that Raft no longer has in memory. on_fetched follows.
+  // Queues a read of log entries that Raft no longer has in memory. The store passes them to
+  // on_fetched().
   void fetch(GroupId id, raft::Fetch fetch) override;
   // Queues committed entries for the state machine (§5.3). on_applied follows, perhaps only for a
   // prefix of them. `awaited` says which ones need a reply. Aborts if restore() was not called.
@@ -276,9 +277,9 @@ class Store final : public Storage {
                                database_.space()));
     });
   }
-  // Queues the replacement of the group's data and log by `snapshot` (Figure 13). Append and apply
-  // no entries until on_installed follows. Aborts unless `snapshot` is a finished writer that
-  // receive_snapshot() made for this group.
+  // Queues the replacement of the group's data and log by `snapshot` (Raft paper, Figure 13). The
+  // caller must not append or apply entries until on_installed is called. Aborts unless `snapshot`
+  // is a finished writer that receive_snapshot() made for this group.
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   // Deletes a received snapshot that will not be installed, on a pool thread.
   void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) override {
@@ -288,11 +289,11 @@ class Store final : public Storage {
  private:
   using SteadyClock = std::chrono::steady_clock;
 
-  // How much of the applied log restore() loads into memory, for followers that lag.
+  // restore() loads this many bytes of already applied entries into memory, for lagging followers.
   static constexpr std::size_t kRestoredTailSizeBytes = 4 << 20;
   static constexpr std::size_t kPoolThreads = 2;
-  // How many shards may apply entries at once. Each may run a script that takes an eighth of the
-  // memory.
+  // How many shards may apply entries at once. The limit bounds memory use, because each shard may
+  // run a script that takes an eighth of the node's memory.
   static constexpr std::size_t kMaxApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
   // The minimum time between writes of the durable mark, a file that records how much was synced.
@@ -325,8 +326,8 @@ class Store final : public Storage {
     const std::lock_guard after_the_sync(sync_call_mutex_);
     fail(what);
   }
-  // Adds the log compactions in `round` to `batch`. The changes of the deleted entries were written
-  // to RocksDB earlier, so the sync of `batch` makes those changes durable, too.
+  // Adds the log compactions in `round` to `batch`. Deleting the entries is safe: their effects on
+  // the data were already written to RocksDB, and syncing `batch` makes those writes durable, too.
   [[nodiscard]] Result<void> add_log_compactions(Round& round, rocksdb::WriteBatch& batch) {
     for (Cut& cut : round.cuts) {
       Group& group = *cut.group;
@@ -337,7 +338,8 @@ class Store final : public Storage {
     }
     return {};
   }
-  // Completes the waiting log compactions at shutdown, after writing the applied state they need.
+  // Completes the pending log compactions at shutdown. First writes all applied changes to RocksDB,
+  // because log entries can be deleted only after that.
   void finish_compactions_at_shutdown() {
     for (Group& group : groups_) {
       writer_.finish(group);
@@ -363,6 +365,7 @@ class Store final : public Storage {
     waiting_compactions_.erase(ready, waiting_compactions_.end());
     return cuts;
   }
+  // Replaces a group's data by a received snapshot.
   void install(Install& work);
 
   // The applier thread of a group
@@ -392,6 +395,7 @@ class Store final : public Storage {
         [&](StoreStats& stats) { stats.apply_delay_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
   }
+  // Records how long a batch of entries took to apply, and tells the writer about the new changes.
   void record_apply(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
     writer_.note_applied(group);
@@ -402,8 +406,9 @@ class Store final : public Storage {
   // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
   [[nodiscard]] std::uint64_t sync(const Round& round);
-  // Records that RocksDB is synced up to `sequence` in the durable mark, a file that reveals lost
-  // data at the next start. on_synced need not wait for this, because a mark that lags is safe.
+  // Writes `sequence` to the durable mark: a file that records how far RocksDB is synced, so that
+  // the next start can detect lost data. The mark may safely lag, so on_synced need not wait for
+  // this write.
   void advance_durable_mark(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(sync_call_mutex_);
@@ -427,6 +432,7 @@ class Store final : public Storage {
     }
     return status.ok();
   }
+  // Reports that a log compaction is durable, and queues the freeing of its disk space.
   void finish_log_compaction(const Cut& cut) {
     const Index first = cut.to + 1;
     cut.group->log.on_cut_durable(first);
@@ -461,6 +467,7 @@ class Store final : public Storage {
       if (!failed() && !is_stopping_) work();
     });
   }
+  // Syncs the file that records up to which sequence number RocksDB's data is durable.
   void sync_durable_mark() {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     if (Result<void> synced = database_.mark().sync(); !synced) fail(synced.error().text);
@@ -471,6 +478,7 @@ class Store final : public Storage {
     raft::require(group != nullptr, "the store has not opened this group");
     return *group;
   }
+  // Reports a fatal storage error, and cancels all waits for the writer thread.
   void fail(const std::string& what) {
     if (reports_.fail(what + " (" + database_.path() + ")")) writer_.cancel_waits();
   }
@@ -491,7 +499,7 @@ class Store final : public Storage {
   }
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
 
-  // Set before the threads start, then constant
+  // The next three members are set before the threads start, and are constant afterwards.
   StoreDatabase database_;
   StoreGroups groups_;  // destroyed before the database
   std::unique_ptr<SnapshotDirectory> snapshots_;
@@ -504,7 +512,8 @@ class Store final : public Storage {
   StoreQueue queue_;
 
   // Used by the storage thread
-  std::vector<Cut> waiting_compactions_;  // these wait for applied changes to reach RocksDB
+  // Log compactions that wait until RocksDB has the applied changes.
+  std::vector<Cut> waiting_compactions_;
   SteadyClock::time_point next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
   // The synced RocksDB sequence number that is not yet recorded in the durable mark file, or 0.
   std::uint64_t pending_durable_mark_ = 0;
@@ -534,7 +543,9 @@ class Store final : public Storage {
   StoreWriter writer_;
   StoreCompactor compactor_{database_, groups_, [this] { return snapshots_->has_checkpoint(); }};
   WorkPool pool_;  // threads for log fetches, long reads and snapshot transfers
+  // Threads for short key lookups that need the disk.
   WorkPool reader_pool_;
+  // Limits how many shards apply log entries at the same time.
   WorkLimit concurrent_apply_limit_{kMaxApplyingShards};
   WorkPool slow_pool_;  // one thread for long work without a deadline
 };
@@ -642,7 +653,7 @@ inline Store::~Store() {
   stop();
   if (database_.is_open() && !failed() && reports_.has_started()) flush();
   compactor_.join();
-  queue_.drop_pending_installs();  // an uninstalled snapshot is dropped at the next start
+  queue_.drop_pending_installs();  // the next start deletes snapshots that were not installed
   groups_.close();
   database_.close();  // RocksDB's threads may report failures until this returns
 }
@@ -749,6 +760,7 @@ inline bool Store::write_log(Round& round) {
     fail(cut.error().text);
     return false;
   }
+  // Record the start time of this write, unless an older write is still unsynced.
   std::uint64_t none = 0;
   oldest_unsynced_write_ms_.compare_exchange_strong(none, BootClock().now_ms());
   for (const LogWrite& work : round.writes) {
@@ -793,7 +805,7 @@ inline void Store::install(Install& work) {
   group.machine->committed();
   queue_log_space_reclaim(group);
   counters_.count(&StoreStats::snapshots_installed);
-  has_unsynced_data_ = true;  // makes housekeeping sync again and record the synced position
+  has_unsynced_data_ = true;  // the housekeeping thread will sync and record the WAL position
   reports_.report([&](StoreEvents& events) { events.on_installed(group.id, *state); });
 }
 
@@ -876,7 +888,7 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
     if (!sync_wal()) return;
     const rocksdb::Status status = incoming->ingest(db(), (*next)->family());
     if (!status.ok()) return fail("a snapshot could not be installed: " + status.ToString());
-    // Pass through the applier's queue, so that entries being applied finish before the switch.
+    // Post the installation via the applier, so that it first finishes the entries it is applying.
     group.applier.post([this, work = Install{&group, std::move(*next)}] { queue_.add(work); });
   });
 }

@@ -57,6 +57,7 @@ struct File {
   std::string path;  // empty: no file
 };
 
+// The certificate and key files of one side of a TLS connection.
 struct Files {
   File certificate;  // our certificate, optionally followed by intermediate certificates
   File private_key;
@@ -81,6 +82,7 @@ struct NativeContext {};
 struct NativeSession {};
 #endif
 
+// The certificates and settings that TLS sessions share (OpenSSL's SSL_CTX).
 class Context {
  public:
   // Loads the certificate, key and CA files, and checks that they exist, are PEM files, belong
@@ -96,6 +98,7 @@ class Context {
   // Verifies our own certificate against Files::authority, as other nodes will. Returns the reason
   // if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
+  // Returns OpenSSL's SSL_CTX.
   [[nodiscard]] NativeContext* native() const { return native_.get(); }
   [[nodiscard]] Role role() const { return role_; }
 
@@ -103,6 +106,7 @@ class Context {
 
  private:
   [[nodiscard]] std::optional<Fault> use_certificate(const Files& files);
+  // Loads the CA certificates from `file`, and sets how the peer's certificate is verified.
   [[nodiscard]] std::optional<Fault> use_authority(const File& file, Verify verify);
 
   std::shared_ptr<NativeContext> native_;
@@ -111,6 +115,7 @@ class Context {
   std::int64_t expires_at_secs_ = 0;
 };
 
+// One end of a TLS connection. It encrypts and decrypts bytes in memory, and does no I/O.
 class Session {
  public:
   // Creates a session. For a client, `host` is the name that the server's certificate must contain;
@@ -127,9 +132,8 @@ class Session {
   };
 
   // Decrypts the received bytes `sealed`, which may point into `plain`. Writes the plain text to
-  // `plain` at offset `end`, and advances `end`. `plain` grows if necessary. A client begins the
-  // handshake by calling this without bytes. `Bytes` is std::string or a type that can grow like
-  // one.
+  // `plain` at offset `end`, and advances `end`. `plain` is a resizable buffer such as std::string,
+  // and grows if necessary. A client begins the handshake by passing an empty `sealed`.
   template <class Bytes>
   [[nodiscard]] Status open(std::string_view sealed, Bytes& plain, std::size_t& end);
   // Encrypts `bytes` in place, and moves any pending output() in front of them. Requires
@@ -214,6 +218,7 @@ inline std::string text_of(const ASN1_TIME* time) {
   return text;
 }
 
+// Returns an error text if the certificate has expired or is not valid yet, and nullopt otherwise.
 inline std::optional<std::string> why_not_valid(const X509* certificate) {
   const ASN1_TIME* from = X509_get0_notBefore(certificate);
   const ASN1_TIME* until = X509_get0_notAfter(certificate);
@@ -363,6 +368,7 @@ struct NetworkBuffers {
     return 1;
   }
 
+  // Implements OpenSSL's BIO write callback: appends the bytes to the session's output.
   static int write(BIO* bio, const char* from, std::size_t size, std::size_t* taken) {
     BIO_clear_retry_flags(bio);
     session(bio).output_.append(from, size);
@@ -370,8 +376,10 @@ struct NetworkBuffers {
     return 1;
   }
 
+  // Handles OpenSSL's control requests for the BIO. Only a flush succeeds, and it does nothing.
   static long control(BIO*, int what, long, void*) { return what == BIO_CTRL_FLUSH ? 1 : 0; }
 
+  // Returns the OpenSSL BIO type that calls read(), write() and control() above.
   static const BIO_METHOD* method() {
     static const std::unique_ptr<BIO_METHOD, void (*)(BIO_METHOD*)> made = [] {
       BIO_METHOD* method = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "seshat");
@@ -401,7 +409,8 @@ inline Session::Session(const Context& context, const std::string& host)
   }
   SSL_set_connect_state(ssl);
   if (host.empty()) return;
-  // Certificates list IP addresses separately from names.
+  // Verify `host` as an IP address if it is one, and otherwise as a DNS name. Certificates list the
+  // two kinds separately.
   if (X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host.c_str()) == 1) return;
   if (SSL_set1_host(ssl, host.c_str()) != 1) fail("the name " + host + " can't be checked");
   SSL_set_tlsext_host_name(ssl, host.c_str());

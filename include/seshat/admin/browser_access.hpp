@@ -45,6 +45,7 @@ class AccessTokens {
   // `password` must not be empty. The first call with a new password takes tens of milliseconds,
   // because it derives the signing key.
   [[nodiscard]] std::string issue(const std::string& password, std::uint64_t now_secs);
+  // Returns whether `token` is correctly signed and has not expired.
   [[nodiscard]] bool accepts(std::string_view token, const std::string& password,
                              std::uint64_t now_secs);
 
@@ -55,6 +56,7 @@ class AccessTokens {
   // Derives `key_` from `password`, unless that was done already. Returns false if the password is
   // empty or GnuTLS fails.
   [[nodiscard]] bool derive_key(const std::string& password);
+  // Returns the HMAC-SHA256 of a token's expiry time as hex digits, or "" if GnuTLS fails.
   [[nodiscard]] std::string signature(std::string_view expiry) const;
 
   std::string password_;  // the password that `key_` was derived from; empty: no key
@@ -132,8 +134,8 @@ inline std::string sha256_base64(std::string_view text) {
 
 }  // namespace admin_detail
 
-// Returns the hashes of the inline scripts in `page`, formatted for the script-src directive: "
-// 'sha256-...'" for each <script> tag without attributes.
+// Returns the hashes of the inline scripts in `page`, for the script-src directive of the
+// Content-Security-Policy. Each <script> tag without attributes adds a space and 'sha256-...'.
 [[nodiscard]] inline std::string script_hashes(std::string_view page) {
   constexpr std::string_view kBegin = "<script>";
   std::string hashes;
@@ -145,8 +147,9 @@ inline std::string sha256_base64(std::string_view text) {
   return hashes;
 }
 
-// Returns the value of the Content-Security-Policy header. `members` has the HTTP addresses of all
-// nodes. For an IPv6 address the policy names only the scheme, which allows every host.
+// Returns the value of the Content-Security-Policy header. The policy lets the page connect to
+// `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address, so such an
+// address makes it allow every host.
 [[nodiscard]] inline std::string content_policy(std::string_view script_hashes,
                                                 const std::vector<std::string>& members,
                                                 bool has_tls) {

@@ -31,8 +31,10 @@
 
 namespace seshat {
 
+// A bounded buffer that carries events from the event loop to the HTTP streams of browsers.
 class EventFeed {
  public:
+  // The number of recent batches of events that the feed keeps for its readers.
   static constexpr std::size_t kMaxBatches = 50;
   static constexpr std::size_t kMaxBatchBytes = 128 * 1024;
 
@@ -76,6 +78,7 @@ class EventFeed {
   // Adds an empty comment line of the server-sent events protocol, to keep idle connections alive.
   void add_keepalive() { add({":\n\n", end_event_number_, end_event_number_}); }
 
+  // Discards all events, including those that take() has not collected yet.
   void clear() {
     (void)take();
     first_batch_number_ = end_batch_number();
@@ -83,6 +86,7 @@ class EventFeed {
   }
 
  private:
+  // A run of consecutive events, already formatted for sending to browsers.
   struct Batch {
     std::string text;               // server-sent events: "data: {...}\n\n"
     std::uint64_t first_event = 0;  // sequence number of the first event
@@ -122,10 +126,12 @@ class EventFeed {
   }
 
  private:
+  // Returns the sequence number that follows the newest batch in `batches_`.
   [[nodiscard]] std::uint64_t end_batch_number() const {
     return first_batch_number_ + batches_.size();
   }
 
+  // Appends `batch` to the feed. Drops the oldest batch if there are more than kMaxBatches.
   void add(Batch batch) {
     if (batch.is_overview) overview_batch_number_ = end_batch_number();
     end_event_number_ = batch.end_event;

@@ -151,11 +151,14 @@ class EventStreams {
   // reconnect repeatedly from causing extra work on the event loop.
   static constexpr std::chrono::milliseconds kLingerAfterLastStream{2000};
   static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
+  // A client that reads nothing from its event stream for this long is disconnected.
   static constexpr std::chrono::milliseconds kStallTimeout{60'000};
+  // How many bytes of an event stream libmicrohttpd requests at a time.
   static constexpr std::size_t kBlockBytes = 8 * 1024;
   // Size of the kernel's send buffer for one stream. By default it can grow to several MB.
   static constexpr int kSocketBufferBytes = 64 * 1024;
 
+  // One HTTP client's stream of server-sent events.
   struct Stream {
     EventStreams& owner;
     MHD_Connection* connection;
@@ -182,6 +185,7 @@ class EventStreams {
     return static_cast<ssize_t>(bytes);
   }
 
+  // Destroys `stream`. libmicrohttpd calls this function when it frees the stream's response.
   static void close(void* stream) {
     EventStreams& owner = static_cast<Stream*>(stream)->owner;
     owner.streams_.remove_if([&](const Stream& other) { return &other == stream; });
@@ -197,6 +201,7 @@ class EventStreams {
   Clock::time_point last_stream_closed_at_;
 };
 
+// Serves the admin pages (admin/pages.hpp) over HTTP, using libmicrohttpd.
 class HttpServer final : public HttpEndpoint {
  public:
   explicit HttpServer(Options options)
@@ -258,6 +263,7 @@ class HttpServer final : public HttpEndpoint {
     wake();
   }
 
+  // Sets the HTTP addresses of all nodes of the cluster.
   void set_members(std::vector<std::string> addresses) override {
     const std::lock_guard lock(mutex_);
     access_.members = std::move(addresses);
@@ -278,6 +284,7 @@ class HttpServer final : public HttpEndpoint {
 
   static constexpr std::size_t kMaxRequestBytes = 16 * 1024;
 
+  // The state of one HTTP connection.
   struct Client {
     UnauthenticatedConnections::Id id;
     MHD_Connection* connection;
@@ -293,6 +300,7 @@ class HttpServer final : public HttpEndpoint {
     unsigned status = 0;
     std::unique_ptr<MHD_Response, ResponseDeleter> response;
   };
+  // The metrics that the event loop has handed to the HTTP server, and when it did so.
   struct PublishedMetrics {
     std::shared_ptr<const ServerMetrics> metrics;
     Clock::time_point published_at;
@@ -380,6 +388,7 @@ class HttpServer final : public HttpEndpoint {
 #endif
   }
 
+  // Returns how long the server's thread may sleep before its next deadline.
   [[nodiscard]] unsigned max_wait_ms() {
     constexpr unsigned kMaxWaitMs = 60'000;
     MHD_UNSIGNED_LONG_LONG wait_ms = kMaxWaitMs;
@@ -399,6 +408,7 @@ class HttpServer final : public HttpEndpoint {
     return static_cast<unsigned>(std::min<MHD_UNSIGNED_LONG_LONG>(wait_ms, kMaxWaitMs));
   }
 
+  // Wakes the HTTP thread from its wait for socket events.
   void wake() const {
 #if __has_include(<sys/eventfd.h>)
     (void)::eventfd_write(wake_fd_, 1);
@@ -486,6 +496,7 @@ class HttpServer final : public HttpEndpoint {
     clients_.remove_if([&](const Client& client) { return client.id == id; });
   }
 
+  // Returns the raw bytes of the IPv4 or IPv6 address, without the port.
   [[nodiscard]] static std::string_view host_bytes(const sockaddr* address) {
     const auto bytes = [](const auto& host) {
       return std::string_view(reinterpret_cast<const char*>(&host), sizeof(host));
@@ -579,6 +590,7 @@ class HttpServer final : public HttpEndpoint {
     return response;
   }
 
+  // Returns whether the cached metrics are recent enough to answer the request of `client`.
   [[nodiscard]] bool has_metrics_for(const Client& client, Clock::time_point now) const {
     return latest_metrics_.metrics != nullptr &&
            latest_metrics_.published_at + std::chrono::milliseconds(kMaxMetricsAgeMs) >=
@@ -666,6 +678,7 @@ class HttpServer final : public HttpEndpoint {
 
   std::mutex mutex_;  // guards the next three members
   HttpAccess access_;
+  // Newly published metrics that have not been moved to `latest_metrics_` yet.
   PublishedMetrics incoming_metrics_;
   std::optional<HttpsFiles> new_tls_files_;
 

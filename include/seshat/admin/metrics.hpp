@@ -82,6 +82,7 @@ struct ServerMetrics {
   std::uint64_t bytes_written = 0;
 };
 
+// The maximum number of Prometheus time series on the /metrics page.
 inline constexpr std::size_t kMaxSeries = 5000;
 
 [[nodiscard]] std::string metrics_page(const ServerMetrics& metrics);
@@ -163,6 +164,7 @@ class PrometheusWriter {
   }
 
  private:
+  // Writes one Prometheus sample. `bound` is the "le" label of a histogram bucket, or empty.
   void write_sample_line(std::string_view suffix, Labels labels, std::string_view bound,
                          std::string_view value) {
     out_.append(name_).append(suffix);
@@ -197,8 +199,11 @@ inline double process_cpu_secs() {
 #endif
 }
 
+// The maximum numbers of Raft groups, peers and commands that get their own Prometheus label.
 inline constexpr std::size_t kMaxLabeledGroups = 10;
+// Only this many peers, the busiest, get their own Prometheus label. The rest count as "other".
 inline constexpr std::size_t kMaxLabeledPeers = 50;
+// The maximum number of commands that get their own time series.
 inline constexpr std::size_t kMaxLabeledCommands = 150;
 
 // Check that the page stays below kMaxSeries time series. Each command has two counters and a
@@ -209,6 +214,7 @@ static_assert((kMaxLabeledCommands + 2) * (2 + PrometheusWriter::kSeriesPerHisto
                   (kMaxLabeledGroups + 1) * 6 + 200 <
               kMaxSeries);
 
+// The metrics for one value of a Prometheus label, such as one command or one peer.
 template <class Metrics>
 struct LabeledMetrics {
   std::string label;
@@ -229,6 +235,7 @@ std::vector<LabeledMetrics<Metrics>> keep_busiest(std::vector<LabeledMetrics<Met
   return all;
 }
 
+// Writes a node's metrics in the Prometheus text format.
 class MetricsPage {
  public:
   MetricsPage(const ServerMetrics& metrics, std::string& out)
@@ -243,6 +250,7 @@ class MetricsPage {
                            [](const GroupMetrics& group) { return group.commit_index; });
   }
 
+  // Writes all metrics in Prometheus' text format.
   void write() {
     write_groups();
     write_requests();
@@ -272,6 +280,7 @@ class MetricsPage {
     }
   }
 
+  // Writes the metrics about client requests.
   void write_requests() {
     std::vector<LabeledMetrics<CommandMetrics>> commands;
     commands.reserve(metrics_.commands.size());
@@ -397,6 +406,7 @@ class MetricsPage {
             store.block_cache_misses);
   }
 
+  // Writes the metrics about client connections and their traffic.
   void write_clients() {
     gauge("seshat_clients", "Connected clients", metrics_.clients);
     gauge("seshat_blocked_clients", "Clients that wait for elements, as after BLPOP",
@@ -474,6 +484,7 @@ class MetricsPage {
     page_.sample({{"version", kVersion}}, std::uint64_t{1});
   }
 
+  // Writes a metric that has one sample for each Raft group.
   void write_per_group(std::string_view name, std::string_view type, std::string_view help,
                        std::uint64_t GroupMetrics::* value) {
     page_.begin(name, type, help);
@@ -488,6 +499,7 @@ class MetricsPage {
     return sum;
   }
 
+  // Writes a Prometheus counter without labels.
   void counter(std::string_view name, std::string_view help, std::uint64_t value) {
     page_.write_unlabeled(name, "counter", help, value);
   }

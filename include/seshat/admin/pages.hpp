@@ -82,12 +82,13 @@ struct AdminView {
   std::string content_policy = {};
 };
 
+// One path of the HTTP endpoint: who may request it, and how its response is rendered.
 struct Page {
   // Who may request a page.
   enum class Audience : std::uint8_t {
     kEveryone,
     kUsers,    // clients with the password and a client certificate, if those are configured
-    kMembers,  // authenticated clients, also cross-origin from the web pages of other nodes
+    kMembers,  // like kUsers, but the web pages of other nodes may also request it (CORS)
   };
   // The input that a page needs for rendering. Only pages that need metrics wait for the event
   // loop.
@@ -115,6 +116,7 @@ inline constexpr std::uint64_t kTokenLifetimeSecs = 60;
 
 namespace pages {
 
+// The Content-Type values of the pages.
 inline constexpr std::string_view kText = "text/plain; charset=utf-8";
 inline constexpr std::string_view kPrometheus = "text/plain; version=0.0.4; charset=utf-8";
 inline constexpr std::string_view kHtml = "text/html; charset=utf-8";
@@ -136,12 +138,14 @@ inline HttpAnswer live(const AdminView& view) {
                      std::to_string(view.loop_inactive_ms / 1000) + " s");
 }
 
+// Answers /health: succeeds if this node can reach a majority.
 inline HttpAnswer health(const AdminView& view) {
   if (view.metrics == nullptr) return no_metrics(view);
   const std::string& reason = view.metrics->node.no_majority_reason;
   return reason.empty() ? HttpAnswer{200, "a majority is reachable\n"} : unavailable(reason);
 }
 
+// Answers /ready: reports whether this node can serve clients now.
 inline HttpAnswer ready(const AdminView& view) {
   if (view.metrics == nullptr) return no_metrics(view);
   const NodeMetrics& node = view.metrics->node;
@@ -165,11 +169,13 @@ inline HttpAnswer sql(const AdminView& view) {
   return {200, sql->is_primary ? "ready, primary\n" : "ready\n"};
 }
 
+// Answers a request for the Prometheus metrics page.
 inline HttpAnswer metrics(const AdminView& view) {
   if (view.metrics == nullptr) return no_metrics(view);
   return {200, metrics_page(*view.metrics)};
 }
 
+// Serves the HTML page that shows the cluster.
 inline HttpAnswer cluster(const AdminView& view) {
   return {200, std::string(view.cluster_page), view.content_policy};
 }
@@ -209,6 +215,7 @@ inline std::string_view host_of(std::string_view header) {
   return header.substr(0, std::min(header.rfind(':'), header.size()));
 }
 
+// Returns whether the Host header `header` names an IP address or one of `names`.
 inline bool is_own_host(std::string_view header, const std::vector<std::string>& names) {
   const std::string_view host = host_of(header);
   const bool is_address = host.starts_with('[') || config::detail::is_ipv4(host);
@@ -217,6 +224,7 @@ inline bool is_own_host(std::string_view header, const std::vector<std::string>&
          });
 }
 
+// Returns whether the Origin header `origin`, without its scheme, equals `host`.
 inline bool is_own_origin(std::string_view origin, std::string_view host) {
   const std::size_t scheme = origin.find("://");
   return scheme != std::string_view::npos && equals_ignoring_case(origin.substr(scheme + 3), host);

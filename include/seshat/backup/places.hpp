@@ -14,11 +14,13 @@
 
 namespace seshat::backup {
 
+// The suffix of a backup's file name until its upload is complete.
 inline constexpr std::string_view kPartialSuffix = ".partial";
 
 // The source of a backup that is read: a file, a URL or stdin.
 class InputFile {
  public:
+  // Opens `location`: a file path, a URL for rclone, or "-" for the standard input.
   [[nodiscard]] static Result<InputFile> open(const std::string& location) {
     InputFile input(location == "-" ? "the standard input" : location);
     if (is_url(location)) {
@@ -100,8 +102,9 @@ class InputFile {
   std::uint64_t read_bytes_ = 0;
 };
 
-// The destination of a backup: a file, a URL or stdout. Files and URLs get their final name only in
-// commit(), because rclone can't tell a killed writer from one that has finished.
+// The destination of a backup: a file, a URL or stdout. Files and URLs have a temporary name until
+// commit(). Otherwise, if this process were killed, rclone would store the partial upload as if it
+// were complete.
 class OutputFile {
  public:
   // Opens `location` for writing. If it is a local file, it is written under the temporary name
@@ -128,6 +131,7 @@ class OutputFile {
     return file_ ? file_->write(bytes) : write_all(STDOUT_FILENO, bytes, "the standard output");
   }
 
+  // Finishes writing the backup, and gives the file its final name.
   [[nodiscard]] Result<void> commit() {
     if (!rclone_) return file_ ? file_->commit() : Result<void>();
     if (Result<void> sent = rclone_->finish(); !sent) return with_location_in_error(sent);

@@ -138,6 +138,7 @@ inline std::string ziplist_element(Unpacker& in) {
     default:
       break;
   }
+  // The first byte of each integer encoding, and the size of its integer in bytes.
   constexpr std::array<std::pair<std::uint8_t, std::size_t>, 5> kIntegers = {
       {{0xc0, 2}, {0xd0, 4}, {0xe0, 8}, {0xf0, 3}, {0xfe, 1}}};
   for (const auto& [code, size_bytes] : kIntegers) {
@@ -299,6 +300,7 @@ class RdbInput {
   // Returns the first error. Call it only if !is_valid().
   [[nodiscard]] const Error& problem() const { return *first_error_; }
 
+  // Records `problem`, unless an earlier error is already recorded.
   void fail(Error problem) {
     if (!first_error_) first_error_ = std::move(problem);
   }
@@ -312,7 +314,9 @@ class RdbInput {
   // A small input may unpack to many elements, so reading fails once the total cost exceeds the
   // limit set by limit_work().
   static constexpr std::uint64_t kWorkPerElement = 60;
+  // Makes reading fail once its CPU cost, as counted by count_work(), exceeds `max_bytes`.
   void limit_work(std::uint64_t max_bytes) { max_work_bytes_ = max_bytes; }
+  // Adds `bytes` to the cost of decoding. Reading fails once the cost exceeds the work limit.
   void count_work(std::uint64_t bytes) {
     work_bytes_ += bytes;
     if (work_bytes_ > max_work_bytes_) fail(Error{"it takes too long to read"});
@@ -355,7 +359,7 @@ class RdbInput {
     const std::size_t size_bytes = std::size_t{1} << prefix.number;
     const std::size_t unused_bits = 64 - 8 * size_bytes;
     const std::uint64_t bits = read_little_endian(size_bytes) << unused_bits;
-    // The shift extends the sign.
+    // Shift right as a signed number, to sign-extend the integer to 64 bits.
     out = std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
   }
 
@@ -454,6 +458,7 @@ class RdbInput {
     return chunk;
   }
 
+  // Replaces the contents of `buffer_` with the next bytes of the input.
   void refill() {
     (void)checksum();
     buffer_offset_ += buffer_.size();
@@ -465,6 +470,7 @@ class RdbInput {
     if (!got) fail(got.error());
   }
 
+  // The callback that supplies the input bytes.
   Read read_;
   const std::uint64_t max_string_size_bytes_;
   std::optional<Error> first_error_;
@@ -473,6 +479,7 @@ class RdbInput {
   std::size_t checksummed_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
   std::uint64_t checksum_ = 0;
   std::uint64_t buffer_offset_ = 0;  // offset of `buffer_` in the input
+  // The CPU cost of reading so far, in the units of base/budget.hpp.
   std::uint64_t work_bytes_ = 0;
   std::uint64_t max_work_bytes_ = ~std::uint64_t{0};
 };

@@ -73,6 +73,7 @@ enum RdbCode : std::uint8_t {
 inline constexpr std::uint8_t kModule = 7;
 inline constexpr std::uint8_t kArray = 28;
 
+// Skips `count` integers in RDB's length encoding.
 inline void skip_lengths(RdbInput& input, int count) {
   for (; count > 0; --count) (void)input.read_length();
 }
@@ -112,8 +113,8 @@ inline std::string module_type(std::uint64_t id) {
   return name;
 }
 
-// Skips an array value. It has a count, an optional cursor, and for each element an index, a kind,
-// and either an 8-byte number or a string.
+// Skips an array value. The value begins with a count and an optional cursor. Each element then has
+// an index, a kind, and either an 8-byte number or a string.
 inline void skip_array(RdbInput& input) {
   std::uint64_t left = input.read_length();
   if (input.read_length() != 0) skip_lengths(input, 1);
@@ -188,6 +189,7 @@ class RdbReader final : public Source {
     if (!input_.is_valid()) return input_.problem();
     return end();
   }
+  // Describes the keys of unsupported types seen so far. Returns "" if there are none.
   [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
 
  private:
@@ -268,6 +270,7 @@ class RdbReader final : public Source {
     }
   }
 
+  // Verifies the checksum at the end of the RDB file, and checks that no bytes follow.
   void read_end() {
     constexpr unsigned kFirstVersionWithChecksum = 5;
     has_read_eof_ = true;
@@ -362,6 +365,8 @@ class RdbWriter final : public Sink {
  private:
   static constexpr std::size_t kBufferSizeBytes = 65'536;
 
+  // Writes what precedes a value in RDB: any change of database, the expiry time, the type and the
+  // key.
   void begin_key(const Record& record) {
     if (database_ != record.database) {
       database_ = record.database;
@@ -429,6 +434,7 @@ class RdbWriter final : public Sink {
     return written;
   }
 
+  // The callback that receives the bytes of the file.
   Write write_;
   std::string buffer_;
   std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes

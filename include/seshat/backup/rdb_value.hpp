@@ -119,6 +119,7 @@ inline void append_raw_id(const EntryId& id, std::string& out) {
   append_big_endian(out, id.sequence, 8);
 }
 
+// Parses a stream entry id that is stored as two 8-byte big-endian numbers.
 inline EntryId parse_raw_id(std::string_view bytes) {
   return {read_big_endian(bytes.substr(0, 8)),
           read_big_endian(bytes.substr(std::min<std::size_t>(8, bytes.size()), 8))};
@@ -176,6 +177,7 @@ class RdbStreamReader {
   }
 
  private:
+  // Reads the stream's next node (a listpack of entries), and parses the node's header.
   void read_node() {
     std::string bytes;
     input_.read_string(bytes);
@@ -213,6 +215,7 @@ class RdbStreamReader {
     ++entry_count_;
   }
 
+  // Reads the fields that follow a stream's entries, such as its length and last id.
   void read_metadata() {
     has_read_metadata_ = true;
     const std::uint64_t length = input_.read_length();
@@ -231,6 +234,7 @@ class RdbStreamReader {
     add(stream_metadata_part(text_of(last_id), std::to_string(added), deleted_id));
   }
 
+  // Reads a consumer group: its name, position, pending entries and number of consumers.
   void read_group() {
     input_.read_string(group_);
     const std::string last_id = text_of(read_id());
@@ -282,6 +286,7 @@ class RdbStreamReader {
     (void)read_id();
   }
 
+  // Reads a 64-bit timestamp and returns it as decimal text. A negative timestamp becomes "0".
   [[nodiscard]] std::string read_time() {
     return std::to_string(
         std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
@@ -292,6 +297,7 @@ class RdbStreamReader {
   }
   [[nodiscard]] EntryId read_id() { return {input_.read_length(), input_.read_length()}; }
 
+  // Reads a stream entry id in its fixed-size, 16-byte encoding.
   [[nodiscard]] EntryId read_raw_id() {
     std::string bytes;
     input_.read_bytes(16, bytes);
@@ -300,6 +306,7 @@ class RdbStreamReader {
 
   void fail() { input_.fail_damaged("a stream can't be read"); }
 
+  // A stream entry that was delivered to a consumer, but not acknowledged.
   struct PendingEntry {
     std::uint64_t delivered_ms;
     std::uint64_t deliveries;
@@ -307,6 +314,7 @@ class RdbStreamReader {
 
   RdbInput& input_;
   const std::uint8_t type_;
+  // The number of stream nodes (listpacks of entries) that are still unread.
   std::uint64_t nodes_left_;
   // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::NodeElements> node_;
@@ -368,6 +376,7 @@ class RdbStreamWriter {
   }
 
  private:
+  // The maximum number of stream entries in one stream node (a listpack).
   static constexpr std::uint64_t kEntriesPerNode = 100;
 
   struct PendingEntry {
@@ -423,6 +432,7 @@ class RdbStreamWriter {
     return last_id_ && added && deleted_id;
   }
 
+  // Adds a consumer group, a consumer or a pending entry. Returns false if `part` is invalid.
   [[nodiscard]] bool add_to_group(const StreamPart& part) {
     const bool is_pending = part.front() == "XCLAIM";
     if (!is_pending && part[1] == "CREATE") {
@@ -492,11 +502,13 @@ struct RdbEncoding {
   void (*unpack)(Unpacker& in, std::vector<std::string>& out) = nullptr;
 };
 
+// The type bytes of values in an RDB file.
 inline constexpr std::uint8_t kSortedSetWithTextScores = 3;
 inline constexpr std::uint8_t kSortedSetWithBinaryScores = 5;
 inline constexpr std::uint8_t kQuicklist = 14;
 inline constexpr std::uint8_t kQuicklist2 = 18;
 inline constexpr std::uint8_t kHashWithExpiringFields = 22;
+// From this RDB type on, a hash begins with a base time for the expiry times of its fields.
 inline constexpr std::uint8_t kFirstTypeWithBaseTime = 24;
 // The highest RDB type byte that means the same in Redis and Valkey.
 inline constexpr std::uint8_t kLastTypeSharedWithValkey = 21;
@@ -603,6 +615,7 @@ class RdbElementReader {
     const auto found = std::ranges::find(kRdbEncodings, number, &RdbEncoding::number);
     return found == kRdbEncodings.end() ? std::nullopt : std::optional(*found);
   }
+  // Reads the collection's next string into `out`. Returns false at the end or after an error.
   [[nodiscard]] bool next_string(std::string& out) {
     while (input_.is_valid()) {
       if (unpacked_index_ < unpacked_elements_.size()) {
@@ -674,10 +687,12 @@ class RdbElementReader {
   RdbInput& input_;
   const RdbEncoding encoding_;
   const bool is_valkey_;
+  // The time to which the stored expiry times of hash fields are relative.
   std::uint64_t expiry_base_ms_ = 1;
   // Number of items still to be read from `input_`. An item is one element, or a container of
   // elements such as a listpack.
   std::uint64_t items_left_ = 0;
+  // The number of elements that next_record() has returned so far.
   std::uint64_t count_ = 0;
   // The decoded elements of the current listpack, ziplist, intset or zipmap
   std::vector<std::string> unpacked_elements_;
@@ -726,6 +741,7 @@ class UnsupportedTypes {
   }
 
  private:
+  // The number of skipped keys of one type, and the name of one of them.
   struct KeySummary {
     std::uint64_t count = 0;
     std::string example;

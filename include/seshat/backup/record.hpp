@@ -49,6 +49,8 @@ enum class Type : std::uint8_t {
   return type == Type::kHash || type == Type::kExpiringHash;
 }
 
+// Returns whether records of this type hold a Redis key, rather than a function library or an ACL
+// user.
 [[nodiscard]] constexpr bool is_key(Type type) {
   return type != Type::kLibrary && type != Type::kUser;
 }
@@ -73,6 +75,7 @@ struct Record {
   [[nodiscard]] bool continues() const {
     return is_collection(type) && !value.empty() && value.front() != '\0';
   }
+  // Returns whether this is the first or only record of a Redis key.
   [[nodiscard]] bool begins_key() const { return is_key(type) && !continues(); }
   friend bool operator==(const Record&, const Record&) = default;
 };
@@ -80,6 +83,7 @@ struct Record {
 // The position of a backup in one shard's Raft log: the last entry that the backup includes.
 struct ShardPosition {
   std::uint64_t shard = 0;
+  // The index of the shard's last log entry that the backup includes.
   std::uint64_t index = 0;
   std::uint64_t term = 0;
 
@@ -122,7 +126,8 @@ class Source {
   [[nodiscard]] virtual std::string unsupported() const { return {}; }
 
  protected:
-  // Returns the result of next() after the last record: false, or an error about unsupported types.
+  // Returns what next() must return after the last record. This is false, or an error if the source
+  // has values of unsupported types and may not skip them.
   [[nodiscard]] Result<bool> end() const {
     if (skips_unsupported_ || unsupported().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + unsupported() +
@@ -278,6 +283,7 @@ using StreamPart = std::vector<std::string_view>;
 // Returns the start of the XADD command that recreates a stream entry. The caller appends the
 // entry's fields and values.
 [[nodiscard]] inline StreamPart stream_entry_part(std::string_view id) { return {"XADD", id}; }
+// Returns the XADD command that creates an empty stream: MAXLEN 0 removes the entry that it adds.
 [[nodiscard]] inline StreamPart empty_stream_part() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
@@ -290,6 +296,7 @@ using StreamPart = std::vector<std::string_view>;
                                                   std::string_view entries_read) {
   return {"XGROUP", "CREATE", group, last_id, "ENTRIESREAD", entries_read};
 }
+// Returns the command that recreates a consumer of a stream's consumer group.
 [[nodiscard]] inline StreamPart stream_consumer_part(std::string_view group,
                                                      std::string_view consumer,
                                                      std::string_view seen_ms,
@@ -396,11 +403,14 @@ class Unpacker {
   // Reads from `packed`. Calls of take() beyond `max_takes` fail, which bounds the work.
   explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
       : unread_bytes_(packed), max_takes_(max_takes) {}
+  // Returns how often take() was called, as a measure of work.
   [[nodiscard]] std::uint64_t take_count() const { return take_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
   [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   void fail() { is_damaged_ = true; }
 
+  // Consumes and returns the next `size` bytes. On failure, returns "" and marks the input as
+  // damaged.
   [[nodiscard]] std::string_view take(std::uint64_t size) {
     is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++take_count_ > max_takes_;
     if (is_damaged_) return {};
@@ -408,6 +418,7 @@ class Unpacker {
     unread_bytes_.remove_prefix(size);
     return bytes;
   }
+  // Reads one byte. Returns 0 at the end of the input.
   [[nodiscard]] std::uint8_t byte() {
     const std::string_view byte = take(1);
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
@@ -426,11 +437,13 @@ class Unpacker {
 
  private:
   std::string_view unread_bytes_;
+  // The maximum number of reads from the input. Input that needs more reads counts as damaged.
   std::uint64_t max_takes_;
   std::uint64_t take_count_ = 0;
   bool is_damaged_ = false;
 };
 
+// Decodes the collection elements in one backup record.
 class ElementReader {
  public:
   explicit ElementReader(const Record& record)
@@ -461,6 +474,7 @@ class ElementReader {
  private:
   Type type_;
   Unpacker in_;
+  // The number of the collection's elements that were in earlier records.
   std::uint64_t elements_before_;
   std::uint64_t total_elements_;
 };

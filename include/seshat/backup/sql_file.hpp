@@ -29,6 +29,7 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 // Name of the tar file that `seshat restore` wrote to the directory `sql` in release 1.0. A node
 // that finds this file creates its SQL database from it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
+// Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerName = "seshat-backup";
 // Name of the first file in the tar archive of an SQL backup. That file names the folder of the WAL
 // archive that the backup belongs to, and the WAL position at which the backup begins.

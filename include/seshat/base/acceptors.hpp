@@ -39,6 +39,7 @@
 
 namespace seshat {
 
+// A set of listening sockets, and a thread that accepts their connections.
 class Acceptors {
  public:
   using Protocol = asio::generic::stream_protocol;

@@ -44,7 +44,7 @@ inline constexpr std::uint64_t kWorkPerStep = 4;
 struct Budget {
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
 
-  // Limit on the memory of a command's reply, of the elements that the command holds, and of the
+  // The memory limit. It applies to a command's reply, the elements that the command holds, and the
   // rows that a log entry changes.
   std::uint64_t memory_bytes = 256U << 20;
   // Work limit, in bytes read. Other work counts as the bytes that could be read in the same time.
@@ -81,6 +81,7 @@ class LimitedRows : public Rows {
     work_bytes_ += extra_lookup_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
+  // Charges `bytes` of work to the budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return charge_work(bytes); }
   // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
@@ -89,10 +90,12 @@ class LimitedRows : public Rows {
   }
 
  protected:
+  // Returns the additional work, in bytes, that a subclass charges for a lookup.
   [[nodiscard]] virtual std::uint64_t extra_lookup_cost(std::string_view /*key*/,
                                                         Lookup /*lookup*/) const {
     return 0;
   }
+  // Adds `bytes` to the work done. Returns false once the budget is exceeded.
   bool charge_work(std::uint64_t bytes) const {
     work_bytes_ += bytes;
     if (work_bytes_ > budget_.work_bytes) is_exceeded_ = true;
@@ -105,6 +108,7 @@ class LimitedRows : public Rows {
   mutable bool is_exceeded_ = false;
 };
 
+// A read-only view of a map that refuses further reads once they exceed a work limit.
 class LimitedMap final : public LimitedRows<const OrderedMap> {
  public:
   LimitedMap(const OrderedMap& map, std::uint64_t max_work_bytes)
@@ -187,6 +191,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
   // the SipHash key is fixed to make all replicas agree. FNV-1a would be too weak: a client could
   // make thousands of rows collide.
   [[nodiscard]] static std::uint64_t row_hash(std::string_view key) { return sip_hash(key, {}); }
+  // Marks the budget as exceeded if too much memory is used. Returns false once it is exceeded.
   bool check_memory_limit() {
     is_exceeded_ = is_exceeded_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;
@@ -195,6 +200,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
   // The value size of each changed row, indexed by the hash of the row's key.
   HashMap<std::uint64_t, std::size_t> changed_row_sizes_;
   std::uint64_t changed_bytes_ = 0;
+  // The memory that count_memory() has charged, in addition to the changed rows.
   std::uint64_t extra_memory_bytes_ = 0;
 };
 

@@ -23,6 +23,7 @@
 
 namespace seshat {
 
+// A number for INCRBYFLOAT. Its arithmetic gives the same result on every machine.
 class Decimal {
  public:
   // Estimated CPU cost of parsing one digit, in units of about a nanosecond (base/budget.hpp).
@@ -43,6 +44,7 @@ class Decimal {
   // Numbers below this magnitude are stored exactly. The sum of two of them fits in 128 bits.
   static constexpr double kExactValueLimit = 1e20;
 
+  // Returns `digits` times 10^exponent in units of 10^-17, or nullopt on overflow.
   [[nodiscard]] static std::optional<FixedPoint> to_fixed_point(std::string_view digits,
                                                                 int exponent);
 

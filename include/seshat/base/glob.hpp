@@ -42,9 +42,11 @@ class GlobMatcher {
   [[nodiscard]] constexpr std::uint64_t steps() const { return steps_; }
 
  private:
+  // The fixed cost of starting a match, in steps.
   static constexpr std::uint64_t kSetupSteps = 4;
 
   std::uint64_t max_steps_;
+  // The work that matching has done so far, roughly in pattern characters examined.
   std::uint64_t steps_ = 0;
 };
 
@@ -56,8 +58,8 @@ inline constexpr std::string_view kPatternTooSlowError =
   return GlobMatcher().matches(pattern, text, letter_case);
 }
 
-// The most bytes that may follow a pattern's first '*' for is_quick_pattern() to accept it.
-// Backtracking repeats only those bytes, so this bounds the comparisons per byte of text.
+// is_quick_pattern() accepts a pattern with at most this many bytes after its first '*'.
+// Backtracking repeats only those bytes, so the limit bounds the comparisons per byte of text.
 inline constexpr std::size_t kMaxBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_quick_pattern(std::string_view pattern) {
   const std::size_t star = pattern.find('*');

@@ -21,6 +21,7 @@
 
 namespace seshat {
 
+// A histogram of durations. Each bucket is twice as wide as the one before.
 class Histogram {
  public:
   // Number of buckets. The last one counts all durations of 2^30 µs (18 minutes) or more.

@@ -51,6 +51,7 @@ using SipKey = std::array<std::uint64_t, 2>;
   return v0 ^ v1 ^ v2 ^ v3;
 }
 
+// A hash function with a secret random key, so that clients can't provoke collisions.
 struct KeyedHash {
   [[nodiscard]] std::size_t operator()(std::string_view text) const {
     return sip_hash(text, secret().sip_key);
@@ -63,6 +64,7 @@ struct KeyedHash {
 
  private:
   __extension__ using Uint128 = unsigned __int128;
+  // The random keys of the hash functions, chosen once per process.
   struct Secret {
     [[nodiscard]] static Uint128 random_uint128() {
       return Uint128{system_random()} << 64 | system_random();
@@ -71,6 +73,7 @@ struct KeyedHash {
     Uint128 factor = random_uint128();
     Uint128 summand = random_uint128();
   };
+  // Returns the random hash keys of this process, which are generated on first use.
   [[nodiscard]] static const Secret& secret() {
     static const Secret kSecret;
     return kSecret;

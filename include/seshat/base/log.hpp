@@ -91,6 +91,7 @@ void write_to_stderr(std::string_view line);
 // Formats log lines and passes them to a sink. Copies are cheap, and share their log levels.
 class Logger {
  public:
+  // The limit for log lines with the same message; see limit_repeats().
   static constexpr std::uint64_t kMaxRepeatsPerSecond = 10;
 
   explicit Logger(LogLevel level = LogLevel::kInfo, LogFormat format = LogFormat::kText,
@@ -162,6 +163,7 @@ class Logger {
     LogLevel level = LogLevel::kInfo;
     LogComponent component = LogComponent::kServer;
   };
+  // The log levels and rate-limit counters that all copies of a Logger share.
   struct SharedState {
     std::array<std::atomic<LogLevel>, kLogComponentNames.size()> levels{};
     std::atomic<bool> limits_repeats = false;
@@ -171,6 +173,7 @@ class Logger {
         repeats;  // line counts in `second`, by message
   };
 
+  // Writes a log line, unless the rate limit for repeated messages suppresses it.
   void write(LogLevel level, std::string_view message, LogFields fields) const {
     if (!shared_state_->limits_repeats || count_line(level, message)) {
       write_line(level, component_, message, fields);
@@ -238,6 +241,7 @@ namespace log_detail {
   return -1;
 }
 
+// Appends the JSON escape sequence for the control character `code`.
 inline void append_control(std::string& out, int code) {
   constexpr std::string_view kCharsWithShortEscape = "\n\r\t";
   const std::size_t named = kCharsWithShortEscape.find(static_cast<char>(code));

@@ -45,6 +45,7 @@
 
 namespace seshat {
 
+// A bounded queue of log lines. Its own thread writes them, so that logging never blocks.
 class LogQueue {
  public:
   // A function that writes `text` and returns the number of bytes written. It may block
@@ -85,6 +86,7 @@ class LogQueue {
   void flush_on_crash() const;
 
  private:
+  // The queue's data, which is shared with the log thread and the crash handler.
   struct State {
     LogFormat format = LogFormat::kText;
     Write write;
@@ -227,9 +229,9 @@ inline void LogQueue::flush_on_crash() const {
   }
 }
 
-// Handles a crash signal: waits for the log thread, which still runs, to flush the queue. Then it
-// restores the previous handlers, and lets them see the signal: a fault recurs when this function
-// returns, and a signal that was sent by a process is raised again.
+// Handles a crash signal. Waits until the log thread has flushed the queue, and then restores the
+// previous signal handlers. They get the signal next: a fault recurs by itself when this function
+// returns, and a signal from a process is raised again here.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandling& handling = log_detail::crash_handling();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));

@@ -23,6 +23,7 @@
 
 namespace seshat {
 
+// A queue through which many threads pass items to one consumer thread, with few wake-ups.
 template <class Item>
 class Mailbox {
  public:
@@ -89,6 +90,8 @@ class Mailbox {
   }
 
  private:
+  // Returns true if the caller must wake the consumer: items are queued, and no other caller has
+  // taken on the wake-up yet. The caller must hold the mutex.
   [[nodiscard]] bool claim_wake_up_locked() {
     return !items_.empty() && !std::exchange(is_wake_up_claimed_, true);
   }
@@ -97,6 +100,7 @@ class Mailbox {
   std::size_t max_droppable_items_;
   std::mutex mutex_;
   std::vector<Item> items_;
+  // The number of queued items that count towards `max_droppable_items_`.
   std::size_t droppable_count_ = 0;
   // Whether a thread has woken the consumer, or is about to, since the last take().
   bool is_wake_up_claimed_ = false;

@@ -33,6 +33,7 @@ enum class Lookup : std::uint8_t {
   kLockedOrMoved,
 };
 
+// An interface for reading key-value rows that are sorted by key, such as those in RocksDB.
 class OrderedMap {
  public:
   virtual ~OrderedMap() = default;
@@ -191,6 +192,7 @@ class HashedBatch final : public Batch {
       0x9e3779b97f4a7c15;  // hash seed; any number but 0
 
   Batch& batch_;
+  // The sum of the hashes of all puts and erases in the batch.
   std::uint64_t hash_ = 0;
 };
 

@@ -211,6 +211,7 @@ struct CgroupMount {
   return kUnlimitedMemory;
 }
 
+// Returns the lowest memory limit of this process's cgroup and its ancestors in `mount`.
 [[nodiscard]] inline std::uint64_t memory_limit_in(const CgroupMount& mount,
                                                    const std::string& root) {
   std::string group = cgroup_path(root, mount.is_v2);
@@ -299,15 +300,19 @@ class CpuShortage {
   }
 
  private:
+  // How long a thread has run on a CPU, and how long it has waited for one.
   struct SchedulerTimes {
     double ran_ns;
     double waited_ns;
   };
+  // One reading of the scheduler's statistics.
   struct Sample {
     Clock::time_point taken_at;
     SchedulerTimes times;
   };
 
+  // Reads from schedstat how long the thread has run and how long it has waited for a CPU. Returns
+  // nullopt on failure.
   [[nodiscard]] std::optional<SchedulerTimes> read() const {
     std::array<char, 96> text{};
     if (schedstat_fd_ < 0 || pread(schedstat_fd_, text.data(), text.size() - 1, 0) <= 0)

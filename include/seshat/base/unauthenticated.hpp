@@ -64,6 +64,8 @@ class UnauthenticatedConnections {
   // connection).
   using Rank = std::pair<std::ptrdiff_t, Id>;
 
+  // Returns the eviction sort key of a host that has the connections `ids`. The host with the most
+  // connections sorts first; the oldest connection breaks ties.
   [[nodiscard]] static Rank rank_of(const std::set<Id>& ids) {
     return {-static_cast<std::ptrdiff_t>(ids.size()), *ids.begin()};
   }

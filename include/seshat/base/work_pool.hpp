@@ -23,6 +23,7 @@
 
 namespace seshat {
 
+// A small thread pool for work that may block on the disk.
 class WorkPool {
  public:
   using Work = std::function<void()>;

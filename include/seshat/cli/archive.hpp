@@ -20,6 +20,7 @@
 
 namespace seshat::cli {
 
+// The result of checking a WAL archive with check_archive().
 struct ArchiveReport {
   std::string text;  // lists the time ranges that the archived WAL covers
   std::vector<std::string> problems;

@@ -134,6 +134,7 @@ inline Result<void> prune_archive(const std::string& archive, const std::string&
 
 }  // namespace detail
 
+// Implements `seshat backup --every`: makes regular backups in a folder and deletes old ones.
 class BackupSchedule {
  public:
   BackupSchedule(Options options, std::ostream& out, std::ostream& err)
@@ -272,7 +273,7 @@ class BackupSchedule {
   // The names of all files in the backup folder, as listed before the last backup.
   std::vector<std::string> folder_files_;
   std::vector<std::string> series_backups_;  // file names of this cluster's backups
-  std::string wal_pruned_up_to_;  // name of the backup before which archived WAL was last deleted
+  std::string wal_pruned_up_to_;  // a backup's name; archived WAL older than it was deleted
 };
 
 }  // namespace seshat::cli

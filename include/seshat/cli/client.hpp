@@ -140,6 +140,7 @@ inline std::string socket_error_text(const asio::error_code& error) {
 
 }  // namespace detail
 
+// A blocking RESP client for one node.
 class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
@@ -341,6 +342,7 @@ struct Options {
   std::optional<tls::Files> tls = std::nullopt;
   // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
   bool verifies_host_name = false;
+  // Whether --force was given.
   bool force = false;
   bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
   bool json = false;
@@ -365,12 +367,13 @@ struct Options {
   bool targets_running_cluster = false;    // --into: write to the running cluster at `address`
   // The target database of an import; nullopt: each key keeps its database number.
   std::optional<std::uint16_t> target_database = {};
-  // Whether the import source may have keys only in database 0. This is required if --into names a
+  // Whether the import fails if the source has keys outside database 0. It is set if --into names a
   // database and the source URL does not.
   bool assumes_one_database = false;
   // --until: the Unix time to which SQL is restored; nullopt: the time of the backup.
   std::optional<std::uint64_t> until_us;
   Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
+  // --without-sql: leave the SQL database out of the backup or restore.
   bool without_sql = false;
   bool runs_once = false;                    // --once: make a backup if one is due, then exit
   std::vector<HostPort> fallback_addresses;  // fallback nodes for scheduled backups
@@ -419,6 +422,7 @@ inline bool is_temporary_failure(const resp::Value& reply) {
   return std::ranges::find(kCodes, error_code_of(reply)) != kCodes.end();
 }
 
+// Returns the RESP command and arguments that the subcommand sends to a node.
 inline std::vector<std::string> request_words(const Options& options) {
   std::vector<std::string> words = {std::string(options.subcommand->command)};
   if (!options.argument.empty()) words.push_back(options.argument);
@@ -440,6 +444,7 @@ inline std::string user_error_text(const std::string& error, const std::string& 
   return error;
 }
 
+// Returns the time that is `ms` milliseconds from now.
 inline Deadline deadline_in_ms(std::uint64_t ms) {
   return SteadyClock::now() + std::chrono::milliseconds(ms);
 }

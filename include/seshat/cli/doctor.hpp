@@ -111,7 +111,7 @@ namespace seshat::cli {
     disk.error = std::strerror(errno);
     return disk;
   }
-  ::unlink(name.c_str());  // so that even a crash leaves no file behind
+  ::unlink(name.c_str());  // unlink now, so that even a crash leaves no file behind
   using Clock = std::chrono::steady_clock;
   constexpr std::size_t kSampleWriteCount = 20;
   const auto deadline = Clock::now() + std::chrono::seconds(2);
@@ -151,10 +151,12 @@ namespace seshat::cli {
   return port;
 }
 
+// Runs the checks of `seshat doctor` and collects their findings.
 class Doctor {
  public:
   explicit Doctor(const Settings& settings) : settings_(settings), config_(settings.line.config) {}
 
+  // Runs all checks of `seshat doctor`, and returns their results.
   [[nodiscard]] Findings examine() {
     local_node_.id = NodeId{config_.node.id};
     local_node_.joins = config_.joins() || config_.cluster.auto_join;
@@ -192,6 +194,7 @@ class Doctor {
     }
   }
 
+  // Checks this host's disk, open file limit and clock.
   void check_machine() {
     if (!is_access_denied_) {
       completed_checks_.emplace_back("the disk: free space, and the time of an fsync");
@@ -386,7 +389,8 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
-    // Send CLUSTER SLOTS first: depending on client.mode, a node refuses CLUSTER INFO before that.
+    // Depending on client.mode, a node refuses CLUSTER INFO until the client has sent CLUSTER
+    // SLOTS.
     if (words[0] == "CLUSTER") (void)client.ask({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.ask(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};

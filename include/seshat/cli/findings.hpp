@@ -37,6 +37,7 @@ enum class Severity : std::uint8_t {
   kNote,
 };
 
+// One result of the checks of `seshat doctor`.
 struct Finding {
   Severity severity;
   std::string what;         // description of the finding, for the user
@@ -75,6 +76,7 @@ struct DiskFacts {
   std::uint64_t size_bytes = 0;
 };
 
+// Returns the problems of the data disk, such as failed writes, low free space or slow fsync.
 [[nodiscard]] inline Findings check(const DiskFacts& disk, const Config& config) {
   const std::uint64_t needed_bytes = config.limits.min_free_disk_mb << 20;
   const bool is_full = disk.size_bytes != 0 && disk.free_bytes < needed_bytes;

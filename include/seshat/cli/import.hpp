@@ -85,6 +85,8 @@ class ImportCheckpoint {
     key_count = count;
     return true;
   }
+  // Writes the server ids, the scan cursor and the key count to a file, so that the import can
+  // resume.
   [[nodiscard]] Result<void> store() const {
     if (run_id_.empty() || cluster_id_.empty()) return {};
     Result<backup::NewFile> file = backup::NewFile::create(path_);
@@ -93,6 +95,7 @@ class ImportCheckpoint {
                                        std::to_string(key_count) + "\n");
     return written ? file->commit() : written;
   }
+  // Deletes the checkpoint file, ignoring errors.
   void remove() const {
     std::error_code ignored;
     std::filesystem::remove(path_, ignored);
@@ -102,11 +105,13 @@ class ImportCheckpoint {
   std::uint64_t key_count = 0;
 
  private:
+  // Formats `address` as "host-port", for use in a file name.
   static std::string name_of(const HostPort& address) {
     return address.host + "-" + std::to_string(address.port);
   }
 
   const std::string path_;
+  // The run id of the source Redis. A saved checkpoint is valid only for the same run id.
   std::string run_id_;
   std::string cluster_id_;
 };
@@ -144,6 +149,7 @@ inline Answer import_into_cluster(const Options& options, RunningServerKeys& key
   client.reset();
   ImportCheckpoint position(options);
   position.set_server_ids(keys.run_id(), value_in_info(info, "raft_cluster_id"));
+  // The options for writing to the target cluster.
   Options into = options;
   backup::RecordStats contents;
   Progress progress(err);
@@ -190,6 +196,8 @@ inline Answer import_into_directory(const Options& options, RunningServerKeys& k
   return {kDone};
 }
 
+// Compares the keys of the source server with those of the target cluster, and fails if they
+// differ.
 inline Answer verify_import(const Options& options, std::ostream& err, std::uint64_t& key_count) {
   RunningServerKeys source(options);
   if (Result<void> begun = source.begin(); !begun) return refusal(begun.error().text);

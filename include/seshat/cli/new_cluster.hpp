@@ -33,7 +33,7 @@ struct NewClusterOptions {
   std::uint64_t id = 1;  // node id of the cluster's only node
   std::uint64_t shards = 1;
   bool keeps_database_0 = false;  // keep database 0 in one shard instead of splitting it
-  // Whether databases above 15 are needed, even if there is only one shard.
+  // Whether the cluster must support database numbers above 15, even if it has only one shard.
   bool has_databases_above_15 = false;
   bool has_sql = false;  // whether the restore includes an SQL database
 };
@@ -45,7 +45,7 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
-                         // Dummy address that only passes validation.
+                         // Validation needs a client address; it is cleared below.
                          "--node.client_addr=localhost:1", "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
   const auto set = [&](const char* key, std::uint64_t value) {
@@ -59,8 +59,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
   set("storage.memory_mb", std::min(default_memory_mb(), kMemoryMb));
   Settings settings = load_settings(arguments, {});
-  // Raise the limits to the highest values that any cluster can have. This is done after
-  // validation, which would demand more memory for such limits.
+  // Raise the limits to the highest values that any cluster can have. Do it after load_settings(),
+  // which would reject such high limits with so little memory.
   Config::Limits& limits = settings.line.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;
@@ -93,6 +93,7 @@ inline std::string first_error(std::string_view replies) {
 
 }  // namespace detail
 
+// Writes backup records into a new data directory, which becomes a cluster of one node.
 class NewCluster final : public backup::Sink {
  public:
   // Creates and locks `data_dir`, which must be absent, empty, or left by an interrupted restore.
@@ -120,6 +121,7 @@ class NewCluster final : public backup::Sink {
 
   explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
   [[nodiscard]] Result<void> create_staging_dir();
+  // Opens the in-process node in the staging directory, and runs it on a new thread.
   [[nodiscard]] Result<void> start(const NewClusterOptions& options) {
     settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
     const CommandLine& line = settings_.line;
@@ -131,6 +133,8 @@ class NewCluster final : public backup::Sink {
     thread_ = std::thread([this] { run(); });
     return {};
   }
+  // Runs the node on the calling thread until it stops. Records an error if the stop was
+  // unexpected.
   void run() {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();
@@ -141,6 +145,7 @@ class NewCluster final : public backup::Sink {
   }
   // Repeats a request until its reply contains `expected`.
   [[nodiscard]] Result<void> poll_until_reply(const Words& words, std::string_view expected);
+  // Starts a batch of RESP requests without waiting for it. The first error goes to first_error_.
   void send(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
@@ -220,9 +225,9 @@ inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string&
   return cluster;
 }
 
-// Starts the in-process node and waits until it is ready. Then reshards if the backup needs a shard
-// map that no setting can create, such as databases above 15 in a single shard. Resharding is
-// quick, because the shards are still empty.
+// Starts the in-process node and waits until it is ready. Then reshards if the settings alone can't
+// produce the shard map that the backup needs. An example is a single shard with databases above
+// 15. Resharding is quick, because the shards are still empty.
 inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
   Result<void> done = start(options);
   if (done)

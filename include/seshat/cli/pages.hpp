@@ -40,6 +40,7 @@ enum class FlagValueKind : std::uint8_t {
   kOther,  // a value that the shell can't complete
 };
 
+// A command-line flag, with its help text and its values for shell completion.
 struct Flag {
   std::string name;     // for example "--id"
   std::string comment;  // one-line help text

@@ -39,6 +39,7 @@ inline std::string other_members_text(const StoppedNode& node) {
   return others.empty() ? "" : "; the others were " + others;
 }
 
+// Returns "entry" for a count of 1, and otherwise text such as "3 entries".
 inline std::string entry_count_text(std::uint64_t count) {
   return count == 1 ? "entry" : std::to_string(count) + " entries";
 }
@@ -69,6 +70,7 @@ inline std::string log_positions_text(const StoppedNode& node) {
   return text;
 }
 
+// Describes the data that a recovery loses, as a list for the user.
 inline std::string losses_text(const RecoveryLosses& losses) {
   constexpr std::size_t kMaxListedCommands = 20;
   constexpr std::size_t kMaxListedDatabases = 32;

@@ -58,9 +58,9 @@ using Words = std::vector<std::string_view>;
 // whether more elements may remain.
 inline bool commands_for_elements(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
-  // Limit the batch so that its work stays far below the setting limits.max_steps_per_write: each
-  // element may touch a different storage page of a large collection. Lists need no limit, because
-  // they only grow at the end.
+  // Limit the number of elements, so that the write stays far below limits.max_steps_per_write even
+  // if each element touches a different storage page. Lists need no limit, because their elements
+  // are all appended at the end.
   constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kAddCommandByType = {
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
@@ -85,8 +85,9 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
   return count == kMaxElementsPerBatch;
 }
 
-// Calls `add` with each Redis command that is needed to restore `record`. A collection is written
-// in transactions that each set its expiry time, if any, so an expired key never becomes visible.
+// Calls `add` with each Redis command that is needed to restore `record`. Every transaction that
+// writes part of a collection also sets the key's expiry time, if any. So an expired key never
+// becomes visible.
 inline void commands_for_record(const backup::Record& record,
                                 const std::function<void(const Words&)>& add) {
   if (record.type == backup::Type::kUser) {
@@ -121,6 +122,7 @@ inline void commands_for_record(const backup::Record& record,
 // connection.
 class WriteRequests {
  public:
+  // Appends the Redis commands that recreate `record`.
   void add(const backup::Record& record) {
     if (is_key(record.type)) select(record.database);
     commands_for_record(record, [this](const Words& words) { append(words); });
@@ -132,6 +134,7 @@ class WriteRequests {
   void end() { select(0); }
   [[nodiscard]] const std::string& text() const { return requests_; }
   void clear() { *this = {}; }
+  // Ends the batch and returns its encoded requests. The next add() begins a new batch.
   [[nodiscard]] std::string take() {
     end();
     request_count_ = 0;
@@ -139,6 +142,7 @@ class WriteRequests {
   }
 
  private:
+  // Switches to `database` for the following writes, unless it is already selected.
   void select(std::uint32_t database) {
     if (database == selected_database_) return;
     selected_database_ = database;
@@ -319,6 +323,7 @@ class RunningCluster final : public backup::Sink {
     return detail::connect(options_, client_);
   }
 
+  // Sends a command and waits for its reply. An error reply or a lost connection is a failure.
   [[nodiscard]] detail::Answer ask(const std::vector<std::string>& words) {
     Result<resp::Value> reply =
         client_->ask(words, detail::deadline_in_ms(options_.answer_timeout_ms));

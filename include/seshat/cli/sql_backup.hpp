@@ -28,6 +28,7 @@
 
 namespace seshat::cli {
 
+// Copies the SQL database into a backup file, for `seshat backup`.
 class SqlBackup {
  public:
   SqlBackup(const Options& options, backup::Writer& writer) : options_(options), writer_(writer) {}
@@ -46,7 +47,8 @@ class SqlBackup {
     const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
-  // Resumes the commands that copy_and_pause() has paused, and copies the WAL up to that pause.
+  // Resumes the Redis commands that SQL transactions queue (at_commit), which copy_and_pause() has
+  // paused. Then copies the WAL up to that pause.
   [[nodiscard]] Result<void> resume_and_finish() {
     if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
       return resumed.error();
@@ -65,6 +67,7 @@ class SqlBackup {
     return Error{"the backup of the SQL database was not finished: " +
                  (reply ? detail::user_error_text(reply->text, {}) : reply.error().text)};
   }
+  // Copies SQL backup data from the node to `writer_`, until the node has no more for now.
   [[nodiscard]] Result<void> copy_available_bytes() {
     for (;;) {
       const Result<std::string> bytes = send_backup_command("READ");

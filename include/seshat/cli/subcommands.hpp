@@ -30,7 +30,8 @@ enum ExitCode : int {
 
 struct Subcommand {
   std::string_view name;
-  // The RESP command to send. It is empty for local subcommands, which take the flags of a node.
+  // The RESP command to send. It is empty for a subcommand that runs locally; such a subcommand
+  // accepts the same flags as the server.
   std::string_view command;
   std::string_view argument = {};  // placeholder for the positional argument, such as "ID"
   bool takes_force_flag = false;
@@ -41,12 +42,14 @@ struct Subcommand {
   bool is_backup = false;
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
-  // `seshat import`; it also sets `is_restore`, to accept the flags of `seshat restore`.
+  // True for `seshat import`. That subcommand also sets `is_restore`, so that it accepts the flags
+  // of `seshat restore`.
   bool is_import = false;
   bool is_live_view = false;  // shows a continuously refreshed screen; has no --json
-  bool is_sql = false;        // `seshat sql`, which takes several positional arguments
+  bool is_sql = false;        // true for `seshat sql`, which takes several positional arguments
   bool moves_keys = false;    // true for `seshat reshard` and `seshat move`
   bool is_reshard = false;
+  // Whether this is `seshat move`.
   bool is_move = false;
   bool is_long_running = false;  // the node may take hours to reply
   std::string_view summary;
@@ -405,6 +408,7 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
     "done, but the output could not be written",
 });
 
+// Returns whether `subcommand` accepts `flag`.
 [[nodiscard]] inline bool has_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
   if (subcommand.is_live_view && flag.name == "--json") return false;

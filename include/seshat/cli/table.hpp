@@ -43,6 +43,7 @@ using JsonValue = std::variant<bool, std::uint64_t, std::string, const resp::Val
 // are not valid UTF-8 become U+FFFD.
 void append_json(std::string& out, const resp::Value& value);
 
+// A text table with aligned columns, for terminal output.
 class Table {
  public:
   struct Column {

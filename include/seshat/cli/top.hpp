@@ -162,10 +162,13 @@ class WatchedNode {
   }
   [[nodiscard]] const std::string& problem() const { return last_error_; }
 
+  // The statistics from one poll of the node.
   struct Sample {
     std::string info;           // the node's reply to INFO
     CallsByCommand calls = {};  // calls since the last sample; `count` is per second
   };
+  // Fetches the node's INFO, and its call rates since the last sample. Returns nullopt if a request
+  // fails.
   [[nodiscard]] std::optional<Sample> sample() {
     const auto info = send_command("info", {"INFO", "clients", "memory", "raft", "keyspace"});
     const auto histograms =
@@ -207,7 +210,7 @@ class WatchedNode {
   std::string last_error_;
   std::optional<CallsByCommand> previous_totals_;  // the node's counters at the last sample
   detail::SteadyClock::time_point sampled_at_;
-  std::map<std::string, std::uint64_t> own_call_counts_;  // requests sent since the last sample
+  std::map<std::string, std::uint64_t> own_call_counts_;  // this tool's calls since the last sample
 };
 
 // ---- The largest keys ---------------------------------------------------------------------------
@@ -244,6 +247,7 @@ class LargestKeys {
     scanned_keys_ = 0;
   }
 
+  // Formats the table of the largest keys, or a line that says why there is none.
   [[nodiscard]] std::string text() const {
     const std::vector<Key>& keys =
         largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
@@ -261,6 +265,7 @@ class LargestKeys {
   }
 
  private:
+  // A Redis key that the scan has found, with its size.
   struct Key {
     std::string name;
     std::uint32_t database = 0;
@@ -360,7 +365,8 @@ class PageBuilder {
     commands_.clear();
     error_lines_.clear();
     leader_ = {};
-    // Sample the leader first. Otherwise writes between two samples would look like follower lag.
+    // Query the leader before the followers. In the opposite order, writes between the queries
+    // would look like follower lag.
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
       for (const resp::Value& row : status->elements) {
@@ -433,6 +439,7 @@ class PageBuilder {
     return address;
   }
 
+  // Fetches the statistics of the node that `row` describes, and returns the node's table cells.
   [[nodiscard]] std::vector<std::string> sample_node_row(const resp::Value& row) {
     using detail::cell;
     std::vector<std::string> cells = {cell(row, "node"), cell(row, "address"), cell(row, "role")};
@@ -472,6 +479,7 @@ class PageBuilder {
   LargestKeys largest_keys_;
   // Data collected during the current call of next()
   CallsByCommand commands_;
+  // One line of output for each node that has a problem.
   std::string error_lines_;
   struct Leader {
     WatchedNode* node = nullptr;  // null: no leader has answered

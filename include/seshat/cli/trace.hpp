@@ -82,6 +82,7 @@ inline std::string printable(std::string text) {
   return text;
 }
 
+// Converts each step of a trace to a row of the printed table.
 inline std::vector<Row> rows_of(const resp::Value& trace) {
   constexpr std::size_t kMaxDepth = 8;
   std::vector<Row> rows;

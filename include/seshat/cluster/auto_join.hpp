@@ -91,27 +91,33 @@ class AutoFounding {
   static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
+  // Records the decision to create a new cluster. `founders` has the data directory ids of its
+  // members.
   void become_founder(const Incarnations& founders) {
     origin_ = {settings_.initial_members, {}, founders};
     own_report_.is_undecided = false;
   }
 
   FoundingSettings settings_;
+  // What this node tells the other initial members about itself while they form the cluster.
   FounderReport own_report_;
-  // Whether this node has told first_founder() that it has no cluster, since begin_request().
+  // Whether this node has reported "I have no cluster" to the node first_founder() since the last
+  // call of begin_request().
   bool has_reported_undecided_ = false;
   // Nodes that reported in this round of join requests that they have no cluster.
   Incarnations undecided_nodes_;
-  NodeId mismatched_node_;  // a node that reported different founding settings
-  // The initial members that have reported no cluster in every round since `founders_stable_since_ms_`.
+  NodeId mismatched_node_;  // a node whose initial members or shard count differ from ours
+  // The initial members that have answered, in every round since `founders_stable_since_ms_`, that
+  // they belong to no cluster yet.
   Incarnations stable_founders_;
   std::uint64_t founders_stable_since_ms_ = 0;
+  // The record of the cluster's founders; nullopt until this node has become a founder.
   std::optional<Origin> origin_;
 };
 
-// Evaluates a round of join requests, and may found the cluster. Replies arrive at different times,
-// so only two rounds with equal results prove that there was a moment at which no founder had a
-// cluster (invariant 1 at the top of this file).
+// Evaluates a round of join requests, and may create the cluster. That requires a moment at which
+// no founder had a cluster (invariant 1 at the top of this file). Replies arrive at different
+// times, so it takes two rounds with equal results to prove this.
 inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   undecided_nodes_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;

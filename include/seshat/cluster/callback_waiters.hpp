@@ -14,6 +14,7 @@
 
 namespace seshat {
 
+// Creates and owns Waiters that pass the result of a Raft proposal or read to a callback.
 class CallbackWaiters {
  public:
   // A callback that receives the outcome of a proposal, or an empty Outcome for a read.

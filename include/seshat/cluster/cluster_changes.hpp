@@ -41,6 +41,8 @@
 
 namespace seshat {
 
+// Carries out administrative requests such as join, leave and promote, and reconfigures the Raft
+// groups accordingly.
 class ClusterChanges {
  public:
   // The interface through which ClusterChanges queries and calls other nodes.
@@ -57,7 +59,8 @@ class ClusterChanges {
 
   struct Options {
     bool auto_promote = true;
-    // How long a request may wait for its reply. A recorded change continues after the timeout.
+    // How long a request may wait for its reply. The timeout does not cancel a change that the
+    // cluster has already recorded.
     std::uint64_t answer_timeout_ms = 30'000;
   };
 
@@ -71,6 +74,7 @@ class ClusterChanges {
         other_nodes_(other_nodes) {
     for (const auto& [id, replica] : groups) add(*replica);
   }
+  // Registers this node's replica of a group.
   void add(Replica& replica) {
     if (replica.kind() == GroupKind::kSql) sql_replica_ = &replica;
     if (sql_replica_ != &replica)
@@ -125,10 +129,12 @@ class ClusterChanges {
     std::function<Progress()> progress;
     Answer answer;
   };
+  // A group's commit index at one point in time.
   struct CommitSample {
     std::uint64_t at_ms;
     Index index;
   };
+  // A requested change of a member's state, for example to kLeaving.
   struct RequestedState {
     MemberState state;
     bool force = false;
@@ -140,6 +146,7 @@ class ClusterChanges {
     bool target_has_led = false;  // the requested leader has led the group since the request
   };
 
+  // Returns this node's replica of the system group, which stores the members and the shard map.
   [[nodiscard]] Replica& system() const { return *replicas_.at(kSystemGroup); }
   [[nodiscard]] bool leads_system() const { return system().raft().is_leader(); }
   [[nodiscard]] CallReply not_leader_reply() const {
@@ -157,6 +164,8 @@ class ClusterChanges {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_voter_everywhere(request.node);
   }
+  // Queues a request about `target_node`. Calls `answer` when `progress` reports the request's end,
+  // or after a timeout.
   void wait_for(NodeId target_node, std::function<Progress()> progress, Answer answer) {
     pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
                                  std::move(progress), std::move(answer)});
@@ -167,7 +176,9 @@ class ClusterChanges {
     requested_states_.erase(node);
   }
 
+  // Handles a node's request to join the cluster.
   void join(const JoinRequest& request, Answer answer);
+  // Executes an admin request, or refuses it if this node does not lead the system group.
   void handle_admin(const AdminRequest& request, Answer answer);
   [[nodiscard]] std::optional<std::string> why_not_leave(NodeId node, bool force) const {
     const std::string node_name = "node " + std::to_string(node.value);
@@ -198,6 +209,7 @@ class ClusterChanges {
     }
     return voters;
   }
+  // Returns an error text if no majority of `voters` is reachable, otherwise nullopt.
   [[nodiscard]] std::optional<std::string> why_no_live_majority(
       const std::vector<NodeId>& voters) const {
     const auto live = std::count_if(voters.begin(), voters.end(), [&](NodeId voter) {
@@ -210,9 +222,14 @@ class ClusterChanges {
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
   void plan_moves(const AdminRequest& request, Answer answer);
+  // Handles a request to record `at_ms` as the time of the cluster's last backup.
   void note_backup(std::uint64_t at_ms, Answer answer);
   void prefer_leader(const AdminRequest& request, Answer answer);
+  // Transfers leadership to `request.node`: in all groups if `everywhere` is set, and otherwise in
+  // the groups that this node leads.
   void transfer(const AdminRequest& request, bool everywhere, Answer answer);
+  // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
+  // that node is asked to transfer only if `everywhere` is set.
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
                                         Transfer& transfer);
   // Asks `leader` to transfer leadership to `to`, and ignores the reply.
@@ -221,6 +238,7 @@ class ClusterChanges {
                       [](const CallReply&) {});
   }
 
+  // Changes the group's Raft configuration to match the membership record or the shard map.
   void reconcile(GroupId group, Replica& replica);
   // Returns whether this node has heard from the system group's leader since it became the leader
   // of `group`. Until then it may be partitioned, and its membership record may be stale.
@@ -247,9 +265,9 @@ class ClusterChanges {
     }
     if (most_advanced != nullptr) replica.request_transfer(most_advanced->id);
   }
-  // Asks leaders that are leaving the cluster to transfer leadership. A node may be removed from
-  // the system group before it learns that it is leaving. It would then lead other groups forever
-  // without changing their members.
+  // Asks each leader that is leaving the cluster to transfer its leadership. Such a node may be
+  // removed from the system group before it learns that it is leaving. Without this request, it
+  // would lead its other groups forever, and never change their members.
   void replace_leaving_leaders() {
     const std::uint64_t now_ms = clock_.now_ms();
     if (now_ms < next_transfer_attempt_ms_) return;
@@ -264,11 +282,14 @@ class ClusterChanges {
       if (successor != voters.end()) request_transfer(raft.leader(), *successor);
     }
   }
+  // Returns whether the system group's Raft configuration is committed and agrees with the
+  // membership record.
   [[nodiscard]] bool system_matches_record() const {
     const raft::Raft& raft = system().raft();
     return raft.configuration_index() <= raft.commit_index() &&
            raft.configuration() == membership_.roles();
   }
+  // Returns whether `node` has applied each group's log up to the index that `index_of` returns.
   template <class IndexOf>
   [[nodiscard]] bool has_applied(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
@@ -289,6 +310,8 @@ class ClusterChanges {
              return history->second.front().index;
            });
   }
+  // Returns whether `node` is a voter in all groups of `replicas_`, with no membership change in
+  // progress.
   [[nodiscard]] bool is_voter_everywhere(NodeId node) const {
     return std::all_of(replicas_.begin(), replicas_.end(), [&](const auto& group) {
       const raft::Raft& raft = group.second->raft();
@@ -298,17 +321,18 @@ class ClusterChanges {
              std::find(voters.begin(), voters.end(), node) != voters.end();
     });
   }
-  // Returns true if `node` is not a voter, or if another node is a voter in every group. A group's
-  // only voter could never be removed, because a leaving leader makes no membership changes.
+  // Returns whether every group would still have a voter without `node`: either `node` is not a
+  // voter, or one other node votes in all groups. A sole voter can't be removed, because it leads
+  // its group, and a leaving leader makes no membership changes.
   [[nodiscard]] bool has_successor(NodeId node) const {
     const std::vector<NodeId> voters = membership_.roles().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
   }
-  // Returns whether a majority of the voters other than `node` is allowed to vote. A new founder
-  // may not vote until it has applied the membership record (Membership::may_vote). If an election
-  // needed that founder's vote earlier, there would be no leader to send it the record.
+  // Returns whether the voters other than `node` could elect a leader: a majority of them must be
+  // allowed to vote. A new founding member may vote only after it has applied the membership record
+  // (Membership::may_vote), and only a leader can send it that record.
   [[nodiscard]] bool can_elect_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.roles().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -321,6 +345,7 @@ class ClusterChanges {
     const auto count = std::count_if(voters.begin(), voters.end(), may_vote);
     return static_cast<std::size_t>(count) >= raft::majority_of(voters.size());
   }
+  // Returns whether each Raft group in `replicas_` has committed a configuration without `node`.
   [[nodiscard]] bool is_removed_everywhere(NodeId node) const {
     return std::all_of(replicas_.begin(), replicas_.end(), [&](const auto& group) {
       const raft::Raft& raft = group.second->raft();
@@ -328,6 +353,7 @@ class ClusterChanges {
              !raft.configuration().has(node);
     });
   }
+  // Returns whether `node` will leave the cluster once its shard replicas have moved away.
   [[nodiscard]] bool is_draining(NodeId node) const {
     return placement_ != nullptr && placement_->is_leaving(node);
   }
@@ -353,6 +379,7 @@ class ClusterChanges {
       while (history.size() > 1 && history[1].at_ms + kMaxLagMs <= now_ms) history.pop_front();
     }
   }
+  // Replies to the pending requests that have completed, failed or timed out.
   void answer_pending();
 
   Options options_;
@@ -377,11 +404,14 @@ class ClusterChanges {
   std::map<NodeId, RequestedState> requested_states_;
   // For each shard: the requested leader, and the shard map's epoch at the time of the request.
   std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
+  // The pending request about moving keys between shards, if any.
   std::optional<AdminRequest> move_request_;
+  // The time of the last backup, until it is stored in the membership record.
   std::optional<std::uint64_t> new_backup_time_ms_;
   std::deque<PendingRequest> pending_requests_;
   bool was_removed_ = false;
   std::uint64_t next_transfer_attempt_ms_ = 0;
+  // The recent commit indexes of each group, oldest first. They show whether a node has caught up.
   std::map<GroupId, std::deque<CommitSample>> commit_history_;
 };
 

@@ -100,6 +100,7 @@ struct EventContext {
   Term term = {};
 };
 
+// Builds the one-line JSON object that describes an event.
 class EventLine {
  public:
   EventLine(std::uint64_t time_us, const EventContext& place, EventKind kind) {

@@ -85,8 +85,10 @@ namespace seshat {
 // the message's "sent" and "received" events.
 [[nodiscard]] std::string message_id(GroupId group, const raft::Message& message);
 
+// Reports the messages and state changes of a node's Raft groups as lines of JSON.
 class EventWriter final : public RaftListener {
  public:
+  // One moment, as read from two clocks.
   struct Time {
     std::uint64_t us = 0;       // the timestamp for events
     std::uint64_t raft_ms = 0;  // the time on the Raft core's clock
@@ -137,6 +139,7 @@ class EventWriter final : public RaftListener {
     bool needs_snapshot = false;
     friend bool operator==(const PeerProgress&, const PeerProgress&) = default;
   };
+  // This node's answer to a RequestVote.
   struct VoteDecision {
     NodeId candidate;
     bool pre_vote = false;
@@ -162,7 +165,7 @@ class EventWriter final : public RaftListener {
     std::uint64_t election_timeout_ms = 0;
     std::uint64_t election_elapsed_ms = 0;
     std::uint64_t timer_reported_at_us = 0;
-    bool has_unreported_timer_restart = false;  // the election timer has an unreported restart
+    bool has_unreported_timer_restart = false;  // no event shows the timer's last restart yet
     bool is_installing = false;
     bool has_lost_leader_connection = false;  // the connection to the leader broke
     std::vector<PeerProgress> peers;          // the followers' progress at the last on_step()
@@ -177,6 +180,7 @@ class EventWriter final : public RaftListener {
     std::string_view paper_section;
   };
 
+  // Starts an event line with the current time, this node, and the group's id and term.
   [[nodiscard]] EventLine line(EventKind kind, const ReportedGroup& reported) const {
     return {now_.us, {node_, reported.id, reported.term}, kind};
   }
@@ -185,7 +189,9 @@ class EventWriter final : public RaftListener {
   }
   void write_full_state(EventKind kind, ReportedGroup& reported, const raft::Raft& raft);
   static void copy_state(ReportedGroup& reported, const raft::Raft& raft);
+  // Splits the log into ranges of consecutive entries with the same term.
   [[nodiscard]] static std::vector<TermRun> term_runs_of(const raft::Log& log);
+  // Returns the replication progress of each follower. The list is empty unless this node leads.
   [[nodiscard]] static std::vector<PeerProgress> peers_of(const raft::Raft& raft) {
     std::vector<PeerProgress> peers;
     if (!raft.is_leader()) return peers;
@@ -195,12 +201,14 @@ class EventWriter final : public RaftListener {
     return peers;
   }
 
+  // Writes an event for a Raft message that was sent or received.
   void report_message(EventKind kind, GroupId group, const raft::Message& message);
   void report_role(ReportedGroup& reported, const raft::Raft& raft);
   [[nodiscard]] RoleChangeReason why_role_changed(const ReportedGroup& reported,
                                                   const raft::Raft& raft) const;
   [[nodiscard]] RoleChangeReason why_follower(const ReportedGroup& reported,
                                               const raft::Raft& raft) const;
+  // Writes the event for a granted or refused vote, if one is pending.
   void report_vote(ReportedGroup& reported) {
     if (!reported.vote) return;
     const VoteDecision vote = *std::exchange(reported.vote, std::nullopt);
@@ -210,7 +218,9 @@ class EventWriter final : public RaftListener {
     if (vote.refusal) line.add("why", *vote.refusal);
     write(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
   }
+  // Writes events for the changes to the Raft log since the last report.
   void report_log(ReportedGroup& reported, const raft::Raft& raft);
+  // Reports that the log entries after `last_index` were removed.
   void report_truncation(ReportedGroup& reported, Index last_index) {
     reported.last_index = last_index;
     reported.durable_index = std::min(reported.durable_index, last_index);
@@ -220,7 +230,8 @@ class EventWriter final : public RaftListener {
   }
   void report_entries(ReportedGroup& reported, const raft::Log& log);
   void report_members(ReportedGroup& reported, const raft::Raft& raft);
-  // Writes a "durable", "committed" or "applied" event and updates `reported_index`, if `current_index` exceeds `reported_index`.
+  // Writes a "durable", "committed" or "applied" event if `current_index` is above
+  // `reported_index`, and then advances `reported_index`.
   void report_index(EventKind kind, ReportedGroup& reported, Index& reported_index,
                     Index current_index) {
     if (current_index <= reported_index) return;
@@ -229,6 +240,7 @@ class EventWriter final : public RaftListener {
     EventLine line = this->line(kind, reported);
     write(kind, line.add("last", reported_index), kind == EventKind::kDurable ? "" : "5.3");
   }
+  // Writes events for the followers' replication progress and snapshot transfers.
   void report_peers(ReportedGroup& reported, const raft::Raft& raft);
   // Writes an event if a snapshot transfer to a follower has begun or failed. `peer` is the
   // follower's new state, which is compared with its previous state in `reported`.
@@ -236,13 +248,15 @@ class EventWriter final : public RaftListener {
     const auto before = std::ranges::find(reported.peers, peer.id, &PeerProgress::id);
     const bool needed = before != reported.peers.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
-    // Only a successful snapshot transfer moves next_index past the snapshot.
+    // The transfer has failed if next_index has not advanced: a successful transfer moves
+    // next_index past the snapshot.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
     EventLine line = this->line(EventKind::kSnapshot, reported);
     line.add("what", needed ? "failed" : "sending").add("to", peer.id);
     write(EventKind::kSnapshot, line, "7");
   }
+  // Writes an event if the end time of the leader's lease has changed.
   void report_lease(ReportedGroup& reported, const raft::Raft& raft) {
     const std::uint64_t until_ms = raft.has_lease(now_.raft_ms) ? raft.lease_until_ms() : 0;
     const bool has_ended = until_ms <= now_.raft_ms;
@@ -254,6 +268,8 @@ class EventWriter final : public RaftListener {
     line.add_time("until", has_ended ? 0 : now_.us + (until_ms - now_.raft_ms) * 1000);
     write(EventKind::kLease, line, "thesis 6.4");
   }
+  // Writes an event if the election timer has restarted. While the timeout is unchanged, writes at
+  // most one event per kTimerEventIntervalUs.
   void report_timer(ReportedGroup& reported, const raft::Raft& raft) {
     const std::uint64_t election_timeout_ms = raft.election_timeout_ms();
     const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
@@ -439,6 +455,7 @@ std::string json_table(const List& list, NumbersOf numbers_of) {
   return table + "]";
 }
 
+// Formats each peer's id, next index and match index as JSON.
 template <class Peers>
 std::string progress_json(const Peers& peers) {
   return json_table(peers, [](const auto& peer) {
@@ -594,7 +611,7 @@ inline EventWriter::RoleChangeReason EventWriter::why_follower(const ReportedGro
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
   if (reported.vote && !reported.vote->refusal) return {"it votes for another node", "5.2"};
-  // Tell an election timeout from a broken connection: only the timeout restarts the timer.
+  // Distinguish an election timeout from a broken connection: only a timeout restarts the timer.
   const bool has_ended = raft.election_timeout_ms() != reported.election_timeout_ms ||
                          raft.election_elapsed_ms(now_.raft_ms) < reported.election_elapsed_ms;
   if (!has_ended) return {event_detail::kLostConnectionReason, ""};

@@ -46,6 +46,7 @@
 
 namespace seshat {
 
+// Forwards client requests from a follower to the leader, and serves them on the leader.
 class Forwarding {
  public:
   static constexpr std::size_t kMaxPendingRequests = 65536;
@@ -58,6 +59,7 @@ class Forwarding {
   // leader. A deposed leader still answers the requests that it has received.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
 
+  // Whether a message was queued for sending to a peer.
   enum class SendResult : std::uint8_t { kYes, kNo, kTooLarge };
 
   // The services that Forwarding needs from the node that owns it.
@@ -104,6 +106,7 @@ class Forwarding {
   Forwarding(const Forwarding&) = delete;
   Forwarding& operator=(const Forwarding&) = delete;
 
+  // Registers this node's replica of a group.
   void add(Replica& replica) { replicas_[replica.group()] = &replica; }
 
   // ---- on the follower
@@ -131,6 +134,7 @@ class Forwarding {
     start_rpc(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term}, timeout_ms_,
               waiter);
   }
+  // Sets how long a forwarded request normally waits for the leader's reply.
   void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
   // Sets the longer timeout that applies while the leader is slow but still sends heartbeats.
   // Clients that are connected directly to the leader have the same timeout.
@@ -190,6 +194,7 @@ class Forwarding {
                      Refusal::kUnknown);
   }
   void leadership_changed(GroupId group);
+  // Fails the forwarded requests that have timed out.
   void tick();
   // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
   void end_iteration() {
@@ -207,6 +212,7 @@ class Forwarding {
   }
 
  private:
+  // A request that this node has forwarded, and whose reply has not arrived yet.
   struct SentRequest {
     NodeId to;
     GroupId group;
@@ -257,6 +263,7 @@ class Forwarding {
     std::uint64_t id;
     friend auto operator<=>(const IncomingKey&, const IncomingKey&) = default;
   };
+  // The queued and running reads that one other node has forwarded for one group.
   struct RemoteReads {
     std::deque<IncomingRequest*> queue;
     std::size_t running_count = 0;
@@ -271,6 +278,7 @@ class Forwarding {
       return sizeof(DelayedRequest) + request.operation.size();
     }
   };
+  // The number and total size of a group's forwarded requests that await a reply.
   struct InFlightTotals {
     std::size_t count = 0;
     std::size_t size_bytes = 0;
@@ -299,6 +307,7 @@ class Forwarding {
               const std::vector<TraceStep>* steps = nullptr) const {
     listener_->on_request({kind, waiter.traced().id, group, 0, steps});
   }
+  // Records the leader's reply in the traces of the requests that waited for it.
   void report_answer(const SentRequest& request, const ForwardedReply& reply) const {
     using Kind = RequestEvent::Kind;
     for (const Waiter* reader : request.readers) {
@@ -318,6 +327,7 @@ class Forwarding {
     }
     return lowest_us;
   }
+  // Registers a request to the node `to` as in flight, and sets its deadline.
   SentRequest& add_sent_request(std::uint64_t id, GroupId group, NodeId to, Term term,
                                 std::size_t size_bytes = 0) {
     InFlightTotals& load = in_flight_totals_[group];
@@ -327,12 +337,17 @@ class Forwarding {
         clock_.now_ms() + timeout_ms_ + size_bytes / kBytesPerTimeoutMs;
     return sent_requests_[id] = {to, group, term, deadline_ms, size_bytes};
   }
+  // Asks the group's leader for the read index of a batch of reads.
   void send_reads(GroupId group, ReadBatch batch);
   void start_rpc(NodeId to, MessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
                  Waiter& waiter);
+  // Starts or refuses a request that node `from` has forwarded. `rpc_kind` is set only for RPCs.
   void serve(NodeId from, const ForwardedRequest& request, std::optional<MessageKind> rpc_kind);
+  // Executes the queued reads of nodes that have no replica.
   void run_remote_reads();
   void complete_request(SentRequest& request, ForwardedReply& reply);
+  // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
+  // counts as a read, unless `write_refusal` is kReplyTooLarge or kRetry.
   static void fail(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
     if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
         write_refusal != Refusal::kRetry)
@@ -340,8 +355,9 @@ class Forwarding {
     if (request.waiter != nullptr) return request.waiter->failed(write_refusal);
     for (Waiter* reader : request.readers) reader->failed(read_refusal);
   }
+  // Returns why a request is refused while `group` has no known leader.
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
-    // A backup request belongs to no group.
+    // `group` is unknown for a backup request, which belongs to no Raft group.
     if (!replicas_.contains(group)) return Refusal::kNotLeader;
     return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
@@ -376,6 +392,7 @@ class Forwarding {
   void refuse(NodeId to, std::optional<MessageKind> rpc_kind, std::uint64_t id, Refusal refusal) {
     (void)send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
   }
+  // Sends `outcome` to the node that has forwarded the request `incoming`.
   void answer(IncomingRequest& incoming, const Outcome& outcome) {
     ForwardedReply reply;
     reply.index = incoming.index;
@@ -430,9 +447,11 @@ class Forwarding {
       in_flight_totals_;  // count and size of requests in `sent_requests_`
   // Unsent reads, by group and by whether they follow an unanswered write.
   std::map<std::pair<GroupId, bool>, ReadBatch> read_batches_;
+  // The latest clock reading received from each group's current leader.
   std::map<GroupId, std::uint64_t> last_leader_time_ms_;
   std::map<GroupId, Index> last_answered_write_index_;
 
+  // The unanswered writes and reads that other nodes have forwarded to this node.
   IncomingMap incoming_writes_;
   IncomingMap incoming_reads_;
   std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_request_counts_;

@@ -39,6 +39,7 @@ struct FoundingSettings {
   std::map<NodeId, std::string> initial_members;  // empty if the setting is absent
   std::string join_addr;                          // empty if the setting is absent
   std::uint32_t shards = 1;                       // the number of shards of a new cluster
+  // Whether a node without data decides by itself to create a cluster or to join one.
   bool auto_join = false;
 };
 [[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
@@ -123,6 +124,7 @@ inline bool contradicts_origin(const Origin& origin, const FoundingSettings& set
   return !alone && settings.initial_members != origin.founders;
 }
 
+// Returns the error for cluster settings that contradict how this node was first started.
 inline Error contradiction_error(const StoredFoundingState& stored,
                                  const FoundingSettings& settings) {
   const std::string key =

@@ -25,6 +25,7 @@
 
 namespace seshat {
 
+// Sends a new node's join requests to an existing cluster, follows redirects, and retries.
 class Joining {
  public:
   // Sends the request to the node at `addr`. `answer` is called once, on the event loop.
@@ -55,6 +56,7 @@ class Joining {
 
   // Returns the cluster's members once this node has joined, and nullopt before that.
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
+  // Returns the cluster's shard map. It is valid once this node has joined.
   [[nodiscard]] const ShardMap& map() const { return map_; }
   // Returns why joining has failed for good and how to fix that, or nullopt if it has not failed.
   [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
@@ -67,6 +69,7 @@ class Joining {
   }
 
   static constexpr std::uint64_t kRetryIntervalMs = 2'000;
+  // The number of attempts to join the cluster after which this node gives up.
   static constexpr std::size_t kMaxAttempts = 5;
   static constexpr std::uint64_t kAutoJoinRetryIntervalMs = 500;
 
@@ -147,6 +150,7 @@ class Joining {
   std::size_t attempts_ = 0;
   std::size_t tried_addr_count_ = 0;  // how many of addrs_ were asked in this attempt
   std::size_t redirects_ = 0;         // redirects followed in this attempt
+  // The shard map from the reply to the join request.
   ShardMap map_;
   bool is_request_in_flight_ = false;
   std::string last_problem_;

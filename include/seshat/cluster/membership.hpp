@@ -39,9 +39,10 @@
 
 namespace seshat {
 
+// Tracks the cluster's members, and decides which nodes may vote and which peers are refused.
 class Membership {
  public:
-  // This node's handshake data, and whether it started without a log and without a vote.
+  // This node's handshake message, plus whether the node started with neither a log nor a vote.
   struct Self : Hello {
     bool started_empty = false;
   };
@@ -109,6 +110,7 @@ class Membership {
   }
   // Records that the peer that sent `hello` has refused this node.
   void note_refusal(const Hello& hello);
+  // Records that the peer `id` has accepted this node.
   void note_acceptance(NodeId id) { refusing_peers_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
   // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
@@ -142,8 +144,9 @@ class Membership {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return record_ ? record_->cluster_version() : ClusterVersion::k1_0;
   }
-  // Returns the membership record with a higher cluster version, or nullopt unless all members
-  // accept that version and are connected. A member that is down may return with an older release.
+  // Returns a copy of the membership record with a higher cluster version, if all members accept
+  // that version and are connected. Otherwise returns nullopt. All members must be connected
+  // because one that is down may restart with an older release.
   [[nodiscard]] std::optional<ClusterMembership> upgraded_record(
       const std::function<bool(NodeId)>& is_connected) const;
 
@@ -235,6 +238,7 @@ class Membership {
   [[nodiscard]] bool has_different_shard_count(const Hello& hello) const {
     return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
+  // Sets the initial members and their addresses, and updates their hash for the handshake.
   void set_addresses(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
     self_.members_hash = founders_hash(initial_members_, self_.shards);
@@ -250,12 +254,14 @@ class Membership {
     info.max_record_version = hello.max_record_version;
     info.capabilities = hello.capabilities;
   }
+  // Returns one attribute of node `id`, from its last handshake or else from the membership record.
   template <class Value>
   [[nodiscard]] Value node_attribute(NodeId id, Value Hello::* reported,
                                      Value NodeInfo::* recorded) const;
   [[nodiscard]] static bool is_active_or_joining(const NodeInfo& info) {
     return info.state == MemberState::kActive || info.state == MemberState::kJoining;
   }
+  // Returns whether an active or joining member has no data directory id recorded yet.
   [[nodiscard]] static bool has_never_started(const NodeInfo& info) {
     return is_active_or_joining(info) && info.incarnation == 0;
   }
@@ -278,6 +284,7 @@ class Membership {
            version_text(cluster_version()) + ": upgrade it";
   }
   [[nodiscard]] std::optional<CallReply> check_address_conflict(const Hello& hello) const;
+  // Returns an error text if the sender of `hello` belongs to another cluster, otherwise nullopt.
   [[nodiscard]] std::optional<std::string> why_other_cluster(const Hello& hello) const;
   [[nodiscard]] bool is_of_this_cluster(const Hello& hello) const {
     return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
@@ -303,6 +310,7 @@ class Membership {
     }
   }
 
+  // This node's own identity and addresses.
   Self self_;
   bool is_joiner_ = false;             // this node joins a cluster instead of founding it
   std::uint64_t version_at_join_ = 0;  // the membership version at which this process joined
@@ -311,10 +319,11 @@ class Membership {
   std::map<NodeId, std::uint64_t> founder_incarnations_;
   std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
   std::set<NodeId> refusing_peers_;  // peers that refused this node and have not accepted it since
-  // How long each peer has been silent. forget_silent_peers() considers only these peers.
+  // How long each peer has been silent. forget_silent_peers() ignores peers that are not listed.
   std::map<NodeId, std::uint64_t> peer_silence_secs_;
   // The data directory ids of nodes that a shard recovery declared lost. These nodes are refused.
   std::vector<std::uint64_t> fenced_incarnations_;
+  // The cluster's member list, as stored in the system group; nullopt: not known yet.
   std::optional<ClusterMembership> record_;
 };
 
@@ -385,8 +394,8 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // Accept the peer if an accepted peer has the same cluster id. This node may be a founder that
-  // started late, after new members had joined.
+  // Accept the peer if its cluster id matches that of a peer that was accepted earlier. The member
+  // lists can differ if this node is a founder that started after new members had joined.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
@@ -632,8 +641,9 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
 inline std::optional<NodeId> Membership::vote_blocked_by() const {
   if (record_) return std::nullopt;
   if (!refusing_peers_.empty()) return *refusing_peers_.begin();
-  // If no founder has a log entry, there never was a leader, and lost votes do not matter. Without
-  // this rule, a founder that voted early would block the votes of later founders forever.
+  // Allow voting if no founder (initial member) has a log entry. There has then never been a
+  // leader, so it is harmless if this node has forgotten a vote. Without this rule, a founder that
+  // voted early would forever keep later founders from voting.
   const bool had_no_leader =
       std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
         const auto peer = peer_hellos_.find(founder.first);

@@ -31,9 +31,13 @@
 
 namespace seshat {
 
+// Restores the order of Pub/Sub messages that arrive by different paths: directly from another
+// node, or through a Raft log.
 class MessageOrder {
  public:
+  // How long a message waits for its predecessor, which may have been lost.
   static constexpr std::uint64_t kMaxWaitMs = 2'000;
+  // If the waiting messages exceed this total size, the oldest ones stop waiting.
   static constexpr std::size_t kMaxBytes = 16 << 20;
 
   using Deliver =
@@ -103,12 +107,14 @@ class MessageOrder {
     std::uint64_t lost_message_number = 0;
   };
 
+  // Returns whether no message needs to wait for `id`, because it is 0, was handled or was lost.
   [[nodiscard]] bool is_handled(MessageId id) const {
     if (id.number == 0) return true;
     const auto found = sources_.find(id.source);
     return found != sources_.end() && (id.number <= found->second.last_handled_number ||
                                        id.number == found->second.lost_message_number);
   }
+  // Removes the first waiting message from the queue of `source`, and delivers it.
   void deliver_first(NodeId node, Source& source) {
     const WaitingMessage first = std::move(source.queue.front());
     source.queue.pop_front();
@@ -143,8 +149,10 @@ class MessageOrder {
 
   const Clock& clock_;
   const Deliver deliver_;
+  // The waiting messages and delivery progress of each publisher.
   std::map<NodeId, Source> sources_;
   std::size_t queued_bytes_ = 0;
+  // Whether release() may find queued messages that can be delivered now.
   bool may_release_ = false;
 };
 

@@ -25,6 +25,7 @@ struct ClientActivity {
   std::uint64_t latency_us = 0;  // the total latency of `replies`
 };
 
+// Throttles a key migration between shards, by client latency or to a fixed rate.
 class MovePace {
  public:
   // Counts bytes that the key migration has sent, for the fixed rate limit of must_pause().
@@ -48,6 +49,7 @@ class MovePace {
   }
 
  private:
+  // How long a key migration copies data between two pauses.
   static constexpr std::uint64_t kWorkPeriodMs = 200;
   // The fraction of their normal speed that clients should keep while keys move.
   static constexpr double kTargetClientSpeed = 0.8;
@@ -74,6 +76,7 @@ class MovePace {
     }
   };
 
+  // Ends the current measurement period, and returns the client traffic during that period.
   [[nodiscard]] PeriodTraffic end_period(std::uint64_t now_ms, const ClientActivity& now) {
     // The difference is clamped at 0, because CONFIG RESETSTAT resets the counters.
     const auto since = [](std::uint64_t from, std::uint64_t to) {
@@ -90,7 +93,8 @@ class MovePace {
   // Compares request rates as well as latencies, because the measured latency covers neither the
   // clients of other nodes nor the time that requests wait in a socket.
   [[nodiscard]] double relative_client_speed() const {
-    // Short periods can't measure request rates below this value.
+    // This value is added to both request rates to damp noise, because the periods are too short to
+    // measure lower rates.
     constexpr double kNoiseRequestsPerSec = 50;
     return std::min(pause_traffic_.round_trip_us() / work_traffic_.round_trip_us(),
                     (work_traffic_.requests_per_second() + kNoiseRequestsPerSec) /
@@ -105,8 +109,10 @@ class MovePace {
     return static_cast<std::uint64_t>(std::clamp(needed_ms, 50.0, 800.0));
   }
 
+  // Returns whether the key move must pause to stay below `mb_per_sec`.
   [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
-    // How much unused time may be made up later, because a pause can end one tick too late.
+    // A pause can end one tick too late. The sender may then exceed the rate to make up for at most
+    // this much lost time.
     constexpr std::uint64_t kMaxCatchUpUs = 100'000;
     // The limit for one pause. After a longer pause, MoveSender would be considered stuck.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
@@ -126,7 +132,9 @@ class MovePace {
   PeriodTraffic pause_traffic_;
   std::optional<ClientActivity> activity_at_period_begin_;
   std::optional<std::uint64_t> period_begin_ms_;
+  // When the current pause or period of copying ends.
   std::uint64_t period_end_ms_ = 0;
+  // The number of log entries that the key migration itself has added in the current period.
   std::uint64_t own_entry_count_ = 0;
   // State for pacing at a fixed rate
   std::uint64_t bytes_since_rate_check_ = 0;

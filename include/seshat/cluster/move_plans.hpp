@@ -43,7 +43,8 @@ inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  // A recovery may assign keys to an abandoned shard, if only that shard still has their data.
+  // Put the shard back in use if it was abandoned. A recovery may assign keys to an abandoned shard
+  // when no other shard has their data.
   shard->is_abandoned = false;
 
   shard->slots = keys.slots;
@@ -75,6 +76,7 @@ namespace detail {
 inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit count,
                          const std::set<GroupId>& shards,
                          std::map<GroupId, KeySet>& incoming_keys) {
+  // How many more slots or databases each shard may own.
   std::map<GroupId, std::size_t> room;
   const auto start_of = [&](std::size_t i) {
     return (i * count + shards.size() - 1) / shards.size();
@@ -122,6 +124,7 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
   return incoming_keys;
 }
 
+// Returns the keys that each shard must receive to carry out a reshard or move request.
 [[nodiscard]] inline Result<std::map<GroupId, KeySet>> incoming_keys_for(
     const ShardMap& map, const AdminRequest& request) {
   using IncomingKeys = std::map<GroupId, KeySet>;
@@ -144,6 +147,7 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
   return missing.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing}};
 }
 
+// Describes a reshard or move request in words, such as "reshard to 4 shards".
 [[nodiscard]] inline std::string goal_text(const AdminRequest& request) {
   if (request.action == AdminAction::kReshard)
     return "reshard to " + shards_text(request.shards) +
@@ -171,11 +175,13 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
   return map;
 }
 
+// Returns whether the cluster has given up on shard `id`, because it had neither keys nor a leader.
 [[nodiscard]] inline bool is_abandoned(const ShardMap& map, GroupId id) {
   const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
   return found != map.shards.end() && found->is_abandoned;
 }
 
+// Marks the plan as cancelled, and drops its remaining key moves.
 inline void cancel(MovePlan& plan) {
   plan.targets.clear();
   plan.is_cancelled = true;
@@ -191,6 +197,8 @@ inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shard
 
 // Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
 inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
+  // The limit of `plan.failures`. Each failure halves the size of the next move, if its keys can be
+  // split.
   constexpr std::uint32_t kMaxHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;
@@ -290,8 +298,9 @@ inline void advance(ShardMap& map, const LeaderView& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_abandoned(map, move.to);
-    // Check that the node chosen to send the keys can still do so. A node whose disk stalls stops
-    // leading, and may never learn that it was chosen.
+    // Check that the node chosen to send the keys is reachable, and has reported on this move or
+    // still leads the source shard. If its disk stalls, the node stops leading and may never learn
+    // that it was chosen.
     const bool has_sender =
         view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

@@ -48,8 +48,10 @@
 
 namespace seshat {
 
+// Decides which nodes hold the replicas of each shard, and moves the replicas there.
 class Placement {
  public:
+  // The node's components and settings that Placement depends on.
   struct Environment {
     const Membership& membership;
     const RoutingTable& routing;
@@ -108,13 +110,14 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all
-  // groups must reach each other, so a partly partitioned node transfers to a fully connected voter
-  // instead, if there is one.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaders. If this node is cut
+  // off from some peers, it picks a fully connected voter instead, if there is one, because the
+  // leaders of all groups must reach each other.
   void apply_leader_preference(Replica& replica, bool is_unused) {
     if (!map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? map_entry(replica.group()) : nullptr;
-    // A shard without keys may still prefer a node that is about to lose its replica.
+    // Ignore a preferred leader that is about to lose its replica. The shard map may name such a
+    // node for a shard without keys.
     NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self();
@@ -147,6 +150,7 @@ class Placement {
     move_report_ = report;
     if (report.state != MoveReport::State::kCopying) last_ended_move_ = report;
   }
+  // Records that both the source and the target shard have finished the key move with this id.
   void note_move_finished(std::uint64_t move) { finished_move_number_ = move; }
 
   // ---- reports
@@ -154,11 +158,13 @@ class Placement {
   void add_to(NodeStatus& own) const;
   // Records the status that node `from` has reported. Call it for this node's own status, too.
   void heard(NodeId from, const NodeStatus& status);
-  // Returns whether the state that peers wait for (local replicas, their members and leadership)
-  // has changed since the last call. If so, the caller should broadcast this node's status now.
+  // Returns whether the local replicas, their members or their leadership have changed since the
+  // last call. If so, the caller should broadcast this node's status now, because peers wait for
+  // these changes.
   [[nodiscard]] bool take_dirty();
-  // Recomputes this node's view of each shard. Returns the shards for which replica_number() or
-  // remote_leader() has changed. Call it every tick, after heard(), and when a connection ends.
+  // Recomputes this node's view of each shard. Returns the shards whose replica_number() or
+  // remote_leader() has changed. Call it on every tick, after passing a peer's status to heard(),
+  // and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh();
 
   // ---- what this node knows, for any group
@@ -189,6 +195,7 @@ class Placement {
     return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
   }
   [[nodiscard]] bool has_replica(GroupId group) const { return replica_number(group) != 0; }
+  // Returns whether this node was removed from the members of `group`.
   [[nodiscard]] bool is_removed(GroupId group) const {
     return is_placed(group) && shard_state(group).is_removed;
   }
@@ -215,12 +222,15 @@ class Placement {
   // The value used instead of kPartitionDelayMs in a cluster with one shard. It is longer because a
   // partial partition makes no key of such a cluster unavailable.
   static constexpr std::uint64_t kSingleShardPartitionDelayMs = 15'000;
+  // A shard without keys is abandoned after it has had no leader for this long.
   static constexpr std::uint64_t kAbandonShardAfterMs = 10'000;
 
+  // What a node has reported about its replica of a shard.
   struct ReplicaReport {
     Index commit_index;
     bool wants_recovery = false;
   };
+  // What this node knows about one shard's leader and replicas.
   struct Shard {
     [[nodiscard]] GroupId id() const { return replica->group(); }
 
@@ -232,7 +242,8 @@ class Placement {
     raft::Configuration members;  // the committed configuration
     raft::Position
         members_position;  // the leader's term and commit index when it reported `members`
-    // The system group's applied index on the shard's leader; 0 during a membership change.
+    // How far the node that leads this shard has applied the system group's log. It is 0 during a
+    // membership change.
     Index leader_system_index;
     ShardUsage usage;
     std::map<NodeId, ReplicaReport> replica_reports;  // nodes that say they have a replica
@@ -243,7 +254,8 @@ class Placement {
     std::uint64_t replicas_created = 0;
     Leadership remote_leadership;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
-    // When the shard last had a leader. It is also reset while the system group has no leader.
+    // When the shard last had a leader. While the system group has no leader, this is set to the
+    // current time, so that the outage does not count against the shard.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
     std::uint64_t next_check_ms = 0;
@@ -253,6 +265,8 @@ class Placement {
   [[nodiscard]] static bool has(const std::vector<NodeId>& nodes, NodeId node) {
     return std::ranges::count(nodes, node) != 0;
   }
+  // Returns whether this node leads, its commit index is up to date, and its latest configuration
+  // is committed and not joint.
   [[nodiscard]] static bool leads_with_committed_members(const raft::Raft& raft) {
     return raft.is_leader() && raft.is_current() && raft.configuration_index() != Index{} &&
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
@@ -264,17 +278,22 @@ class Placement {
   [[nodiscard]] Index system_applied_index() const {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
+  // Returns the epoch (version) that the next shard map will have.
   [[nodiscard]] std::uint64_t next_epoch() const { return system_applied_index().value + 1; }
   // Returns whether `shard.members` was reported by a leader that knew the current shard map.
   [[nodiscard]] bool has_current_report(const Shard& shard) const {
     return shard.leader_system_index != Index{} &&
            shard.leader_system_index >= system_applied_index();
   }
+  // Returns whether an up-to-date report shows that the shard's Raft members are exactly the
+  // replicas in the shard map.
   [[nodiscard]] bool members_match_map(const Shard& shard) const {
     return has_current_report(shard) &&
            shard.members == raft::Configuration{map_entry(shard.id())->replicas, {}, {}};
   }
+  // Returns the voting members of the cluster as a whole, rather than of one shard.
   [[nodiscard]] std::vector<NodeId> voters() const;
+  // Picks another voter that reports no broken links, or this node if there is none.
   [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
   void detect_partial_partition();
   // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for it.
@@ -282,23 +301,27 @@ class Placement {
     return map_ && leader(shard.id()) == NodeId{} && !map_entry(shard.id())->has_keys();
   }
   void abandon_leaderless_spare_shards(ShardMap& map) const;
+  // Returns the empty shards that can't be reused, because they were abandoned or have neither a
+  // leader nor a quorum.
   [[nodiscard]] std::set<GroupId> unusable_spare_shards() const;
   void update_placement(ShardMap& map, const Overrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
                                                 std::size_t needed) const;
   [[nodiscard]] MoveStatus move_status(const ShardMap& map) const;
+  // Chooses a node to recover each shard that has lost its majority.
   void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
                                                   Index required) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
+  // Returns the shard's leader, term and quorum state according to other nodes' status reports.
   [[nodiscard]] Leadership reported_leadership(const Shard& shard) const;
 
   const Environment environment_;
   PreferredLeaders preferred_leaders_;
   LeaderPriorities priorities_;
   std::map<GroupId, Replica*> replicas_;
-  std::deque<Shard> shards_;  // the shards that are placed on selected nodes
+  std::deque<Shard> shards_;  // shards that are replicated on chosen nodes, not on all
   std::array<Shard*, kMaxGroups> shards_by_id_{};
   std::set<NodeId> low_disk_nodes_;
   std::map<NodeId, std::vector<NodeId>> reachable_nodes_by_peer_;
@@ -394,8 +417,9 @@ inline void Placement::update_placement(ShardMap& map, const Overrides& override
   choose_survivors(map, hosts);
 }
 
-// Chooses the replicas and preferred leaders of the shards that are on selected nodes. Rebalancing
-// ignores shards without keys, moves one replica at a time, and needs a stable cluster.
+// Chooses the replicas and preferred leader of each shard that has replicas on selected nodes only
+// (GroupInfo::is_placed). Rebalancing ignores shards without keys, moves one replica at a time, and
+// needs a stable cluster.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = key_owning_groups(map);
   ShardMap used{{}, map.replication_factor};
@@ -422,7 +446,7 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
                 : !map_ || map.shards != map_->shards || owners != key_owning_groups(*map_);
   if (has_changed) balance_leaders(used.shards);
   for (GroupInfo& shard : used.shards) {
-    if (is_placed(shard.id)) continue;  // a running shard keeps its initial members
+    if (is_placed(shard.id)) continue;  // set `founders` only for new shards
     for (const NodeId node : shard.replicas)
       shard.founders[node] = environment_.membership.record()->members.at(node).incarnation;
   }
@@ -490,8 +514,9 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
 
 // ---- A lost majority ----------------------------------------------------------------------------
 
-// Chooses the node that recovers each shard with a lost majority, and fences the lost nodes. Waits
-// for reports from all remaining nodes, because any of them may have the newest replica.
+// For each shard that has lost its majority, chooses the node that recovers the shard, and locks
+// out the lost nodes. Waits for reports from all remaining nodes, because any of them may have the
+// newest replica.
 inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id)) continue;
@@ -516,9 +541,9 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
   }
 }
 
-// Makes this node the shard's only voter once the shard map names it as the survivor and bans the
-// lost nodes. The local Raft configuration may be stale, so the check skips members that have left
-// the cluster or no longer have a replica.
+// Makes this node the shard's only voter after the shard has lost its majority. The shard map must
+// first name this node as the survivor and ban the lost nodes. The local Raft configuration may be
+// stale, so members that have left the cluster or no longer have a replica are ignored.
 inline bool Placement::recover(GroupId id) {
   Shard& shard = *shards_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
@@ -738,7 +763,8 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, environment_.can_reach));
-  // A leaving node can't tell whether the shard has lost its quorum, because peers disconnect it.
+  // Only a voter that stays in the cluster reports a lost quorum. A leaving node can't tell,
+  // because its peers disconnect from it.
   const bool is_remaining_voter = !is_leaving(self()) && has(this->voters(), self());
   return {{},
           shard.term,

@@ -31,18 +31,20 @@ namespace seshat {
 
 namespace leaders_detail {
 
+// Returns how many of `shards` have `node` as their preferred leader.
 inline std::ptrdiff_t preference_count(const std::vector<GroupInfo>& shards, NodeId node) {
   return std::ranges::count(shards, node, &GroupInfo::preferred_leader);
 }
 
+// Returns the node in `nodes` that is the preferred leader of the fewest shards.
 inline NodeId least_preferred_node(const std::vector<GroupInfo>& shards,
                                    const std::vector<NodeId>& nodes) {
   return std::ranges::min(nodes, {}, [&](NodeId node) { return preference_count(shards, node); });
 }
 
-// Makes `path.back()` the preferred leader of one shard fewer, and gives one more shard to a node
-// that is preferred for at most `max_count` shards. If the two nodes share no shard, searches for
-// an augmenting path through other nodes. Returns whether it succeeded.
+// Shifts the preferred leadership of one shard from the node `path.back()` to a node that is
+// preferred for at most `max_count` shards. If the two nodes share no shard, it shifts one shard at
+// each hop of a chain of nodes (an augmenting path). Returns whether it succeeded.
 inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                              std::ptrdiff_t max_count) {
   const NodeId from = path.back();
@@ -101,7 +103,9 @@ class LeaderPriorities {
     are_unequal_ = std::ranges::any_of(
         nodes_, [&](const auto& other) { return other.second.priority != of(node); });
   }
+  // Returns whether the nodes have different leader priorities.
   [[nodiscard]] bool are_unequal() const { return are_unequal_; }
+  // Returns the leader priority of `node`, or the default if it has reported none.
   [[nodiscard]] std::uint32_t of(NodeId node) const {
     const auto found = nodes_.find(node);
     return found == nodes_.end() ? kDefaultLeaderPriority : found->second.priority;
@@ -127,6 +131,7 @@ class LeaderPriorities {
   bool are_unequal_ = false;
 };
 
+// Transfers the leadership of shards to their preferred leaders.
 class PreferredLeaders {
  public:
   // How long a preferred node must be healthy before it gets the leadership back. A node that has
@@ -184,6 +189,7 @@ class PreferredLeaders {
   // How far the preferred node may lag. Nodes report their applied index only once a second.
   static constexpr std::uint64_t kMaxLagMs = 2'000;
 
+  // The progress of moving one group's leadership to its preferred node.
   struct TransferState {
     NodeId preferred_node;
     // The shard map epoch in which an operator last chose the leader.
@@ -200,6 +206,8 @@ class PreferredLeaders {
     std::uint64_t next_index_update_ms = 0;
   };
 
+  // Returns whether the preferred node can take over as leader: it must be a healthy, reachable
+  // voter that has applied nearly all committed entries.
   [[nodiscard]] bool may_lead(const Replica& replica, TransferState& transfer,
                               std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();

@@ -49,16 +49,18 @@ class LocalSubscribers {
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Returns this node's subscriber counts, for a request that a peer sent with Publishing::query_peers().
+  // Answers a peer's Publishing::query_peers() with this node's subscriber counts.
   [[nodiscard]] virtual std::string answer(std::string_view /*request*/) const { return {}; }
 
  protected:
   ~LocalSubscribers() = default;
 };
 
+// Carries Pub/Sub messages between this node and the other nodes of the cluster.
 class Publishing {
  public:
-  // How long a new subscription waits for peers to confirm that they send messages again.
+  // How long a new subscription waits for peers to confirm that they have resumed sending Pub/Sub
+  // messages to this node.
   static constexpr std::uint64_t kResumeTimeoutMs = 1'000;
   // The interval at which a pause or resume request to a peer is repeated.
   static constexpr std::uint64_t kResendIntervalMs = 250;
@@ -95,7 +97,7 @@ class Publishing {
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Delivers a message to this node's subscribers. The log entry `entry` has published the message.
+  // Delivers a Pub/Sub message, published by the log entry `entry`, to this node's subscribers.
   // `after` identifies a message that must be delivered first; see last_sent().
   void publish_locally(GroupId group, Index entry, MessageId after, bool is_sharded,
                        std::string_view channel, std::string_view text) {
@@ -107,15 +109,15 @@ class Publishing {
     }
   }
 
-  // Sends a message to all peers that have not asked for a pause. Returns true if the caller must
-  // deliver it to the local subscribers now, or false if it is queued for later delivery. The
-  // message is ordered after the messages published by scripts in `shard`. The default is the shard
-  // in which a script published most recently.
+  // Sends a Pub/Sub message to all peers, except those that have asked this node to stop sending.
+  // Returns true if the caller must deliver it to the local subscribers now, or false if it is
+  // queued for later delivery. The message is ordered after those that scripts have published in
+  // `shard`. `shard` defaults to the shard in which a script published most recently.
   bool publish(bool is_sharded, std::string_view channel, std::string_view text,
                GroupId shard = {});
 
-  // Returns the id of the last message that this node has published, or an empty id if that message
-  // is old. A script that is proposed now must order its own messages after that message.
+  // Returns the id of the last Pub/Sub message that this node has published, or an empty id if
+  // there is no recent one. The messages of a newly proposed script must be delivered after it.
   [[nodiscard]] MessageId last_sent() const { return id_if_recent(last_sent_message_); }
   // Records that the script in log entry `entry` has published messages, which later messages must
   // not overtake. Call it when a client of this node gets the script's reply.
@@ -142,9 +144,9 @@ class Publishing {
     return !is_awaiting_resume_;
   }
 
-  // Delivers the messages of other nodes to the subscribers. Call it after executing the client
-  // requests that have arrived: a program may publish on another node right after it has sent
-  // SUBSCRIBE to this one.
+  // Delivers the messages of other nodes to the subscribers. Execute pending client requests first.
+  // Otherwise a client that sends SUBSCRIBE here and then publishes on another node could miss its
+  // own message.
   void deliver() {
     for (auto& [from, message] : std::exchange(received_messages_, {}))
       handle_message(from, message);
@@ -162,6 +164,7 @@ class Publishing {
   }
   // Stops waiting for messages and answers of `peer`. Call it when a stream to or from it ends.
   void peer_down(NodeId peer);
+  // Handles timeouts, and repeats unanswered requests that ask peers to resume sending.
   void tick();
 
  private:
@@ -172,6 +175,7 @@ class Publishing {
     std::uint64_t resume_requested_at_ms = 0;  // when the resume request was first sent
   };
 
+  // The id of a Pub/Sub message, and when it was published.
   struct SentMessage {
     MessageId id;
     std::uint64_t at_ms = 0;
@@ -193,10 +197,12 @@ class Publishing {
   [[nodiscard]] MessageId id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageOrder::kMaxWaitMs ? sent.id : MessageId{};
   }
+  // Returns whether this node must still wait for `node` to resume sending Pub/Sub messages.
   [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused) const {
     if (!host_.is_connected(node)) return false;
     return paused.number == 0 || clock_.now_ms() < paused.resume_requested_at_ms + kResumeTimeoutMs;
   }
+  // Asks `node` to send its Pub/Sub messages to this node again.
   void ask_to_resume(NodeId node, PausedPeer& paused) {
     paused.last_request_ms = clock_.now_ms();
     if (paused.number == 0) {
@@ -205,6 +211,8 @@ class Publishing {
     }
     host_.send_published(node, {PublishedKind::kResume, paused.number});
   }
+  // Asks `node` to stop sending Pub/Sub messages here, if too many have arrived without
+  // subscribers.
   void ask_to_pause(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_unwanted_message(now_ms)) return;
@@ -223,6 +231,7 @@ class Publishing {
     return ++unwanted_message_count_ > kMaxUnwantedMessagesPerSec &&
            (!had_subscribers_at_ms_ || now_ms >= *had_subscribers_at_ms_ + kKeepReceivingMs);
   }
+  // Handles a peer's Pub/Sub message, or a control message such as a pause or a subscriber count.
   void handle_message(NodeId from, Published& message);
   void handle_answer(NodeId node, std::uint64_t number, std::string answer) {
     const auto request = requests_.find(number);
@@ -251,10 +260,12 @@ class Publishing {
   MessageOrder message_order_{
       clock_, [this](const auto&... message) { subscribers_->deliver(message...); }};
   SentMessage last_sent_message_;
+  // The last Pub/Sub message that a script has published in each shard.
   std::map<GroupId, SentMessage> last_script_messages_;
   GroupId group_of_last_script_ = kFirstDataGroup;
   std::vector<std::pair<NodeId, Published>> received_messages_;  // messages that wait for deliver()
   std::set<NodeId> uninterested_peers_;  // peers that want no messages from this node
+  // The peers that this node has asked to stop sending Pub/Sub messages.
   std::map<NodeId, PausedPeer> paused_peers_;
   std::map<std::uint64_t, Request> requests_;
   std::uint64_t last_request_number_ = 0;
@@ -262,7 +273,7 @@ class Publishing {
   std::uint64_t unwanted_message_count_ = 0;
   std::uint64_t rate_window_start_ms_ = 0;
   std::optional<std::uint64_t> had_subscribers_at_ms_;  // when this node last had subscribers
-  bool is_awaiting_resume_ = false;                     // try_resume_all_peers() has returned false
+  bool is_awaiting_resume_ = false;  // a subscriber waits for paused peers to resume
 };
 
 // =================================================================================================

@@ -24,6 +24,7 @@
 
 namespace seshat {
 
+// An event in a Raft group, such as a commit, that a Replica reports to its RaftListener.
 struct RaftEvent {
   enum class Kind : std::uint8_t {
     kProposed,       // the leader appended entry `last` to its log in memory
@@ -38,6 +39,7 @@ struct RaftEvent {
   };
   Kind kind = Kind::kProposed;
   GroupId group = {};
+  // `first` and `last` are the range of log entries that the event is about; see Kind.
   Index first = {};
   Index last = {};
   std::uint64_t write_id = 0;
@@ -52,6 +54,7 @@ struct TraceHandle {
   explicit operator bool() const { return id != 0; }
 };
 
+// An event in the handling of a client request, reported for tracing.
 struct RequestEvent {
   enum class Kind : std::uint8_t {
     // Each of the following kinds ends the current step of the trace and begins a new step.
@@ -75,6 +78,7 @@ struct RequestEvent {
   const std::vector<TraceStep>* steps = nullptr;
 };
 
+// An observer of the events, messages and requests in this node's Raft groups.
 class RaftListener {
  public:
   // Whether the listener wants events. While it is false, only on_received() is called.

@@ -44,6 +44,7 @@ namespace seshat {
 
 // ---- Replica ------------------------------------------------------------------------------------
 
+// One Raft group on one node: the Raft core, and the client requests that wait for it.
 class Replica {
  public:
   struct Environment {
@@ -85,11 +86,13 @@ class Replica {
     report_step();
     expire_requests();
   }
+  // Passes a peer's message to Raft.
   void receive(const raft::Message& message) {
     if (environment_.listener != nullptr) environment_.listener->on_received(group_, message);
     raft_.step(environment_.clock.now_ms(), message);
     report_step();
   }
+  // Tells Raft that `peer` can't be reached.
   void unreachable(NodeId peer) {
     raft_.unreachable(environment_.clock.now_ms(), peer);
     report_step();
@@ -97,14 +100,14 @@ class Replica {
   void transfer_leadership(NodeId to = {}) {
     raft_.transfer_leadership(environment_.clock.now_ms(), to);
   }
-  // Starts a graceful leadership transfer to `to`, which clients should not notice. If a
-  // TransferPlanner is set, the request goes to the planner.
+  // Starts a leadership transfer to `to` in a way that clients should not notice. If a
+  // TransferPlanner is set, the planner handles the request.
   void request_transfer(NodeId to) {
     if (transfer_planner_.request) return transfer_planner_.request(to);
     raft_.transfer_leadership(environment_.clock.now_ms(), to, true);
   }
-  // Hooks for an owner that must prepare for a leadership transfer. request_transfer() calls
-  // `request`, and the owner calls transfer_leadership() when it is ready.
+  // Callbacks that let the code that owns this Replica prepare for a leadership transfer.
+  // request_transfer() calls `request`, and the owner calls transfer_leadership() when it is ready.
   struct TransferPlanner {
     // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
     std::function<void(NodeId)> request;
@@ -112,18 +115,24 @@ class Replica {
     std::function<bool(NodeId)> can_take_over;
   };
   void set_transfer_planner(TransferPlanner planner) { transfer_planner_ = std::move(planner); }
+  // Returns whether this group's leadership transfers go through a TransferPlanner.
   [[nodiscard]] bool has_transfer_planner() const { return transfer_planner_.request != nullptr; }
+  // Returns whether `node` is ready to become the group's leader. Always true without a
+  // TransferPlanner.
   [[nodiscard]] bool can_take_over(NodeId node) const {
     return !has_transfer_planner() || transfer_planner_.can_take_over(node);
   }
+  // Returns whether a leadership transfer is running or has been requested.
   [[nodiscard]] bool is_transferring() const {
     return raft_.transferring() || (has_transfer_planner() && transfer_planner_.is_requested());
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
-  // Reports another group's write to the same disk, so that the delay is not taken for a stall.
+  // Tells Raft that another group is writing to the same disk, so that Raft does not mistake the
+  // delay for a stalled disk.
   void expect_busy_disk(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
+  // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
   void probe_disk() { raft_.probe_disk(); }
   void on_synced(std::uint64_t write_id) {
     if (has_listener()) report(RaftEvent::Kind::kSynced, {}, {}, write_id);
@@ -155,6 +164,8 @@ class Replica {
   // ---- compaction and snapshots; see raft::Raft
   void on_compacted(Index first_index) { raft_.compacted(first_index); }
   void on_sending_snapshot(NodeId peer, Index index) { raft_.sending_snapshot(peer, index); }
+  // Reports the end of a snapshot transfer to `peer`. `installed` is the snapshot's index, or 0 on
+  // failure.
   void on_snapshot_ended(NodeId peer, Index installed) {
     raft_.snapshot_ended(environment_.clock.now_ms(), peer, installed);
     report_step();
@@ -168,6 +179,7 @@ class Replica {
   }
   // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
   void refuse_waiting() { fail_all_waiting(Refusal::kNotLeader); }
+  // Tells Raft that the snapshot has been installed.
   void on_installed() {
     raft_.installed(environment_.clock.now_ms());
     report_step();
@@ -221,6 +233,7 @@ class Replica {
     std::uint64_t deadline_ms;
     Waiter* waiter;  // null once the proposal has timed out
   };
+  // A client's read that waits until this replica can serve it.
   struct Read {
     std::uint64_t deadline_ms;
     Index after;  // the index of the client's last write, which the read must see
@@ -239,6 +252,7 @@ class Replica {
   void report(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
     environment_.listener->on_request({kind, read.traced().id, group_, round});
   }
+  // Tells the listener about the messages, the log write and the committed entries in `ready`.
   void report_ready(raft::Ready& ready) const {
     for (raft::Message& message : ready.messages)
       environment_.listener->on_sending(group_, message);
@@ -251,22 +265,26 @@ class Replica {
              ready.committed.back().index);
     }
   }
+  // Shows the current Raft state to the listener, if there is one.
   void report_step() const {
     if (has_listener()) environment_.listener->on_step(group_, raft_);
   }
+  // Returns the reason to give when this replica can't serve a request as the leader.
   [[nodiscard]] Refusal refusal() const {
     if (has_disk_failed_) return Refusal::kStorage;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  // Clamps `after` to the end of the log. Another leader may have truncated a write that timed out,
-  // and a read would wait for its index forever.
+  // Limits `after`, the index that a read waits for, to the end of the log. Otherwise the read
+  // could wait forever for a timed-out write that another leader has truncated.
   [[nodiscard]] Index clamp_to_log(Index after) const {
     return std::min(after, raft_.log().last_index());
   }
+  // Makes the read `read_id` wait until the log is applied up to `index`.
   void await_applied(std::uint64_t read_id, Index index) {
     reads_.at(read_id).awaited_index = index;
     confirmed_reads_.emplace(index, read_id);
   }
+  // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
     AwaitedEntries awaited = awaited_entries_in(entries);
     if (const auto outcomes = environment_.applier.apply_now(group_, entries, awaited)) {
@@ -274,6 +292,7 @@ class Replica {
     }
     environment_.applier.apply(group_, std::move(entries), std::move(awaited));
   }
+  // Returns which of `entries` have a proposer that waits for the reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited;
     awaited.from = proposals_.empty() ? entries.back().index + 1 : proposals_.front().index;
@@ -284,7 +303,10 @@ class Replica {
     }
     return awaited;
   }
+  // Handles Raft's result for a linearizable read: lets the read wait until its index is applied,
+  // or fails the read.
   void confirm_read(const raft::ReadResult& result);
+  // Lets each confirmed read proceed if the state machine has applied its read index.
   void serve_applied_reads() {
     while (!confirmed_reads_.empty() && confirmed_reads_.begin()->first <= raft_.last_applied()) {
       const auto read = reads_.find(confirmed_reads_.begin()->second);
@@ -295,7 +317,8 @@ class Replica {
     }
   }
   void expire_requests();
-  // Fails a proposal and counts the failure, unless the client is only redirected to the leader.
+  // Fails a proposal. The failure is counted in the statistics, unless it is only a redirect to the
+  // leader.
   void fail(Waiter& proposal, Refusal refusal) {
     const bool is_redirect = refusal == Refusal::kNotLeader && raft_.leader() != NodeId{};
     if (!is_redirect) ++failed_proposals_;
@@ -339,6 +362,7 @@ class Replica {
   // The leadership state at the end of the last pump()
   Term term_at_last_pump_;
   NodeId leader_at_last_pump_;
+  // The most recent known leader. It is kept while the group has no leader.
   NodeId last_leader_;
   bool was_leader_ = false;
 };
@@ -438,8 +462,8 @@ inline void Replica::pump(bool hold_proposals) {
     for (const NodeId peer : ready.snapshots) environment_.snapshots.send_snapshot(group_, peer);
     for (const raft::ReadResult& result : ready.reads) confirm_read(result);
   }
-  // Hold new proposals back until the next pump(). Otherwise they would be sent in small batches,
-  // one with each answer to a peer.
+  // Delay new proposals until the next pump(), so that they form one batch. Otherwise Raft would
+  // send a small batch whenever it responds to a peer.
   raft_.hold_proposals(true);
   check_leadership_change();
   serve_applied_reads();

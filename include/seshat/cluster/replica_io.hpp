@@ -21,6 +21,7 @@ namespace seshat {
 
 // ---- What a replica needs -----------------------------------------------------------------------
 
+// The asynchronous disk storage for the Raft logs.
 class LogStore {
  public:
   virtual ~LogStore() = default;
@@ -31,6 +32,7 @@ class LogStore {
   virtual void fetch(GroupId group, raft::Fetch fetch) = 0;
 };
 
+// The interface through which a replica sends Raft messages to other nodes.
 class Transport {
  public:
   virtual ~Transport() = default;
@@ -38,6 +40,7 @@ class Transport {
   virtual void send(GroupId group, raft::Message message) = 0;
 };
 
+// The interface through which a Replica has a snapshot sent to a follower.
 class SnapshotSender {
  public:
   virtual ~SnapshotSender() = default;
@@ -56,7 +59,8 @@ struct Outcome {
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would exceed a Limit
     // The operation was not executed, because a key is locked or has moved to another shard
-    // (kv/shards/guard.hpp). `reply` holds the operation, so the proposer can retry it from there.
+    // (kv/shards/guard.hpp). `reply` holds the encoded operation, so that the proposer can retry
+    // it.
     kRetry = 5,
   };
   // The resource limit that an operation has exceeded. These numbers must never change.
@@ -80,11 +84,11 @@ struct Outcome {
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortedUntilStamp : std::uint64_t {};
-  // The state of the data that a shard stores but does not own at the end of a key move: deleted,
-  // being deleted, or kept. The outcome's `kind` is kReply.
+  // What has happened to a shard's rows of keys that it does not own after a key move: they are
+  // deleted, being deleted, or kept. The outcome's `kind` is kReply.
   enum class UnownedRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
-  // Extra information about an outcome. The Index alternative is the entry's own log index. It is
-  // set if the operation must be retried, or if a script has published a Pub/Sub message.
+  // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
+  // must be retried, or if a script has published a Pub/Sub message.
   using Detail =
       std::variant<std::monostate, Index, Limit, Importing, AbortedUntilStamp, UnownedRows>;
 
@@ -190,6 +194,7 @@ class Waiter {
   virtual void done(const Outcome& outcome) = 0;
   // Called when the read may access the state machine.
   virtual void readable() = 0;
+  // Called when the request was refused, or its outcome is unknown.
   virtual void failed(Refusal refusal) = 0;
   // Returns whether done() needs Outcome::reply. Returns false if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }

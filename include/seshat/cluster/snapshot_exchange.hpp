@@ -52,6 +52,7 @@
 
 namespace seshat {
 
+// Compacts the Raft logs, and sends and installs snapshots for members that need deleted entries.
 class SnapshotExchange final : public SnapshotSender {
  public:
   struct Options {
@@ -60,6 +61,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t max_log_size_bytes = 500'000'000;
     std::uint64_t max_bytes_per_second = 0;  // for each transfer; 0: no limit
   };
+  // The services that SnapshotExchange depends on.
   struct Environment {
     SnapshotStore& store;
     SnapshotTransport* peers;  // null: this node has no peers
@@ -122,24 +124,26 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
  private:
-  // How many times snapshot_interval_entries may be ready for log compaction before the applied
-  // changes are flushed to disk to allow it. Flushing late is cheaper, because newer changes
-  // overwrite older ones in memory.
+  // Applied changes must be flushed to disk before their log entries can be compacted. A flush is
+  // forced once more than kMaxUnflushedIntervals * snapshot_interval_entries entries wait for
+  // compaction. Flushing late is cheaper, because newer changes overwrite older ones in memory.
   static constexpr std::uint64_t kMaxUnflushedIntervals = 8;
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
+  // The minimum time between two deletions of local replicas.
   static constexpr std::uint64_t kPauseBetweenDropsMs = 250;
+  // How long an unused or partly received snapshot is kept.
   static constexpr std::uint64_t kIdleSnapshotTimeoutMs = 60'000;
 
   using GroupAndPeer = std::pair<GroupId, NodeId>;
   struct OutgoingTransfer {
-    std::uint64_t attempt = 0;  // id of this attempt to send; callbacks of others are ignored
+    std::uint64_t attempt = 0;  // id of this attempt; callbacks with another id are ignored
     Index index;                // last log index that the snapshot includes
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
-  // A reason to let the log exceed its size limit: a member was sent a snapshot, and still needs
-  // the entries that follow the snapshot.
+  // Lets the log exceed its size limit while a member that was sent a snapshot still needs the
+  // entries after that snapshot.
   struct LogHold {
     std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t last_reachable_at_ms = 0;
@@ -174,6 +178,7 @@ class SnapshotExchange final : public SnapshotSender {
       find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a snapshot again
     }
   }
+  // Discards idle incoming snapshots that are no longer needed or have timed out.
   void drop_abandoned_snapshots() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
     std::vector<GroupId> abandoned;
@@ -199,6 +204,7 @@ class SnapshotExchange final : public SnapshotSender {
            log.last_index < log.first_index + options_.snapshot_interval_entries &&
            environment_.store.log_size_until(group, compactable) > early_compaction_bytes();
   }
+  // Returns the size of removable entries above which a fast-growing log is compacted early.
   [[nodiscard]] std::uint64_t early_compaction_bytes() const {
     return options_.snapshot_interval_bytes / 20;
   }
@@ -209,7 +215,7 @@ class SnapshotExchange final : public SnapshotSender {
     const std::uint64_t limit_bytes =
         std::min(options_.snapshot_interval_bytes, options_.max_log_size_bytes) /
         (store.disk_low() ? 10 : 1);
-    if (replicas_.size() <= 2) return limit_bytes;  // the system group's log is tiny
+    if (replicas_.size() <= 2) return limit_bytes;  // a single shard gets the whole limit
     std::uint64_t total_bytes = 0;
     for (const auto& [group, replica] : replicas_) total_bytes += store.log_stats(group).size_bytes;
     return total_bytes > limit_bytes ? limit_bytes / (replicas_.size() - 1) : limit_bytes;
@@ -221,14 +227,15 @@ class SnapshotExchange final : public SnapshotSender {
     }
     return options_.max_log_size_bytes + (environment_.store.disk_low() ? 0 : held_bytes);
   }
+  // Stops keeping extra log entries for the snapshot receivers that no longer need them.
   void release_log_holds() {
     for (auto at = log_holds_.begin(); at != log_holds_.end();) {
       at = renew_hold(at->first, at->second) ? std::next(at) : log_holds_.erase(at);
     }
   }
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
-  // sent a snapshot. The hold lasts until the peer's last entry would survive a compaction to
-  // max_log_size_bytes, because AppendEntries needs the term of that entry.
+  // sent a snapshot. They are kept as long as compacting the log to max_log_size_bytes would delete
+  // the peer's last entry, whose term AppendEntries needs.
   [[nodiscard]] bool renew_hold(GroupAndPeer route, LogHold& hold) const {
     const raft::Raft& raft = find(route.first)->raft();
     const auto peer = status_of(route);
@@ -279,6 +286,7 @@ class SnapshotExchange final : public SnapshotSender {
                  {{"group", route.first}, {"peer", route.second}, {"reason", why}});
     schedule_retry(route);
   }
+  // Drops the current snapshot transfer to a peer, and schedules another after kRetryDelayMs.
   void schedule_retry(GroupAndPeer route) {
     OutgoingTransfer& sending = outgoing_transfers_[route];
     sending.transfer = nullptr;
@@ -291,6 +299,8 @@ class SnapshotExchange final : public SnapshotSender {
     if (is_pinned(group, index)) pinned_snapshots_.erase(group);
     environment_.store.remove_snapshot(group, index);
   }
+  // Returns whether an administrator has requested the snapshot at `index`, so that it must be
+  // kept.
   [[nodiscard]] bool is_pinned(GroupId group, Index index) const {
     const auto kept = pinned_snapshots_.find(group);
     return kept != pinned_snapshots_.end() && kept->second == index;
@@ -319,9 +329,12 @@ class SnapshotExchange final : public SnapshotSender {
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
   }
+  // Deletes this node's replica of `group` by installing a snapshot that has no keys.
   void install_empty_snapshot(GroupId group, const raft::Snapshot& position);
 
+  // Returns why this node must refuse the offered snapshot, or nullopt if the offer is valid.
   [[nodiscard]] std::optional<std::string> why_refused(const SnapshotOffer& offer) const;
+  // Starts to receive the offered snapshot, discarding the group's earlier incoming snapshot.
   void receive(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
   // Discards the group's incoming snapshot. The store destroys its writer on another thread,
   // because deleting the files may take time.
@@ -349,6 +362,7 @@ class SnapshotExchange final : public SnapshotSender {
 
   std::uint64_t next_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
+  // The peers that were sent a snapshot, and for which the later log entries are kept.
   std::map<GroupAndPeer, LogHold> log_holds_;
   std::map<GroupAndPeer, std::uint64_t> failure_counts_;  // failed transfers since the last success
   std::map<GroupId, std::set<NodeId>> waiting_peers_;  // peers that wait for a snapshot to be built
@@ -357,11 +371,13 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupId, std::uint64_t> snapshot_used_at_ms_;  // when the newest snapshot was last used
 
   std::map<GroupId, IncomingTransfer> incoming_transfers_;
+  // A pending deletion of this node's replica of a group.
   struct ReplicaDrop {
     raft::Snapshot position;
     std::optional<std::uint64_t> retry_at_ms = {};  // when to retry a failed deletion
   };
   std::map<GroupId, ReplicaDrop> replica_drops_;
+  // The earliest time at which this node may delete the data of another replica.
   std::uint64_t next_drop_allowed_at_ms_ = 0;
 };
 
@@ -729,8 +745,9 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
 // ---- Dropping a replica -------------------------------------------------------------------------
 
 inline void SnapshotExchange::drop_replica(GroupId group) {
-  // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. An
-  // empty replica keeps the received rows, because it may be rejoining the shard.
+  // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. Keep
+  // the transfer if the replica is already empty, because this node may then be rejoining the
+  // shard.
   const auto incoming = incoming_transfers_.find(group);
   if (incoming != incoming_transfers_.end() && incoming->second.is_idle() &&
       !find(group)->raft().is_empty()) {

@@ -64,6 +64,7 @@ class SnapshotStore {
   // Removes a snapshot. newest_snapshot() no longer returns it, and its files are deleted after its
   // last reader is destroyed.
   virtual void remove_snapshot(GroupId group, Index index) = 0;
+  // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, after all earlier appends and applies,
   // and then calls on_installed(). The writer must come from receive_snapshot(), and its finish()
@@ -105,6 +106,7 @@ class SnapshotTransfer {
   [[nodiscard]] virtual SnapshotProgress progress() const = 0;
 };
 
+// The interface for sending snapshots to peers.
 class SnapshotTransport {
  public:
   virtual ~SnapshotTransport() = default;

@@ -18,6 +18,7 @@
 
 namespace seshat {
 
+// The options for applying one batch of log entries.
 struct ApplyOptions {
   // The entries whose replies a client waits for. Replies of other entries are not kept.
   AwaitedEntries awaited = {};
@@ -29,6 +30,7 @@ struct ApplyOptions {
   bool is_urgent = false;
 };
 
+// The interface through which the storage applies a Raft group's committed log entries.
 class StateMachine {
  public:
   virtual ~StateMachine() = default;
@@ -64,6 +66,7 @@ inline constexpr std::string_view kShardMapKey = "shardmap";
 
 namespace detail {
 
+// Builds the error for a stored record that can't be read.
 inline Error unreadable(std::string_view key, const std::string& why) {
   return Error{"record '" + std::string(key) + "' can't be read: " + why};
 }

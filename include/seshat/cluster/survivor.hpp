@@ -22,10 +22,11 @@ namespace seshat {
 
 // The data on the disk of a node that has survived the loss of its cluster's majority.
 struct Survivor {
+  // The data and log of one Raft group on the surviving node.
   struct Group {
     const OrderedMap* rows = nullptr;
     MachineState state;
-    raft::Restored log;  // all entries that are not applied, and perhaps the last applied ones
+    raft::Restored log;  // all unapplied entries, possibly preceded by some applied ones
 
     [[nodiscard]] Index last_index() const { return log.base_index + log.entries.size(); }
     [[nodiscard]] Term last_term() const {
@@ -44,6 +45,7 @@ struct Survivor {
 // The data that is lost when a cluster is rebuilt from one surviving node, in addition to the most
 // recent writes of each group.
 struct RecoveryLosses {
+  // How much of the SQL database is lost.
   enum class Sql : std::uint8_t {
     kNothing,
     kLaterCommits,  // the node's SQL database can't replay its log, so later commits are lost
@@ -52,32 +54,37 @@ struct RecoveryLosses {
   // A multi-shard command whose changes survived in only some of its shards.
   struct TornCommand {
     std::vector<std::string> keys;     // some of the keys that the command changed
-    std::vector<GroupId> lost_shards;  // shards whose changes by the command are lost
+    std::vector<GroupId> lost_shards;  // shards that have lost the command's changes
   };
 
   KeySet keys;  // slots and databases that no shard has completely
   // The shards that own lost keys and have no replica on this node.
   std::vector<GroupId> missing_shards;
-  // Keys that moved to another shard, and of which this node has only the copy from before the
+  // The keys that have moved to another shard, but that this node has only as they were before the
   // move.
   KeySet outdated_keys;
+  // The multi-shard commands that survived only in part.
   std::vector<TornCommand> torn;
+  // What the recovery loses of the SQL database.
   Sql sql = Sql::kNothing;
 
-  // Returns whether old data may be lost too, and not only the last writes.
+  // Returns whether the loss may include old data, in addition to the most recent writes.
   [[nodiscard]] bool includes_old_data() const {
     return !keys.empty() || !outdated_keys.empty() || sql != Sql::kNothing;
   }
 };
 
+// The changes to a surviving node's data that let the node restart as a cluster of its own.
 struct RecoveryPlan {
-  // The new state of a group that restarts as if from a snapshot, with this node as its only voter.
+  // The state of a Raft group after the recovery. The group starts from this state as it would from
+  // a snapshot, and this node is its only voter.
   struct Restart {
     MachineState state;
     std::map<std::string, std::optional<std::string>, std::less<>> rows;  // nullopt: erase the row
   };
 
   NodeIdentity identity;
+  // The groups that restart as if from a snapshot, each with its new state.
   std::map<GroupId, Restart> restarts;
   // For each group that is not in `restarts`, a log entry to append. This entry commits all earlier
   // entries of the group.

@@ -21,6 +21,7 @@
 
 namespace seshat {
 
+// A member of the cluster, with its addresses, as it is shown to clients.
 struct ClusterNode {
   NodeId id;
   std::string host;  // host of the node's client address; empty: not known
@@ -55,6 +56,7 @@ struct ClusterShard {
 // The progress of an operator's last request to move slots or databases between shards.
 struct MoveStatus {
   std::uint64_t plan = 0;  // id of the requested plan of moves; 0: nothing was requested
+  // A description of the request for users, such as "reshard to 12 shards".
   std::string goal;
   bool is_active = false;
   bool is_cancelled = false;
@@ -65,15 +67,17 @@ struct MoveStatus {
   std::string problem;  // why the move is waiting; empty: it is not waiting
 };
 
+// The cluster's nodes and shards, as this node sees them.
 struct Topology {
   NodeId self;
   Term epoch;       // Redis' config epoch: the sum of the Raft terms of all shards
   bool ok = false;  // whether at least one shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
-  // The only shard that Redis Cluster clients see if nodes forward requests to the right leader. It
-  // is the first data group, listed as if it owned all slots.
+  // The first data group, listed as if it owned all slots. If nodes forward requests to the right
+  // leader, Redis Cluster clients see only this shard.
   std::optional<ClusterShard> gateway = {};
+  // The progress of moving keys between shards.
   MoveStatus moves = {};
 
   // Returns the first shard that `node` leads, or null if there is none.
@@ -127,6 +131,7 @@ struct Topology {
   return "7365736861742d6e6f64652d" + hex_16(id.value);
 }
 
+// What this node knows about one member of the cluster.
 struct MemberStatus {
   NodeInfo info;
   bool connected = false;  // whether the member is this node or is connected to it
@@ -174,9 +179,11 @@ class PeerStatuses {
     for (const auto& [node, addr] : dialed_addrs_) peer_states_.try_emplace(node);
     return true;
   }
+  // Returns the addresses of the peers that this node connects to.
   [[nodiscard]] const std::map<NodeId, std::string>& dialed() const { return dialed_addrs_; }
 
-  // Stores a status report from `node`. Reports from nodes that are not dialed are ignored.
+  // Stores a status report from `node`. Ignores the report unless `node` is one of the peers that
+  // this node connects to.
   void heard(NodeId node, NodeStatus status, std::uint64_t now_ms) {
     const auto found = peer_states_.find(node);
     if (found != peer_states_.end()) found->second.report = StatusReport{std::move(status), now_ms};

@@ -54,6 +54,7 @@ enum class Order : std::uint8_t {
 // locates the collection's pages.
 struct Header {
   CollectionId id;
+  // The page numbers that are available for new pages.
   PageNumbers numbers;
   TreeRoot root;
   TreeRoot members;       // a sorted set's second tree, which maps members to scores
@@ -62,8 +63,9 @@ struct Header {
   friend bool operator==(const Header&, const Header&) = default;
 };
 
-// The first byte of a stored collection, which says what follows: all elements (packed), the Header
-// of a tree, or metadata (the head) and then one of the other two forms.
+// Values for the first byte of a stored collection. kPackedForm is followed by all elements, and
+// kTreeForm by the Header of a tree. kHeadForm is followed by metadata (Header::head), and then by
+// one of the other two forms.
 inline constexpr char kPackedForm = '\x00';
 inline constexpr char kTreeForm = '\x01';
 inline constexpr char kHeadForm = '\x02';
@@ -76,6 +78,7 @@ inline constexpr std::uint64_t kSearchCostBytes = 64;
 // Decodes the header of a collection. Returns nullopt if `data` is damaged, or if the collection is
 // packed into one row and so has no header.
 [[nodiscard]] std::optional<Header> read_header(std::string_view data);
+// Encodes `header` in the format that read_header() reads.
 [[nodiscard]] std::string write_header(const Header& header, Order order);
 // Returns the stored collection `data` with the database number in its header replaced by `number`.
 // A packed collection has no header and is returned unchanged. `data` must not begin with metadata
@@ -98,6 +101,7 @@ inline constexpr std::uint64_t kSearchCostBytes = 64;
   return ((hash ^ hash >> 32) * kMultiplier) >> (64 - 8 * kHashBytes);
 }
 
+// The elements of a hash, list, set, sorted set or stream, stored in one row or as a B+ tree.
 class Collection {
  public:
   using NewId = std::function<CollectionId()>;
@@ -114,6 +118,7 @@ class Collection {
   Collection& operator=(const Collection&) = delete;
 
   [[nodiscard]] bool failed() const { return problem() != Lookup::kFound; }
+  // Returns why an access to the collection has failed, or kFound if none has.
   [[nodiscard]] Lookup problem() const {
     if (is_over_budget_) return Lookup::kNotInMemory;
     return is_damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
@@ -128,6 +133,7 @@ class Collection {
   [[nodiscard]] std::uint64_t read_bytes() const { return rows_ ? rows_->read_bytes() : 0; }
   [[nodiscard]] std::uint64_t written_bytes() const { return rows_ ? rows_->written_bytes() : 0; }
 
+  // Returns whether the collection is stored in a single row, instead of as a tree of pages.
   [[nodiscard]] bool is_packed() const { return !tree_; }
   [[nodiscard]] std::uint64_t size() const {
     return tree_ ? tree_->size() : packed_page_.entries.size();
@@ -173,6 +179,7 @@ class Collection {
 
   // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
   [[nodiscard]] Tree* members() { return member_tree_ ? &*member_tree_ : nullptr; }
+  // Returns the tree key of `field`: the field's hash, followed by the field itself.
   [[nodiscard]] static std::string hash_prefixed_key(std::string_view field) {
     std::string key;
     key.reserve(kHashBytes + field.size());
@@ -183,14 +190,20 @@ class Collection {
 
  private:
   Collection(const OrderedMap& map, Batch* batch, std::string_view data, Order order, NewId new_id);
+  // Creates tree_ from header_, and also member_tree_ for a sorted set.
   void open_trees();
+  // Converts the collection from a single row to a tree of pages, if it exceeds kMaxPackedBytes.
   void unpack_if_large();
+  // Converts the collection from a tree back to a single row, if it is small enough.
   void pack_if_small();
+  // Returns `key` as the tree stores it: prefixed with its hash if the collection is ordered by
+  // hash.
   [[nodiscard]] std::string_view tree_key(std::string_view key) {
     if (order_ != Order::kHash) return key;
     key_buffer_ = hash_prefixed_key(key);
     return key_buffer_;
   }
+  // Copies `bytes` into memory that this collection owns, and returns a view of the copy.
   [[nodiscard]] std::string_view store_copy(std::string_view bytes) {
     return owned_bytes_.emplace_front(bytes);
   }
@@ -199,9 +212,11 @@ class Collection {
   Batch* batch_;
   const Order order_;
   const NewId new_id_;
+  // A copy of the stored value: either the packed elements or the header of a tree.
   std::string data_;
   bool is_damaged_ = false;
   bool is_over_budget_ = false;  // whether the request has exceeded its work budget
+  // Whether a change may have made the tree small enough to be packed into one row.
   bool may_have_shrunk_ = false;
   // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
   bool has_made_tree_ = false;
@@ -216,6 +231,7 @@ class Collection {
   Header header_;
   std::optional<PageRows> rows_;
   std::optional<Tree> tree_;
+  // Maps members to scores. Only a sorted set that is not packed into one row has this tree.
   std::optional<Tree> member_tree_;
   std::string key_buffer_;
 };
@@ -237,6 +253,7 @@ inline std::string_view take_head(std::string_view& data) {
   return head;
 }
 
+// Appends a collection's metadata (`head`) with its tag byte and length, unless it is empty.
 inline void append_head(std::string& out, std::string_view head) {
   if (head.empty()) return;
   out += kHeadForm;

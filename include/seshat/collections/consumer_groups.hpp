@@ -43,6 +43,7 @@ struct Consumer {
   std::uint64_t seen_ms = 0;    // when the consumer was last seen, as in XINFO CONSUMERS
   std::uint64_t active_ms = 0;  // when the consumer last received an entry; 0: never
 
+  // Decodes a consumer from its stored value.
   [[nodiscard]] static Consumer read(std::string_view value) {
     ByteReader in(value);
     return {in.number32(), in.number(), in.at_end() ? 0 : in.number()};
@@ -51,14 +52,17 @@ struct Consumer {
 
 // A stream entry that was delivered to a consumer and is not acknowledged yet.
 struct PendingEntry {
+  // The id (Consumer::number) of the consumer that owns the entry.
   std::uint32_t consumer = 0;
   std::uint64_t delivered_ms = 0;
+  // How often the entry was delivered.
   std::uint64_t deliveries = 0;
 
   [[nodiscard]] static PendingEntry read(std::string_view value) {
     ByteReader in(value);
     return {in.number32(), in.number(), in.number()};
   }
+  // Returns the pending entry in its storage format.
   [[nodiscard]] std::string encoded() const {
     std::string value;
     append_varint(value, consumer);
@@ -68,6 +72,7 @@ struct PendingEntry {
   }
 };
 
+// Reads and changes one consumer group of a stream: its consumers and their unacknowledged entries.
 class ConsumerGroup {
  public:
   // The entries-read counter of XINFO GROUPS; nullopt if it is not known.
@@ -80,6 +85,7 @@ class ConsumerGroup {
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the group's number, which is part of the keys of its consumers and pending entries.
   [[nodiscard]] std::uint32_t number() const { return group_number_; }
+  // Extracts the consumer group's number from the key of a consumer or a pending entry.
   [[nodiscard]] static std::uint32_t group_number_in(std::string_view key) {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
     return static_cast<std::uint32_t>(read_big_endian(number));
@@ -116,6 +122,7 @@ class ConsumerGroup {
 
   // ---- Pending entries, of the group or of one consumer
   using ConsumerFilter = std::optional<std::uint32_t>;
+  // Returns the pending (delivered but unacknowledged) entry `id`, or nullopt if there is none.
   [[nodiscard]] std::optional<PendingEntry> pending(const StreamId& id) {
     if (!elements_.find(key(id)).found) return std::nullopt;
     return PendingEntry::read(elements_.value());
@@ -160,6 +167,7 @@ class ConsumerGroup {
     kPendingByConsumer = '\x04'
   };
 
+  // Returns the key prefix of this consumer group's records of type `kind`.
   [[nodiscard]] std::string key(RecordKind kind) const { return key_prefix(kind, {}); }
   [[nodiscard]] std::string key(RecordKind kind, std::string_view rest) const {
     return key_prefix(kind, {}).append(rest);
@@ -169,6 +177,7 @@ class ConsumerGroup {
     Stream::append_id(key, id);
     return key;
   }
+  // Returns the key prefix of this group's records of `kind`, optionally for only one consumer.
   [[nodiscard]] std::string key_prefix(RecordKind kind, ConsumerFilter consumer) const {
     std::string key(1, Stream::kGroupElementKeyPrefix);
     append_big_endian(key, group_number_, 4);

@@ -49,6 +49,7 @@ struct FieldExpiryTimes {
           head.substr(varint_bytes(times.first_expiry_ms) + varint_bytes(times.last_expiry_ms));
     return times;
   }
+  // Encodes the earliest and latest expiry time and `sorted_set`, for the hash's header.
   [[nodiscard]] std::string head() const {
     std::string head;
     append_varint(head, first_expiry_ms);
@@ -80,8 +81,8 @@ class Hash {
     if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
 
-  // Allows visit() to search for the unexpired fields if nearly all fields have expired, instead of
-  // skipping the expired ones one by one. The hash must not change afterwards.
+  // Enables an optimization: if nearly all fields have expired, visit() searches for the unexpired
+  // ones instead of scanning all fields. The hash must not change after this call.
   void allow_live_field_search() { may_search_live_fields_ = true; }
 
   // Returns the stored fields, including expired ones.
@@ -97,6 +98,7 @@ class Hash {
     return fields_.size() - std::min(expired_count_, fields_.size());
   }
   [[nodiscard]] bool empty() const { return size() == 0; }
+  // Returns the bytes to store as the key's value, including the expiry times of the fields.
   [[nodiscard]] std::string encoded() {
     if (!expiry_times_) return fields_.encoded();
     const std::string set = expiry_times_->collection().encoded();
@@ -114,7 +116,9 @@ class Hash {
   [[nodiscard]] Tree::Position find(std::string_view field) {
     return is_expired(field) ? Tree::Position{} : fields_.find(field);
   }
+  // Returns the value of the field that find() has just found.
   [[nodiscard]] std::string_view value() { return fields_.value(); }
+  // Calls visit(field) for `count` unexpired fields, whose ranks begin at `first`.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
@@ -153,8 +157,9 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many were erased. Expired fields are not erased: they would not
-  // be counted, and callers store the changed hash only if the count is above 0.
+  // Erases fields and returns how many were erased. Leaves expired fields in place, so that a
+  // result of 0 means that the hash is unchanged. Callers store the hash only if the result is
+  // above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
@@ -208,6 +213,7 @@ class Hash {
   }
 
  private:
+  // Returns how many fields expire at or before the time `ms`.
   [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t ms) {
     return expiry_times_->count_up_to(static_cast<double>(ms));
   }
@@ -256,9 +262,10 @@ class Hash {
     std::ranges::sort(live_ranks_);
     return true;
   }
-  // Adds the ranks of the fields that never expire to live_ranks_, by bisection. fields_ and the
-  // member tree of expiry_times_ are in the same order. So the range [from, to) contains a field without
-  // an expiry time if it is longer than the matching range [members_from, members_to).
+  // Finds the fields that never expire by bisection, and adds their ranks to live_ranks_. [from,
+  // to) is a range of fields_, and [members_from, members_to) is the matching range in the member
+  // tree of expiry_times_, which has the same order. If the first range is longer, one of its
+  // fields has no expiry time.
   void collect_persistent_ranks(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
                                 std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
@@ -281,6 +288,7 @@ class Hash {
   std::uint64_t expired_count_ = 0;  // number of fields that have expired but are still stored
   // For each expired field, the number of unexpired fields before it in fields_.
   std::vector<std::uint64_t> live_counts_before_expired_;
+  // Whether visit() may search for the unexpired fields instead of skipping each expired one.
   bool may_search_live_fields_ = false;
   // The ranks in fields_ of the unexpired fields; empty until try_collect_live_ranks() fills it.
   std::vector<std::uint64_t> live_ranks_;

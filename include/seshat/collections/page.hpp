@@ -53,11 +53,14 @@ struct Entry {
   std::string_view encoded = {};
 };
 
+// Returns the page entry for an element that is stored inline, without an overflow row.
 [[nodiscard]] inline Entry small_element(std::string_view key, std::string_view value) {
   return {key, value, 0, 1, key.size(), value.size()};
 }
 
+// A decoded B+ tree page. Leaves have level 0.
 struct Page {
+  // The page's height in the tree; 0 for a leaf.
   std::uint8_t level = 0;
   std::vector<Entry> entries;
 
@@ -102,16 +105,19 @@ class ByteReader {
   [[nodiscard]] bool at_end() const { return position_ == end_; }
   [[nodiscard]] const char* position() const { return position_; }
 
+  // Reads the next varint.
   [[nodiscard]] std::uint64_t number() {
     if (position_ == end_ || static_cast<unsigned char>(*position_) >= 0x80)
       return multibyte_number();
     return static_cast<unsigned char>(*position_++);
   }
+  // Reads a varint, and fails if it does not fit in 32 bits.
   [[nodiscard]] std::uint32_t number32() {
     const std::uint64_t number = this->number();
     return static_cast<std::uint32_t>(number <= std::numeric_limits<std::uint32_t>::max() ? number
                                                                                           : fail());
   }
+  // Reads the next `size` bytes. If fewer remain, marks the reader as failed.
   [[nodiscard]] std::string_view bytes(std::uint64_t size) {
     if (size > static_cast<std::uint64_t>(end_ - position_)) size = fail();
     const std::string_view taken(position_, static_cast<std::size_t>(size));
@@ -129,6 +135,7 @@ class ByteReader {
     }
     return fail();
   }
+  // Marks the input as invalid and skips the rest of it. Always returns 0.
   std::uint64_t fail() {
     failed_ = true;
     position_ = end_;
@@ -199,6 +206,7 @@ inline void read_element(ByteReader& in, Entry& entry) {
   entry.encoded = {begin, in.position()};
 }
 
+// Decodes one child pointer of an inner page into `entry`.
 inline void read_child(ByteReader& in, Entry& entry) {
   entry.row = in.number();
   entry.count = in.number();
@@ -241,7 +249,7 @@ inline void encode(const Page& page, std::string& out) {
 
 // Decodes `bytes` into `page`. gnu::flatten keeps the ByteReader in registers, even with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  constexpr std::size_t kInitialEntries = 12;  // low, because small allocations are much cheaper
+  constexpr std::size_t kInitialEntries = 12;  // minimum size of `entries`; small is cheaper
   ByteReader in(bytes);
   const std::string_view level = in.bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());

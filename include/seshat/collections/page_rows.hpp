@@ -27,11 +27,14 @@
 namespace seshat::collections {
 
 inline constexpr char kPagePrefix = '\x40';
+// The prefix of the rows that mark pages or whole collections for later deletion.
 inline constexpr char kGarbagePrefix = '\x50';
 
+// Identifies a large collection. The id is part of the row keys of the collection's pages.
 struct CollectionId {
   std::uint16_t slot = 0;
   std::uint32_t database = 0;
+  // The collection's own number, which is never reused.
   std::uint64_t number = 0;
 
   friend bool operator==(const CollectionId&, const CollectionId&) = default;
@@ -62,18 +65,21 @@ struct PageNumbers {
   // The maximum length of the free list. A short list is enough for a queue of constant length,
   // which frees one page for each page that it allocates.
   static constexpr std::size_t kMaxFreePages = 8;
+  // The lowest page number that has never been allocated.
   std::uint64_t next = 1;
+  // The numbers of erased pages, which can be reused.
   std::vector<std::uint64_t> free = {};
 
   friend bool operator==(const PageNumbers&, const PageNumbers&) = default;
 };
 
-// The work that a request's budget is charged for each element, in addition to the bytes that are
-// read. The unit is the time to read one byte (base/budget.hpp).
+// The costs of processing one element. They count against a request's work budget, in addition to
+// the bytes read. A cost of 1 is the time to read one byte (base/budget.hpp).
 inline constexpr std::uint64_t kDecodeCostBytes = 10;  // cost of decoding or encoding an element
 inline constexpr std::uint64_t kVisitCostBytes = 50;   // cost of visiting an element
 inline constexpr std::uint64_t kSortCostBytes = 600;   // cost of hashing and sorting an element
 
+// Reads and writes the rows that store the pages of one large collection.
 class PageRows {
  public:
   PageRows(const OrderedMap& map, const CollectionId& id)
@@ -102,6 +108,8 @@ class PageRows {
   bool charge_for_searches(std::uint64_t elements = 1) {
     return count_work(elements * kLookupCostBytes);
   }
+  // Charges `bytes` to the request's work budget. Records a failure and returns false if the budget
+  // is exceeded.
   bool count_work(std::uint64_t bytes) {
     return map_.count_work(bytes) || fail(Lookup::kNotInMemory);
   }
@@ -115,6 +123,7 @@ class PageRows {
     if (page_numbers_->free.size() < PageNumbers::kMaxFreePages)
       page_numbers_->free.push_back(page);
   }
+  // Returns an unused page number. Reuses the number of a freed page if there is one.
   [[nodiscard]] std::uint64_t allocate();
   // Marks a page and its subtree as garbage, for sweep() to remove.
   void drop(std::uint64_t page) {
@@ -150,6 +159,7 @@ class PageRows {
 // then removes the pages by itself, outside the log, once the row is in RocksDB. Nothing reads
 // these pages any more, so replicas may differ in them for a while.
 
+// The rows of deleted collection pages that one call of sweep() has found.
 struct SweepResult {
   std::vector<std::string> rows;  // keys of the rows to remove
   // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call sweep()
@@ -204,6 +214,7 @@ inline std::uint64_t PageRows::allocate() {
 
 namespace garbage_detail {
 
+// Returns the row key of `page`. `collection` is the key prefix of the collection's rows.
 inline std::string page_row(std::string_view collection, std::uint64_t page) {
   std::string row(collection);
   append_page_number(row, page);

@@ -39,6 +39,7 @@ namespace seshat::collections {
   key += member;
   return key;
 }
+// Decodes the score at the start of `bytes` from its order-preserving encoding.
 [[nodiscard]] inline double score_of(std::string_view bytes) {
   constexpr std::uint64_t kSign = 1ULL << 63;
   const std::uint64_t bits = read_big_endian(bytes.substr(0, kScoreBytes));
@@ -125,7 +126,7 @@ class SortedSet {
   // adds a range. Both return how many members they processed, which may be fewer than `count`.
   std::uint64_t unindex_members(std::uint64_t first, std::uint64_t count);
   std::uint64_t index_members(std::uint64_t first, std::uint64_t count);
-  // Inserts pairs of hashed member and encoded score into the member-to-score tree.
+  // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).
   void put_members(std::vector<std::pair<std::string, std::string>> by_name) {
     std::ranges::sort(by_name);
     std::vector<Element> elements;
@@ -135,6 +136,7 @@ class SortedSet {
   }
 
   Collection elements_;
+  // The limit on the total size of the members that are read into memory at a time.
   std::uint64_t max_batch_bytes_ = Budget::kUnlimited;
 };
 

@@ -71,6 +71,7 @@ class Fields {
   [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(count_); }
   // Returns the next field or value as a view into the encoded entry, or an empty view at the end.
   [[nodiscard]] std::string_view next() { return reader_.bytes(reader_.number()); }
+  // Encodes the fields and values of a stream entry: their count, then each with its length.
   [[nodiscard]] static std::string write(std::span<const std::string_view> fields);
 
  private:
@@ -105,6 +106,7 @@ class Stream {
 
   [[nodiscard]] Collection& collection() { return elements_; }
   [[nodiscard]] bool failed() const { return elements_.failed(); }
+  // Returns the stream's metadata, such as its length and last id.
   [[nodiscard]] Head& head() { return head_; }
   // Returns whether the stream has changed in a way that should wake blocked readers.
   [[nodiscard]] bool is_dirty() const { return is_dirty_; }
@@ -115,7 +117,8 @@ class Stream {
 
   // ---- Entries
   [[nodiscard]] std::uint64_t length() const { return head_.length; }
-  // Return the id of the first and the last entry, respectively, or 0-0 if the stream is empty.
+  // first_id() returns the id of the first entry, and last_entry_id() returns the id of the last.
+  // Both return 0-0 if the stream is empty.
   [[nodiscard]] StreamId first_id() { return id_at(0); }
   [[nodiscard]] StreamId last_entry_id() { return id_at(head_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. The common cases, reading
@@ -134,6 +137,7 @@ class Stream {
     return elements_.value();
   }
 
+  // A range of consecutive elements, given by position.
   struct Range {
     std::uint64_t first = 0;  // position of the first element
     std::uint64_t count = 0;
@@ -205,6 +209,7 @@ class Stream {
     return {first, end - std::min(first, end)};
   }
   static constexpr char kGroupKeyPrefix = '\x01';
+  // The first key byte of a consumer group's consumers and pending entries.
   static constexpr char kGroupElementKeyPrefix = '\x02';
   static constexpr char kEntryKeyPrefix = '\x03';
   static constexpr std::size_t kIdBytes = 16;
@@ -218,6 +223,7 @@ class Stream {
   }
 
  private:
+  // Decodes the stream's metadata, such as its last id and its length, into `head_`.
   void read_head();
   [[nodiscard]] StreamId id_at(std::uint64_t position);
   // Returns how many elements of the collection hold consumer group data. These elements sort
@@ -225,6 +231,7 @@ class Stream {
   [[nodiscard]] std::uint64_t group_element_count() const {
     return elements_.size() - std::min(elements_.size(), head_.length);
   }
+  // Returns the key under which the entry `id` is stored. The result points into `key_buffer_`.
   [[nodiscard]] std::string_view key_of(const StreamId& id) {
     key_buffer_.assign(1, kEntryKeyPrefix);
     append_id(key_buffer_, id);
@@ -291,7 +298,7 @@ inline StreamId Stream::id_at(std::uint64_t position) {
 }
 
 // Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
-// match those of Redis, although Redis stores the first id and first_id() looks it up.
+// match those of Redis. Redis stores the stream's first id, whereas this function looks it up.
 inline std::optional<std::uint64_t> Stream::entries_added_up_to(const StreamId& id) {
   if (head_.added == 0) return 0;
   if (head_.length == 0 && id <= head_.last_id) return head_.added;

@@ -27,6 +27,7 @@
 
 namespace seshat::collections {
 
+// Reads and changes parts of a Redis string, which is stored either with its key or in pages.
 class String {
  public:
   // The size of a page, and the size above which a changed string is split into pages. Both decide
@@ -42,6 +43,7 @@ class String {
 
   // Returns why a page could not be read, or kFound if all reads have succeeded.
   [[nodiscard]] Lookup problem() const { return read_status_; }
+  // Returns whether the string is stored as separate pages instead of in a single row.
   [[nodiscard]] bool is_paged() const { return header_.has_value(); }
   [[nodiscard]] std::uint64_t size() const {
     return header_ ? header_->root.count : unpaged_value().size();
@@ -74,11 +76,13 @@ class String {
   [[nodiscard]] std::string copy_to(Batch& batch, const CollectionId& id);
 
  private:
+  // A page of the string that is cached in memory.
   struct LoadedPage {
     std::string bytes;
     bool is_changed = false;
   };
 
+  // Returns the current value of a string that is stored in a single row.
   [[nodiscard]] std::string_view unpaged_value() const {
     return changed_value_ ? *changed_value_ : stored_value_;
   }

@@ -47,6 +47,7 @@ struct Element {
 
 enum class Direction : std::uint8_t { kForward, kBackward };
 
+// A B+ tree that stores each page in one row, and finds elements by key or by rank.
 class Tree {
  public:
   // Opens a tree. `rows` and `root` must outlive the tree, which updates `root` when it changes.
@@ -57,6 +58,7 @@ class Tree {
 
   [[nodiscard]] std::uint64_t size() const { return root_.count; }
 
+  // The result of searching the tree for a key.
   struct Position {
     std::uint64_t rank = 0;  // rank of the first element whose key is not less than the search key
     bool found = false;      // whether an element has exactly the search key
@@ -70,7 +72,7 @@ class Tree {
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
 
-  // Inserts an element, or replaces its value. Returns true if it is new.
+  // Inserts an element, or replaces its value. Returns true if the element is new.
   bool put(std::string_view key, std::string_view value);
   // Inserts an element at `rank`. The keys must stay in order.
   void insert_at(std::uint64_t rank, std::string_view key, std::string_view value);
@@ -111,15 +113,20 @@ class Tree {
     return buffers;
   }
 
+  // Appends an empty node to path_ and returns it. The existing nodes do not move in memory.
   Node& extend_path() {
     path_.reserve(kMaxLevels);
     return path_.emplace_back();
   }
-  // Reads page `number` into path_[level], and ends path_ at a leaf. Returns false on failure.
+  // Reads page `number` into path_[level]. If the page is a leaf, removes the deeper levels from
+  // path_. Returns false on failure.
   bool load_level(std::size_t level, std::uint64_t number);
+  // Reads and decodes page `number` into `node`. Returns false on failure.
   bool read(std::uint64_t number, Node& node);
   bool decode_page(Node& node);
+  // Encodes the node's page if necessary, and writes it to its row.
   void write(Node& node);
+  // Compares the entry's key with `key`, like strcmp().
   [[nodiscard]] int compare(const Entry& entry, std::string_view key);
   // Finds `key` from the root, and sets path_, rank_ and is_found_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
@@ -127,12 +134,19 @@ class Tree {
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
   bool seek(std::string_view key);
   bool descend_to_rank(std::uint64_t rank);
+  // Returns the element that the last search found, or an empty element if it found none or a read
+  // failed.
   [[nodiscard]] Element element();
+  // Returns the full key and value of `entry`. A large element is read from its overflow row and
+  // assembled in `storage`.
   [[nodiscard]] Element load_element(const Entry& entry, std::string& storage);
 
   [[nodiscard]] Entry make_entry(std::string_view key, std::string_view value, std::uint64_t row);
+  // Inserts an element at the position that the last search has left in `path_`.
   void insert_at_path(std::string_view key, std::string_view value);
+  // Replaces the value of the element that `path_` points to.
   void replace_at_path(std::string_view value);
+  // Erases the element that path_ points to, and rebalances the tree.
   void erase_at_path();
   // Returns the key at which the next leaf begins, or nullopt if the path leads to the last leaf.
   [[nodiscard]] std::optional<std::string_view> next_leaf_key() const;
@@ -144,6 +158,8 @@ class Tree {
   // leaf, and returns the length of that prefix.
   [[nodiscard]] std::size_t put_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t insert_in_leaf(std::span<const Element> elements);
+  // Erases the leading `keys` that belong in the current leaf, and returns how many keys it has
+  // handled. Adds the number of erased elements to `erased`.
   [[nodiscard]] std::size_t erase_in_leaf(std::span<const std::string_view> keys,
                                           std::uint64_t& erased);
 
@@ -156,12 +172,17 @@ class Tree {
     child.count = count;
   }
   void remove_empty_page(std::size_t level);
+  // Splits the page path_[level] in two. `changed` is the position of the entry that made it grow.
   void split(std::size_t level, std::size_t changed);
+  // Returns the position at which to split the page at `level` of the search path.
   [[nodiscard]] std::size_t split_point(std::size_t level, std::size_t changed) const;
+  // Returns the key that separates two neighboring entries after a page split.
   [[nodiscard]] std::string_view separator(const Entry& left, const Entry& right);
   bool merge(std::size_t level);
   void collapse_root();
+  // Removes `count` elements, starting at rank `first`, from the subtree of page `number`.
   bool erase_below(std::uint64_t number, std::uint64_t first, std::uint64_t count);
+  // Frees the overflow rows or subtrees of entries that were removed from a page.
   void drop(std::uint8_t level, std::vector<Entry> children);
 
   template <class Visit>
@@ -172,8 +193,10 @@ class Tree {
 
   PageRows& rows_;
   TreeRoot& root_;
-  std::vector<Node> path_;  // root-to-leaf path; a reallocation would invalidate its views
+  std::vector<Node> path_;  // root-to-leaf path; reallocating it invalidates views of its pages
+  // The position in the tree, counted in elements, that path_ points at.
   std::uint64_t rank_ = 0;
+  // Whether the last search has found its key.
   bool is_found_ = false;
   bool is_after_find_ = false;                 // whether path_ is still that of the last find()
   std::forward_list<std::string> separators_;  // separator keys created by the current change
@@ -198,7 +221,7 @@ inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
 
 inline Tree::~Tree() {
   constexpr std::size_t kMaxSpares = 2;                         // a sorted set has two trees
-  constexpr std::size_t kMaxKeptBytes = 16 * kSplitAboveBytes;  // larger buffers are freed
+  constexpr std::size_t kMaxKeptBytes = 16 * kSplitAboveBytes;  // limit of buffers kept for reuse
   std::size_t size_bytes = page_buffer_.capacity();
   for (const Node& node : path_) size_bytes += node.bytes.capacity();
   if (rows_.failed() || size_bytes > kMaxKeptBytes || spare_buffers().size() == kMaxSpares) return;
@@ -295,8 +318,8 @@ inline void Tree::find_in_leaf(std::string_view key) {
   is_found_ = at != entries.end() && compare(*at, key) == 0;
 }
 
-// Searches for `key`, in the leaf of the preceding find() if possible. So searches in ascending
-// order read each leaf once, and a change after find() needs no read.
+// Searches for `key`. It reuses the leaf of the preceding find() if possible, so ascending searches
+// read each leaf once, and a change after find() needs no read.
 inline bool Tree::seek(std::string_view key) {
   if (!std::exchange(is_after_find_, false) || path_.empty()) return descend_to_key(key);
   const std::vector<Entry>& entries = path_.back().page.entries;
@@ -368,7 +391,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
   if (is_leaf && !rows_.count_work(count * kVisitCostBytes)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
-  std::uint64_t before = forward ? 0 : node.page.count();  // elements before the next entry
+  std::uint64_t before = forward ? 0 : node.page.count();  // elements to the left of `entry`
   std::string storage;
   for (std::size_t i = 0; i < entries.size(); ++i) {
     const Entry& entry = entries[forward ? i : entries.size() - 1 - i];

@@ -34,12 +34,14 @@
 
 namespace seshat {
 
+// The TLS certificates and secrets that a node has loaded.
 struct Credentials {
   std::shared_ptr<const tls::Context> clients;  // TLS context for Redis clients; null: no TLS
   // The TLS context for SQL clients, which does not ask for client certificates; null: no TLS.
   std::shared_ptr<const tls::Context> sql_tls_context;
   // A hash of the TLS files and options for clients. A reload uses it to detect changes.
   std::uint64_t client_tls_hash = 0;
+  // The certificate, key and CA for HTTPS.
   HttpsFiles http;
   PeerSecurity peers;
   // The Unix time at which the certificate for TLS between nodes expires; 0: no certificate.
@@ -53,6 +55,8 @@ struct Settings {
 };
 // Validates the file at `path`, and returns an error that says what is wrong with it.
 using CheckFile = std::function<Result<void>(const std::string& path)>;
+// Parses the configuration, and loads the credential files that it names. Errors are returned in
+// `Settings::line.problems`.
 [[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
                                      const CheckFile& check_acl_file = nullptr);
 using ReloadSettings = std::function<Settings()>;
@@ -74,6 +78,7 @@ class Loader {
     if (config_.has_redis_or_http_tls() || config_.has_sql_tls()) load_client_tls();
     if (config_.has_peer_tls()) load_peer_tls();
   }
+  // Loads the certificates and the secret, and checks the peer port, data directory and ACL file.
   void load(const CheckFile& check_acl_file) {
     load_certificates();
     load_secret();

@@ -31,11 +31,13 @@ struct FileShares {
   // fail.
   static constexpr std::size_t kSafeStoreFiles = 128;
 
+  // The number of files that the RocksDB store may open.
   std::size_t store = 0;
   std::size_t peers = 0;    // connections from and to other nodes
   std::size_t http = 0;     // HTTP connections
   std::size_t closing = 0;  // clients that were refused or have quit, but are still connected
   std::size_t sql = 0;      // connections from SQL clients and to the PostgreSQL server
+  // The file descriptors that remain for Redis client connections.
   std::size_t clients = 0;
 
   [[nodiscard]] std::size_t total_without_clients() const {

@@ -32,6 +32,7 @@
 
 namespace seshat {
 
+// Stores the Redis settings that CONFIG SET accepts but that have no effect in Seshat.
 class IgnoredSettings {
  public:
   // Handles the arguments of CONFIG SET: stores the values of ignored settings, and appends all
@@ -65,6 +66,7 @@ struct Setting {
   std::string_view default_value;
   std::int64_t min = 0;
   std::int64_t max = kMaxLong;
+  // The allowed values of a multiple-choice setting, separated by ", ".
   std::string_view choices = {};
 };
 

@@ -51,6 +51,7 @@ namespace seshat {
 inline constexpr std::uint32_t kDefaultLeaderPriority = 50;
 
 struct Config {
+  // A preset of default settings (config/profile.hpp).
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
   enum class Moved : std::uint8_t { kRedis, kLeaderId };  // format of MOVED replies
@@ -58,12 +59,13 @@ struct Config {
   enum class OnFollower : std::uint8_t {
     kRedirect,
     kForward,
-    kAuto,  // redirects clients that have asked for the cluster's nodes; forwards for others
+    kAuto,  // Redirects cluster-aware clients, and forwards the requests of all other clients
   };
   enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
   enum class OnUnknownOutcome : std::uint8_t { kError, kDisconnect };
   enum class TlsAuthClients : std::uint8_t { kNo, kOptional, kYes };
   enum class SqlTls : std::uint8_t { kNo, kOptional, kRequired };
+  // The log level of one component. kDefault means that the setting log.level applies.
   enum class PartLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
 
   struct Member {
@@ -75,15 +77,16 @@ struct Config {
   struct Node {
     std::uint64_t id = 1;
     std::string client_addr = "127.0.0.1:6379";
-    std::string internal_addr;  // listen address for other nodes; empty: do not listen
+    std::string internal_addr;  // address on which to listen for peers; empty: do not listen
     std::string data_dir = "./seshat-data";
-    std::string advertise_addr;         // address that peers dial; empty if internal_addr is
-    std::string advertise_client_addr;  // address in redirects; never empty after loading
+    std::string advertise_addr;         // address that peers dial; empty: not listening
+    std::string advertise_client_addr;  // address for client redirects; always set after loading
     std::uint64_t threads = default_threads();
     Profile profile = Profile::kDefault;  // a preset of defaults (config/profile.hpp)
-    std::string zone;                     // failure domain, such as a rack; empty: shares none
+    std::string zone;  // failure domain, such as a rack; empty: a zone of its own
     std::uint64_t leader_priority = kDefaultLeaderPriority;
-    bool has_guessed_addr = false;  // whether advertise_addr is from the host name; not a setting
+    // Whether advertise_addr was derived from the host name. Users can't set this field.
+    bool has_guessed_addr = false;
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 
@@ -93,11 +96,11 @@ struct Config {
     std::uint64_t replication_factor = 3;  // replicas of each shard, at most one per node
     std::uint64_t shards = 1;              // number of shards of a new cluster
     std::string join_addr;                 // a member of the cluster to join; empty: do not join
-    bool auto_join = false;                // an empty node creates or joins a cluster, as needed
+    bool auto_join = false;  // a node without data chooses to create or join a cluster
     bool auto_promote = true;
     bool auto_upgrade = true;
-    std::uint64_t replace_after_secs = 0;       // delay to replace a dead node's replicas; 0: never
-    std::uint64_t move_mb_per_sec = 0;          // speed of moving keys between shards; 0: adaptive
+    std::uint64_t replace_after_secs = 0;  // wait before replacing a dead node's replicas; 0: never
+    std::uint64_t move_mb_per_sec = 0;     // speed of moving keys between shards; 0: adaptive
     std::map<std::uint64_t, std::string> dial;  // local overrides of member addresses, by id
     std::string secret;                         // authenticates nodes; see also secret_file
     std::string secret_file;                    // file with the shared secrets, one per line
@@ -158,7 +161,7 @@ struct Config {
     std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
     std::string advertise_http_addr;           // address for browsers; by default from http_addr
     bool tls = false;                          // serve HTTPS with client.tls_cert_file
-    std::string page_addr;                     // external dashboard host that may read events
+    std::string page_addr;  // another server of the live page; it may read /events
     // Whether the user has set http_addr or advertise_http_addr. This field is not a setting.
     bool has_explicit_addr = false;
 
@@ -176,12 +179,15 @@ struct Config {
     bool enabled = false;
     std::string addr = "127.0.0.1:5432";
     std::string replica_addr;  // address for reading this node's PostgreSQL; empty: none
-    SqlTls tls = SqlTls::kNo;  // uses client.tls_cert_file and client.tls_key_file
+    // Whether SQL clients may or must use TLS. The certificate and key come from
+    // client.tls_cert_file and client.tls_key_file.
+    SqlTls tls = SqlTls::kNo;
     std::uint64_t max_connections = 100;
     std::uint64_t max_replica_delay_ms = 1000;
     std::string archive_dir;   // directory that archives PostgreSQL's WAL; empty: no archive
     std::string postgres_dir;  // directory of PostgreSQL's programs; empty: search for it
-    std::string user;          // OS user for PostgreSQL; empty: "postgres", or else "nobody"
+    // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".
+    std::string user;
     std::string settings;      // PostgreSQL settings, as "name = value; name = value"
     bool is_restored = false;  // whether `seshat restore` supplies the SQL data; not a setting
     friend bool operator==(const Sql&, const Sql&) = default;
@@ -201,7 +207,7 @@ struct Config {
   struct Trace {
     std::uint64_t one_in = 0;          // trace one in this many requests; 0: none
     std::uint64_t slower_than_ms = 0;  // trace requests that take this long; 0: off
-    std::string otlp_addr;             // empty: traces are not exported
+    std::string otlp_addr;             // OpenTelemetry collector; empty: no export
     friend bool operator==(const Trace&, const Trace&) = default;
   } trace;
 
@@ -231,7 +237,8 @@ struct Config {
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
 
-  // Returns whether other nodes can connect. Even a single node may listen, so others can join.
+  // Returns whether this node opens a port for other nodes. A single-node cluster may open it too,
+  // so that new nodes can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
   // Returns the request size that all nodes accept, even those with less memory or older releases.
   [[nodiscard]] std::uint64_t common_request_bytes() const {
@@ -273,6 +280,7 @@ using DialOverrides = std::map<std::uint64_t, std::string>;
 // reported as out of range.
 using Value = std::variant<std::int64_t, bool, std::string, Members, DialOverrides>;
 
+// The type of a setting's value.
 enum class KeyType : std::uint8_t {
   kInteger,
   kBoolean,
@@ -410,6 +418,7 @@ constexpr Key row(std::string_view path, std::string_view comment, KeyType type 
   return key;
 }
 
+// Defines an integer setting that is stored in `kField` and ranges from `min` to `max`.
 template <auto kField>
 constexpr Key integer(std::string_view path, std::int64_t min, std::int64_t max,
                       std::string_view unit, std::string_view comment, std::string_view flag = {}) {
@@ -429,6 +438,7 @@ constexpr Key text(std::string_view path, std::string_view comment, KeyType type
   return key;
 }
 
+// Defines a text setting whose value is secret, such as a password.
 template <auto kField>
 constexpr Key secret(std::string_view path, std::string_view comment) {
   Key key = text<kField>(path, comment);
@@ -441,6 +451,7 @@ inline constexpr std::int64_t kMaxThreads = 64;
 inline constexpr std::int64_t kMaxTimeMs = 600'000;
 inline constexpr std::int64_t kMebi = 1'048'576;
 
+// The table of all settings, with their names, valid values, help texts and flags.
 inline constexpr auto kKeys = std::to_array<Key>({
     integer<&Config::Node::id>("node.id", 1, kMaxNodeId, "",
                                "the id of this node, unique in the cluster", "--id"),

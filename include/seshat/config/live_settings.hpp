@@ -34,6 +34,7 @@
 
 namespace seshat {
 
+// A setting that can change while the node runs.
 struct LiveSetting {
   std::string_view name;  // Redis-style name, for CONFIG SET
   std::string_view path;  // "section.name" in Seshat's configuration

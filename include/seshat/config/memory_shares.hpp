@@ -32,7 +32,9 @@ inline constexpr std::uint64_t kMaxMemoryMb = 1'048'576;
 // the input buffer, the Raft log, the disk write buffers and the applied state.
 inline constexpr std::uint64_t kCopiesOfRequest = 8;
 
+// The division of a node's memory (storage.memory_mb) among its components.
 struct MemoryShares {
+  // Memory for code, threads, connections to other nodes, and compactions.
   std::uint64_t program_mb = 0;
   std::uint64_t row_cache_mb = 0;
   std::uint64_t block_cache_mb = 0;

@@ -42,7 +42,7 @@ namespace seshat::config::detail {
   return row[b.size()];
 }
 
-// The longest name for which a correction is suggested, since edit_distance() takes quadratic time.
+// Longer names get no "did you mean" suggestion, because edit_distance() takes quadratic time.
 inline constexpr std::size_t kMaxSuggestionLength = 64;
 
 // Returns the candidate that begins with `name`, or the most similar one if it is similar enough.

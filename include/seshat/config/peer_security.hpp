@@ -18,6 +18,7 @@
 
 namespace seshat {
 
+// The TLS certificates and shared secrets with which nodes authenticate each other.
 struct PeerSecurity {
   // The contents of the three PEM files for TLS. Either all three are set, or none.
   std::string certificate;

@@ -28,10 +28,12 @@ struct ProfileSetting {
   std::string_view choice = {};
 };
 
-// The lowest request size limit in the "applications" profile: room for two of the largest values.
-// A node with much memory gets a higher limit, because client libraries send a whole batch of jobs
-// as one command or transaction.
+// The minimum for the request size limit in the "applications" profile. It fits two values of the
+// maximum size. A node with much memory gets a higher limit, because client libraries send a whole
+// batch of jobs as one command or transaction.
 inline constexpr std::uint64_t kMinApplicationRequestBytes = 32U << 20;
+// Returns the default request size limit of the "applications" profile: 1/16 of the memory, but
+// between 32 and 256 MB.
 [[nodiscard]] constexpr std::uint64_t application_request_bytes(std::uint64_t memory_mb) {
   return std::clamp<std::uint64_t>((memory_mb / 16) << 20, kMinApplicationRequestBytes, 256U << 20);
 }

@@ -33,6 +33,7 @@
 
 namespace seshat::config {
 
+// An error or warning from validating the settings.
 struct BrokenRule {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
@@ -99,6 +100,7 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
 
 namespace detail {
 
+// Returns the value that a configuration profile (node.profile) assigns to the setting.
 [[nodiscard]] inline Value value_of(const ProfileSetting& setting) {
   if (setting.choice.empty()) return static_cast<std::int64_t>(setting.number);
   return std::string(setting.choice);
@@ -116,6 +118,7 @@ class RuleCheck {
  public:
   RuleCheck(const Config& config, const GivenKeys& given) : config_(config), given_keys_(given) {}
 
+  // Checks all rules, and returns those that the configuration violates.
   [[nodiscard]] std::vector<BrokenRule> run() {
     for (const RatioRule& limit : kLimits) check_limit(limit);
     check_profile();
@@ -159,6 +162,7 @@ class RuleCheck {
     return key.is_secret || key.type == KeyType::kMembers ? "" : show(key.get(config_));
   }
 
+  // Returns the value of the integer setting `path`.
   [[nodiscard]] std::int64_t number(std::string_view path) const {
     return std::get<std::int64_t>(find_key(path)->get(config_));
   }
@@ -330,6 +334,7 @@ class RuleCheck {
          "private network");
   }
 
+  // Validates the settings of the section `sql`.
   void check_sql() {
     if (const auto parsed = parse_sql_settings(config_.sql.settings); !parsed) {
       error("sql.settings", "", parsed.error().text);
@@ -540,6 +545,7 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
                                                                 const GivenKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const MemoryShares shares = memory_shares(memory_mb);
+  // A memory setting that defaults to a share of storage.memory_mb.
   struct Share {
     std::string_view key;
     std::uint64_t& value_mb;

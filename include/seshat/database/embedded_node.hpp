@@ -79,6 +79,7 @@ inline Settings settings_of(const Database::Options& options) {
 
 }  // namespace database_detail
 
+// The node behind a Database: an in-process server that runs on its own thread.
 class EmbeddedNode final : public Database::Node {
  public:
   [[nodiscard]] static Result<std::unique_ptr<EmbeddedNode>> start(Database::Options options) {
@@ -124,6 +125,7 @@ class EmbeddedNode final : public Database::Node {
     operation->fail({DatabaseError::Reason::kStopped, std::move(text)});
   }
 
+  // Returns whether the calling thread is inside a callback from this node.
   [[nodiscard]] bool is_in_callback() const override {
     return callback_thread_ == std::this_thread::get_id();
   }

@@ -49,6 +49,7 @@ inline constexpr std::size_t kMaxConfigurationNodes = 1024;
 // The space that is reserved for the numeric fields of an encoded value or operation.
 inline constexpr std::size_t kRecordHeadBytes = 64;
 
+// Passes each field of `configuration` to the visitor `field`, which encodes or decodes it.
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
   proto::RaftConfiguration::describe(field, configuration, kMaxConfigurationNodes);
 }
@@ -104,6 +105,7 @@ inline std::optional<Error> record_error(const char* name, std::uint32_t version
   return std::nullopt;
 }
 
+// Returns the serialized bytes of `record`.
 template <class Record>
 [[nodiscard]] std::string encoded(const Record& record) {
   std::string out;
@@ -111,6 +113,7 @@ template <class Record>
   return out;
 }
 
+// Decodes a Record from the protobuf `bytes`, and checks its contents and version.
 template <class Message, class Record>
 Result<Record> decoded(std::string_view bytes) {
   Record record;
@@ -123,6 +126,7 @@ Result<Record> decoded(std::string_view bytes) {
 
 // ---- Log entries and hard state -----------------------------------------------------------------
 
+// Returns the record format version with which `entry` is encoded.
 inline std::uint32_t version_of(const raft::Entry& entry) {
   return entry.type == raft::EntryType::kConfigChange ? kConfigurationRecordVersion : 1;
 }
@@ -131,6 +135,7 @@ inline std::uint32_t version_of(const raft::Entry& entry) {
 struct EntryRow {
   const raft::Entry& entry;
   std::uint32_t version = version_of(entry);
+  // The later entries that are stored in the same row.
   std::span<const raft::Entry> followed_by = {};
 };
 
@@ -147,6 +152,7 @@ void describe(auto& field, const EntryRow& row) {
   field(6, row.followed_by);
 }
 
+// Wraps a log entry in an EntryRow, the form in which entries in a list are encoded.
 template <class Out>
 EntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
   return {entry};
@@ -202,6 +208,7 @@ inline Result<raft::Entry> decode_entry(std::string_view bytes) {
   return detail::entry_from_fields(fields, version, ok);
 }
 
+// Decodes one log entry and appends it to `entries`. Returns false if it can't be decoded.
 inline bool read_into(std::vector<raft::Entry>& entries, std::string_view bytes,
                       const FieldReader& /*by*/) {
   Result<raft::Entry> entry = decode_entry(bytes);
@@ -263,8 +270,8 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   return detail::damaged_record_error("StoredValue", "its type is unknown");
 }
 
-// One database in an encoded MachineState. A database is omitted if it is empty and its id in row
-// keys (DatabaseState::number) is still the initial one.
+// The index and state of one Redis database in an encoded MachineState. The encoding omits a
+// database that is empty and still has its initial internal id (DatabaseState::number).
 struct IndexedDatabase {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;
@@ -299,6 +306,7 @@ void describe(auto& field, const MachineState& state) {
   field(18, state.imported_database);
 }
 
+// A MachineState with its databases as a list, which is how they are stored.
 struct MachineStateFields : MachineState {
   std::vector<IndexedDatabase> databases;
 };

@@ -24,9 +24,11 @@ namespace seshat {
 inline constexpr std::uint32_t kDatabases = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 
+// The id and key counts of one Redis database.
 struct DatabaseState {
   std::uint32_t number = 0;     // the database's id in row keys; FLUSHDB and SWAPDB change it
   std::uint64_t key_count = 0;  // not stored for database 0; see database_state_of() in records.hpp
+  // The number of keys that have an expiry time.
   std::uint64_t expiring_count = 0;
 
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
@@ -39,6 +41,7 @@ class DatabaseStates {
   DatabaseStates() {
     for (std::uint32_t i = 0; i < kDatabases; ++i) standard_databases_[i].number = i;
   }
+  // Returns the number that identifies `database` in row keys until it is first flushed or swapped.
   [[nodiscard]] static constexpr std::uint32_t initial_number(std::uint32_t database) {
     return database < kDatabases ? database : kExtraNumberBase + database;
   }
@@ -85,12 +88,16 @@ class DatabaseStates {
   }
 
  private:
+  // A database whose index is kDatabases or higher starts with the id kExtraNumberBase + index.
   static constexpr std::uint32_t kExtraNumberBase = 1U << 31;
 
+  // The index and state of a Redis database whose index is 16 or higher.
   struct ExtraDatabase {
     std::uint32_t database;
     DatabaseState state;
   };
+  // Returns the state of a database whose index is kDatabases or higher. Creates the state on first
+  // use.
   [[nodiscard]] DatabaseState& find_or_add_extra(std::uint32_t database) {
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);

@@ -79,6 +79,7 @@ class FieldWriter {
  public:
   explicit FieldWriter(Out& out) : out_(out) {}
 
+  // Writes `value` as field number `field`: as a number, a string or a nested message.
   template <class T>
   void operator()(std::uint32_t field, const T& value) {
     if constexpr (PlainNumber<T> || TypedNumber<T>) {
@@ -112,11 +113,13 @@ class FieldWriter {
   void operator()(std::uint32_t field, const Record* value) {
     if (value != nullptr) record(field, *value);
   }
+  // Writes a field that holds an already encoded record.
   void encoded(std::uint32_t field, std::string_view record) { out_.element(field, record); }
   // Writes the record's version, which is always field 1.
   void version(std::uint32_t value) { out_.number(1, std::uint64_t{value}); }
 
  private:
+  // Writes `value` as a nested message.
   template <class Record>
   void record(std::uint32_t field, const Record& value) {
     wire::Size size;
@@ -156,7 +159,8 @@ class FieldReader {
       if (in_.ok() && !take(field_, bytes)) in_.refuse();
     }
   }
-  // Reads the record's version from the input. The argument matters only to FieldWriter.
+  // Reads the record's version from the input. The unused parameter gives this function the same
+  // signature as in FieldWriter.
   void version(std::uint32_t /*record_to_encode*/) { (*this)(1, version_); }
   [[nodiscard]] std::uint32_t version() const { return version_; }
 
@@ -175,8 +179,10 @@ class FieldReader {
   // The value that an enum field gets if the decoded number does not fit in a byte.
   static constexpr std::uint32_t kUnknownEnumValue = 0xff;
 
+  // Advances `field_` to the next field in the input, or to 0 at the end.
   void next() { field_ = in_.next() ? in_.field() : 0; }
 
+  // Decodes the current field into `value`.
   template <class T>
   void take(T& value, std::size_t max_size) {
     if constexpr (std::is_enum_v<T>) {
@@ -223,6 +229,7 @@ class FieldReader {
     }
     if (all.size() > max_size) in_.refuse();
   }
+  // Decodes the current field as a nested record. An invalid record makes the whole input invalid.
   template <class Record>
   void take_record(Record& record) {
     std::string_view bytes;

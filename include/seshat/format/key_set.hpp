@@ -26,6 +26,8 @@ using KeyUnit = std::uint32_t;
 inline constexpr KeyUnit kKeyUnitCount = kSlotCount + kMaxDatabases;
 using KeyUnits = std::bitset<kKeyUnitCount>;
 
+// Returns the unit in which a key is assigned to a shard: its slot in database 0, or else its whole
+// database.
 [[nodiscard]] constexpr KeyUnit unit_of(std::uint32_t database, Slot slot) {
   return database == 0 ? slot : kSlotCount + database;
 }
@@ -42,6 +44,7 @@ struct KeySet {
   std::vector<SlotRange> slots = {};
   std::vector<std::uint32_t> databases = {};
 
+  // Converts a bitmap of slots and databases to a KeySet.
   [[nodiscard]] static KeySet of(const KeyUnits& units) {
     KeySet keys;
     for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
@@ -56,6 +59,7 @@ struct KeySet {
     if (slots.empty() || slots.back().last + 1 != slot) slots.push_back({slot});
     slots.back().last = slot;
   }
+  // Calls visit(KeyUnit) for each slot and each database in this set.
   template <class Visit>
   void for_each(Visit visit) const {
     for (const SlotRange range : slots) {
@@ -63,6 +67,7 @@ struct KeySet {
     }
     for (const std::uint32_t database : databases) visit(unit_of(database, 0));
   }
+  // Returns the slots and databases of this set as a bit set.
   [[nodiscard]] KeyUnits units() const {
     KeyUnits units;
     for_each([&](KeyUnit unit) { units.set(unit); });
@@ -76,6 +81,7 @@ struct KeySet {
         slots, slot, {}, [](SlotRange range) -> KeyUnit { return range.last; });
     return found == slots.end() ? nullptr : &*found;
   }
+  // Returns whether this set contains the slot or database `unit`.
   [[nodiscard]] bool has(KeyUnit unit) const {
     if (unit >= kSlotCount) return std::ranges::binary_search(databases, unit - kSlotCount);
     const SlotRange* range = first_range_from(unit);

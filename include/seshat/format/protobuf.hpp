@@ -28,6 +28,7 @@
 
 namespace seshat::protobuf {
 
+// The maximum length of a decoded list of numbers or messages.
 inline constexpr std::size_t kMaxElements = 65'536;
 
 namespace detail {
@@ -45,6 +46,7 @@ struct MapEntry {
 // Fills nanopb's struct from a C++ record, and encodes the struct. In Writer, FieldCopier and
 // Reader, the template parameter `Message` is void for fields that are not nested messages.
 struct Writer {
+  // Serializes `record` to `out` as a `Message`, with the nanopb function `encode`.
   template <class Message>
   static bool write(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
     typename Message::Struct c{};
@@ -52,6 +54,7 @@ struct Writer {
     Message::bind(writer, c, record);
     return encode(out, Message::kFields, &c);
   }
+  // Encodes one value of `field`, including its tag. Returns false if encoding fails.
   template <class Message, class T>
   static bool element(pb_ostream_t* out, const pb_field_t* field, const T& value) {
     if (!pb_encode_tag_for_field(out, field)) return false;
@@ -67,6 +70,7 @@ struct Writer {
     }
   }
 
+  // Sets the nanopb field `c` so that it encodes `value`.
   template <class Message, class C, class T>
   void field(C& c, const T& value) const {
     if constexpr (std::same_as<C, pb_callback_t>) {
@@ -131,14 +135,17 @@ struct FieldCopier {
   bool ok = true;  // false if decoding failed, or a number did not fit in its field
 };
 
+// Copies the next `count` input bytes to `out`. This is the read callback of nanopb's input stream.
 inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
   std::memcpy(out, in->state, count);
   in->state = static_cast<char*>(in->state) + count;
   return true;
 }
 
-// Decodes a C++ record. Before pb_decode(), it sets the callbacks that read strings and lists.
+// Decodes a protobuf message into a C++ struct. Before calling pb_decode(), it sets the callbacks
+// that read strings and lists.
 struct Reader {
+  // Decodes one protobuf message from `in` into `record`. Returns false if the input is invalid.
   template <class Message>
   static bool read(pb_istream_t* in, auto& record) {
     typename Message::Struct c{};

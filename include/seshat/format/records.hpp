@@ -35,18 +35,22 @@ using raft::Term;
 // versions 1 to 6, depending on the kind of record. Only a 1.1 cluster writes version 7.
 inline constexpr std::uint32_t kRecordVersion = 7;
 inline constexpr std::uint32_t kConfigurationRecordVersion = 2;
+// The highest record version of release 1.0.
 inline constexpr std::uint32_t kDatabasesRecordVersion = 6;
 // The format versions of log operations in release 1.0; operation_version_of() picks one by type.
 inline constexpr std::uint32_t kDatabasesOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
 // These functions convert between a cluster version and the format versions of operations and
-// records. Each release after 1.0 raises both formats, so that older releases refuse its data.
+// records. Each release after 1.0 increments both format versions, so that older releases refuse
+// the newer data.
 [[nodiscard]] constexpr std::uint32_t operation_version_in(ClusterVersion version) {
   return kScriptOperationVersion + static_cast<std::uint32_t>(version);
 }
+// Returns the record format version that belongs to a cluster version.
 [[nodiscard]] constexpr std::uint32_t record_version_in(ClusterVersion version) {
   return kDatabasesRecordVersion + static_cast<std::uint32_t>(version);
 }
+// Returns the cluster version that corresponds to the record format version `version`.
 [[nodiscard]] constexpr ClusterVersion cluster_version_of_record(std::uint32_t version) {
   return static_cast<ClusterVersion>(
       version > kDatabasesRecordVersion ? version - kDatabasesRecordVersion : 0);
@@ -104,20 +108,25 @@ struct MachineState {
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
   // The log index since which key deletions are recorded for WATCH (kv/keyspace.hpp); 0: never.
   Index removals_since = {};
-  // For WATCH of absent keys: the index of the last log entry that created a key, and a copy of
-  // that index from the last flush or SWAPDB. Tracking begins at `removals_since`.
+  // These two fields support WATCH on absent keys. `last_creation` is the index of the last log
+  // entry that created a key. `creation_before_flush` is the value that `last_creation` had at the
+  // last flush or SWAPDB. Tracking begins at `removals_since`.
   Index last_creation = {};
   Index creation_before_flush = {};
   DatabaseStates databases = {};
+  // The internal database number that the next flushed database gets.
   std::uint32_t next_database_number = kDatabases;
-  // Whether the replica moved to another node and its keys were deleted (raft::Raft::is_empty).
+  // Whether this node has deleted the shard's keys because its replica moved to another node (see
+  // raft::Raft::is_empty).
   bool is_dropped = false;
   bool is_importing = false;            // an import is running (kv/commands/import.hpp)
   std::uint64_t purged_rows = 0;        // rows deleted to clean up after key moves between shards
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
-  std::uint32_t imported_database = 0;  // since 1.1: import's target database + 1; 0: all databases
+  std::uint32_t imported_database = 0;  // since 1.1: 1 + the database that is imported into; 0: all
 
+  // Returns whether an import into all databases is running.
   [[nodiscard]] bool imports_all() const { return is_importing && imported_database == 0; }
+  // Returns whether an import into `database` is running.
   [[nodiscard]] bool imports(std::uint32_t database) const {
     return imports_all() || imported_database == database + 1;
   }
@@ -170,7 +179,7 @@ enum class OperationType : std::uint8_t {
   // A transaction that runs, stores or removes scripts, or one such command outside of MULTI.
   kScripts = 19,
   kOutbox = 20,         // runs commands that SQL transactions have queued (kv/outbox.hpp)
-  kOutboxScripts = 21,  // a kOutbox that contains scripts
+  kOutboxScripts = 21,  // like kOutbox, but the commands include scripts
   kMoveStep = 22,       // a step in moving keys between shards; argument: a MoveStep
   kCommitStep = 23,     // a two-phase commit step; arguments: a CommitStep, then any commands
   kCommitScripts = 24,  // a kCommitStep that contains scripts
@@ -219,19 +228,21 @@ struct MessageId {
 
   friend bool operator==(const MessageId&, const MessageId&) = default;
 };
-// Returns the MessageId::source of messages that scripts publish in `group`. No node has this id.
+// Returns the pseudo node id that is the MessageId::source of Pub/Sub messages from scripts in
+// `group`. No real node has this id.
 [[nodiscard]] constexpr NodeId log_source_id(GroupId group) {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
 
-// The keys that scripts may use (kv/key_scope.hpp). Kind is stored: never renumber it.
+// The keys that scripts may use (kv/key_scope.hpp). The values of `Kind` are stored on disk and
+// must never change.
 struct KeyScope {
   enum class Kind : std::uint8_t {
     kAll = 0,       // all keys: the cluster has one shard
     kDatabase = 1,  // the keys of the selected database
     kSlot = 2,      // the keys of `slot` in database 0
     kNone = 3,
-    kEachSlot = 4,  // in database 0, the slot of each script's first key; else the whole database
+    kEachSlot = 4,  // in database 0: the slot of each script's first key; in others: like kDatabase
   };
   Kind kind = Kind::kAll;
   Slot slot = 0;
@@ -263,23 +274,28 @@ struct Operation {
   std::uint32_t database = 0;  // the database in which a kCommand runs
   // Whether this is a retry of a blocking command, such as BLPOP, that found nothing before.
   bool has_waited = false;
-  // The work limit in Lua instructions (the leader's max_steps_per_write); 0: kDefaultMaxSteps.
+  // The work limit in Lua instructions, taken from the leader's setting max_steps_per_write. If it
+  // is 0, kDefaultMaxSteps applies.
   std::uint64_t max_steps = 0;
-  // The Pub/Sub message that must reach subscribers before any message of this entry's scripts.
+  // Keeps Pub/Sub messages in order: subscribers must receive the message with this id before any
+  // message that this entry's scripts publish.
   MessageId after_message = {};
-  // The memory limit for each script (0: 256 MB) and, since 1.1, for the entry's changes. The
-  // leader sets it to the smallest limits.max_memory_per_write_mb that it knows of any node.
+  // The memory limit for each script; 0 means 256 MB. Since 1.1, it also limits the entry's
+  // changes. The leader uses the smallest limits.max_memory_per_write_mb among the nodes whose
+  // setting it knows.
   std::uint64_t max_memory_bytes = 0;
+  // The keys that the operation's scripts may use.
   KeyScope scope = {};
   bool is_monitored = false;  // whether to report the commands that scripts call, for MONITOR
   // The next four fields are 0 in a cluster that has always had one shard (kv/shards/guard.hpp).
-  std::uint64_t routing_epoch = 0;  // ShardMap::routing_epoch of the map that routed the operation
+  std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
-  // Keeps pipeline order: refuse this entry if one of the same client was refused since this index.
+  // Keeps pipelined writes in order: this entry is refused if another entry of the same client was
+  // refused since this log index.
   Index ordered_since = {};
-  bool awaits_locks = false;  // the leader may delay it for key locks (node/lock_queue.hpp)
+  bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
-  DiskState disk_state = {};            // since 1.1: whether scripts may add data
+  DiskState disk_state = {};            // since 1.1: whether disk space lets scripts add data
   bool tracks_keys = false;  // since 1.1: report the keys that scripts read, for CLIENT TRACKING
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
@@ -297,6 +313,7 @@ struct NodeInfo {
   MemberState state = MemberState::kActive;
   std::uint64_t joined_at_ms = 0;
   std::uint64_t promoted_at_ms = 0;  // when the node became a voter; 0: unknown, or not a voter
+  // The newest version of the record format that the node supports.
   std::uint32_t max_record_version = 0;
   Capabilities capabilities = 0;  // optional features of the node's build; 0: not known yet
   // The port for clients with TLS, on the host of client_addr. 0: none.
@@ -307,6 +324,7 @@ struct NodeInfo {
   friend bool operator==(const NodeInfo&, const NodeInfo&) = default;
 };
 
+// The cluster's replicated membership record: its id, its members and some cluster-wide state.
 struct ClusterMembership {
   std::string cluster_id;  // 32 hex digits, chosen by the first leader
   std::map<NodeId, NodeInfo> members;
@@ -318,10 +336,12 @@ struct ClusterMembership {
   std::uint64_t sql_founder = 0;
   // The next three fields were added in release 1.1.
   bool has_restored_sql = false;  // an SQL database was restored, so no node may create one
-  // A random id that `seshat recover` sets, because recovery may lose SQL commits; 0: no recovery.
+  // Identifies the history of SQL commits. `seshat recover` sets a new random id, because a
+  // recovery may lose commits. 0: there was no recovery.
   std::uint64_t sql_history = 0;
   std::uint64_t last_backup_ms = 0;  // Unix time of the last complete backup; 0: none
 
+  // The format version of this record, which also determines the cluster version.
   std::uint32_t version = 1;
   [[nodiscard]] ClusterVersion cluster_version() const {
     return cluster_version_of_record(version);
@@ -329,8 +349,10 @@ struct ClusterMembership {
   friend bool operator==(const ClusterMembership&, const ClusterMembership&) = default;
 };
 
+// What a Raft group replicates: Redis keys, the cluster's metadata, or PostgreSQL's WAL.
 enum class GroupKind : std::uint8_t { kData = 0, kSystem = 1, kSql = 2 };
 
+// One Raft group's entry in the shard map: the keys that it owns, and where its replicas are.
 struct GroupInfo {
   GroupId id;
   std::vector<SlotRange> slots = {};  // the slots of database 0 that the group owns
@@ -341,11 +363,12 @@ struct GroupInfo {
   bool is_placed = false;
   std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
   std::uint64_t preferred_in = 0;  // ShardMap::epoch when an operator last chose the leader
-  NodeId survivor = {};  // the node that may continue alone after a lost majority; 0: none
+  NodeId survivor = {};            // the node that may become sole voter after quorum loss; 0: none
   // The first voters and their data directory ids, if the shard was added to a running cluster.
   std::map<NodeId, std::uint64_t> founders = {};
   std::uint64_t changed_in = 0;  // since 1.1: ShardMap::epoch when the group last got or lost keys
-  // Since 1.1: whether the group was given up for good, because it had neither keys nor a leader.
+  // Whether the cluster has permanently stopped using the group, because the group had neither keys
+  // nor a leader. Added in release 1.1.
   bool is_abandoned = false;
 
   [[nodiscard]] KeySet keys() const { return {slots, databases}; }
@@ -362,11 +385,13 @@ struct Move {
   GroupId from = {};
   GroupId to = {};
   NodeId sender = {};  // the node that copies the rows to the target shard
+  // Whether the move was committed or cancelled; kNone: not decided yet.
   Decision decision = Decision::kNone;
 
   friend bool operator==(const Move&, const Move&) = default;
 };
 
+// A destination shard, and the keys that must move to it.
 struct MoveTarget {
   GroupId to;
   KeySet keys;
@@ -396,12 +421,13 @@ struct ShardMap {
   std::uint64_t epoch = 0;  // the map's version: the index of the log entry that recorded it
   std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
   std::vector<std::uint64_t> fenced = {};  // data directory ids of lost nodes, which are locked out
-  // `routing_epoch` is the last epoch in which keys changed their shard or key_scope_of() changed.
-  // `rules_since` is the last epoch in which key_scope_of(), the keys a script may combine,
-  // changed.
+  // The last epoch in which keys moved to another shard or key_scope_of() changed.
   std::uint64_t routing_epoch = 0;
+  // The last epoch in which key_scope_of() changed, which says what keys a script may use together.
   std::uint64_t rules_since = 0;
+  // The latest plan for moving keys between shards, if any.
   std::optional<MovePlan> plan = {};
+  // The current move of keys between shards, if any.
   std::optional<Move> move = {};
   std::uint32_t founding_shards = 0;  // the initial number of shards; 0: same as shards.size()
   std::vector<GroupId> retired = {};  // group ids that must not be used again
@@ -427,10 +453,14 @@ struct SnapshotMetadata {
 struct Origin {
   std::map<NodeId, std::string> founders;  // the peer addresses of all initial members
   std::string join_addr;  // the address of the member that the node contacted to join
-  // Since 1.1: the founders' data directory ids, if they agreed on them (cluster/auto_join.hpp).
+  // The data directory ids of the initial members, if these members have agreed on the ids
+  // (cluster/auto_join.hpp). Added in release 1.1.
   std::map<NodeId, std::uint64_t> incarnations = {};
 
+  // Returns whether this record says how the node entered its cluster: by founding or by joining
+  // it.
   [[nodiscard]] bool is_recorded() const { return !founders.empty() || !join_addr.empty(); }
+  // Returns whether the node was first started to join an existing cluster.
   [[nodiscard]] bool joins() const { return !join_addr.empty(); }
 
   friend bool operator==(const Origin&, const Origin&) = default;
@@ -441,6 +471,7 @@ struct NodeIdentity {
   NodeId id;
   std::uint64_t incarnation = 0;  // random id of the data directory
   std::string cluster_id;
+  // How the node entered its cluster.
   Origin origin = {};
   bool removed = false;  // whether the node was removed from its cluster
   // The newest version of Seshat that has opened the directory.
@@ -485,6 +516,7 @@ struct Hello {
   friend bool operator==(const Hello&, const Hello&) = default;
 };
 
+// A node's answer to a peer's handshake (Hello).
 struct HelloReply {
   bool accepted = false;
   std::string reason;    // why the stream was refused, and what to do
@@ -502,6 +534,7 @@ struct PeerMessage {
 // A hash of what the log entries from `first` to `last` have written on a node. It must be equal on
 // all nodes with the same version; see kv/state_digests.hpp.
 struct StateDigest {
+  // `first` and `last` are the range of log entries that the digest covers.
   Index first;
   Index last;
   std::uint64_t hash = 0;
@@ -509,6 +542,7 @@ struct StateDigest {
   friend bool operator==(const StateDigest&, const StateDigest&) = default;
 };
 
+// The size and write load of a shard.
 struct ShardUsage {
   std::uint64_t keys = 0;
   std::uint64_t size_bytes = 0;
@@ -533,14 +567,16 @@ struct GroupStatus {
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
   bool has_forgotten = false;  // the replica lost acknowledged entries and is catching up
   // The shard's Raft configuration and load. Only the leader sends them, and only if the shard is
-  // on chosen nodes (GroupInfo::is_placed). `members` is omitted during a membership change.
+  // replicated on selected nodes instead of on all (GroupInfo::is_placed). `members` is omitted
+  // during a membership change.
   std::optional<raft::Configuration> members = {};
   std::optional<ShardUsage> usage = {};
-  // A node without a replica can ask the leader to report key changes (node/shard_reports.hpp).
+  // Whether the node has no replica of the group. Such a node uses the next two fields to ask the
+  // leader for reports of key changes (node/shard_reports.hpp).
   bool lacks_replica = false;
   bool wants_gained_keys = false;   // report keys that gain elements, for blocked clients
   bool wants_changed_keys = false;  // report all changed keys, for client-side caching
-  bool wants_recovery = false;  // the node asks to continue the group alone after a lost majority
+  bool wants_recovery = false;      // the majority is lost, and this node asks to be the only voter
   std::uint64_t received_move = 0;  // id of the last key move whose rows have all arrived here
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
@@ -572,7 +608,7 @@ struct NodeStatus {
   std::vector<NodeId> reached = {};  // the voters that the node can reach
   bool has_cut_link = false;  // the node can't reach some node that one of its peers can reach
   std::uint64_t move_room_bytes = 0;  // disk space available for keys that move here; 0: unknown
-  std::uint32_t leader_priority = 0;  // node.leader_priority; 0: the default
+  std::uint32_t leader_priority = 0;  // the setting node.leader_priority; 0: the default
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };
@@ -590,18 +626,21 @@ struct TraceStep {
   friend bool operator==(const TraceStep&, const TraceStep&) = default;
 };
 
+// A client's write or read that a node forwards to the group's leader.
 struct ForwardedRequest {
-  std::uint64_t id = 0;  // the request id, which the sender counts up; never 0
+  std::uint64_t id = 0;  // the sender's sequence number for the request; never 0
   GroupId group;
   std::string operation;       // the encoded Operation to propose; empty for a read
   std::uint64_t after_id = 0;  // a read must see the sender's writes up to this request id
   Term term;  // the leader's expected term; a leader of another term refuses the request
-  // The leader returns trace steps if the request takes at least this long; 0: no tracing.
+  // The tracing threshold. If the request takes at least this long, the leader includes a trace in
+  // its reply. 0 disables tracing.
   std::uint32_t steps_from_us = 0;
 
   friend bool operator==(const ForwardedRequest&, const ForwardedRequest&) = default;
 };
 
+// The leader's reply to a client request that another node has forwarded.
 struct ForwardedReply {
   std::uint64_t id = 0;
   std::uint32_t refusal = 0;  // why the leader refused (Refusal, cluster/replica.hpp); 0: success
@@ -638,14 +677,16 @@ struct Published {
   std::uint64_t number = 0;  // a message's sequence number, or the id of a request and its reply
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
-  Index after_entry = {};    // subscribers must get this log entry's messages before this message
+  // A log entry whose published messages must reach subscribers before this message.
+  Index after_entry = {};
   GroupId after_group = {};  // the group whose log contains `after_entry`
   friend bool operator==(const Published&, const Published&) = default;
 };
 
 // ---- Messages that their senders encode ---------------------------------------------------------
 
-// The kind of an EncodedMessage, and its field number in Frame. Each kind has its own send queue.
+// The kind of an EncodedMessage. Each value is also the protobuf field number of that kind in
+// Frame. Each kind has its own send queue.
 enum class MessageKind : std::uint8_t {
   kRemoteRead = 11,
   kRemoteReply = 12,
@@ -658,13 +699,14 @@ enum class MessageKind : std::uint8_t {
   kLast = kSqlTunnel,
 };
 
+// A peer message that its sender has already serialized. The network treats it as opaque bytes.
 struct EncodedMessage {
   MessageKind kind;
   std::string bytes;
   friend bool operator==(const EncodedMessage&, const EncodedMessage&) = default;
 };
 
-// A request that another node run a read or a backup step. ForwardedRequest explains the fields.
+// Asks another node to run a read or a backup step. The fields are as in ForwardedRequest.
 struct RpcRequest {
   std::uint64_t id = 0;
   GroupId group;
@@ -673,6 +715,7 @@ struct RpcRequest {
   Term term;
 };
 
+// The reply to an RpcRequest, which asks for a read or a backup step.
 struct RpcReply {
   std::uint64_t id = 0;
   std::uint32_t refusal = 0;
@@ -685,19 +728,22 @@ struct Frame {
   std::optional<HelloReply> hello_reply;
   std::vector<PeerMessage> messages;
   std::optional<NodeStatus> status;
+  // Client requests that the sender forwards to the leader.
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
   bool heard = false;  // the sender got data from the receiver since its last frame
   // If not 0, this frame's only message has a large body of this size, which later frames carry.
   std::uint64_t body_size_bytes = 0;
   std::string piece;  // the next chunk of a large message body
+  // Pub/Sub messages and their control messages.
   std::vector<Published> published = {};
+  // Messages whose bodies are already serialized, such as remote reads and backup requests.
   std::vector<EncodedMessage> encoded = {};
   // The remaining fields were added in release 1.1. They are 0 if unused.
   std::uint64_t stream_token = 0;   // ties a heartbeat connection to its stream (heartbeats.hpp)
-  std::uint64_t status_number = 0;  // sequence number of `status`, which two connections can carry
+  std::uint64_t status_number = 0;  // orders `status` across the main and heartbeat connections
   std::uint64_t sent_bytes = 0;  // the sender's byte count, for flow control (peer/send_window.hpp)
-  std::uint64_t delivered_bytes = 0;  // acknowledges a `sent_bytes` of the other node
+  std::uint64_t delivered_bytes = 0;  // the peer's `sent_bytes`, echoed as an acknowledgement
 };
 
 // ---- Calls: a request and a reply, outside the streams ------------------------------------------
@@ -716,14 +762,17 @@ enum class AdminAction : std::uint8_t {
   kNoteBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
 };
 
+// A request to administer the cluster, for example to remove a node or to reshard.
 struct AdminRequest {
   AdminAction action = AdminAction::kLeave;
   NodeId node;
+  // Whether the operator has passed FORCE to override the safety checks.
   bool force = false;
   GroupId shard = {};
   std::uint32_t shards = 0;
   bool keeps_database_0 = false;  // kReshard: keep database 0 in one shard
   std::optional<KeySet> keys = {};
+  // For kNoteBackup: the time at which the backup was taken.
   std::uint64_t backup_ms = 0;
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
@@ -744,11 +793,13 @@ struct FounderReport {
   std::uint64_t settings_hash = 0;  // hash of the settings initial_members and shards
   bool is_undecided = false;        // the node is empty, and has not founded or joined a cluster
   bool knows_cluster = false;       // the node is in a cluster, or knows that one exists
-  std::map<NodeId, std::uint64_t> incarnations = {};  // the founders' data directory ids, if agreed
+  // Data directory id of each founding node, once the nodes have agreed.
+  std::map<NodeId, std::uint64_t> incarnations = {};
 
   friend bool operator==(const FounderReport&, const FounderReport&) = default;
 };
 
+// The result of a join or admin request.
 enum class CallStatus : std::uint8_t {
   kAccepted = 0,
   kNotLeader = 1,     // retry at `leader_addr`, which is empty if there is no leader
@@ -759,6 +810,7 @@ enum class CallStatus : std::uint8_t {
   kInProgress = 6,    // the request has not completed yet, but may still succeed
 };
 
+// The request of a unary RPC to a node. The node answers with a CallReply.
 struct CallRequest {
   NodeId from;
   std::string cluster_id;  // the id of the caller's cluster; empty: not known yet
@@ -768,13 +820,15 @@ struct CallRequest {
   friend bool operator==(const CallRequest&, const CallRequest&) = default;
 };
 
+// The reply to another node's join or administration request (CallRequest).
 struct CallReply {
   CallStatus status = CallStatus::kRefused;
   std::string reason = {};       // an explanation for users
-  std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
+  std::string leader_addr = {};  // with kNotLeader, the leader's address for other nodes
   std::string client_addr = {};  // kNotLeader: the leader's address for clients
   std::optional<ClusterMembership> membership = {};  // the member list, for a joining node
   std::optional<ShardMap> map = {};                  // the shard map, for a joining node
+  // The node's bootstrap state; set in the reply to an automatic JoinRequest.
   std::optional<FounderReport> founder = {};
 
   friend bool operator==(const CallReply&, const CallReply&) = default;

@@ -53,10 +53,14 @@ namespace seshat {
 inline constexpr char kValuePrefix = '\x10';
 inline constexpr char kNumberedValuePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
+// The prefix of expiry index rows whose keys contain a database number.
 inline constexpr char kNumberedExpiryPrefix = '\x21';
+// The prefix of the rows that record when keys were last removed, for WATCH.
 inline constexpr char kRemovalPrefix = '\x30';
+// The key of the row that stores the progress of an import (kv/commands/import.hpp).
 inline constexpr std::string_view kImportKey = "\x79";
 inline constexpr std::size_t kValueKeyHeadBytes = 9;  // size of the prefix, slot and hash
+// The size of the prefix, expiry time, slot and hash in a key of the expiry index.
 inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
 // The size of two fields that a row key has only if its database id is not 0: a reserved "copy"
 // field and the database id.

@@ -70,6 +70,7 @@ namespace seshat {
   return groups;
 }
 
+// Returns whether the group ids, group kinds and key sets in `map` are in range.
 [[nodiscard]] inline bool is_valid(const ShardMap& map) {
   const auto is_target = [](const MoveTarget& target) {
     return target.to.value < kMaxGroups && target.keys.is_valid();
@@ -81,11 +82,13 @@ namespace seshat {
   });
 }
 
+// Returns the number of shards with which the cluster was created.
 [[nodiscard]] inline std::uint32_t founding_shards(const ShardMap& map) {
   return map.founding_shards != 0 ? map.founding_shards
                                   : static_cast<std::uint32_t>(map.shards.size());
 }
 
+// Returns whether keys are moving between shards, or a resharding plan still has keys to move.
 [[nodiscard]] inline bool is_moving(const ShardMap& map) {
   return map.move || (map.plan && !map.plan->targets.empty());
 }
@@ -120,6 +123,7 @@ namespace seshat {
   return is_divided ? KeyScope::Kind::kSlot : KeyScope::Kind::kDatabase;
 }
 
+// Returns "one shard" or "N shards", for messages.
 [[nodiscard]] inline std::string shards_text(std::size_t count) {
   return count > 1 ? std::to_string(count) + " shards" : "one shard";
 }
@@ -147,7 +151,9 @@ class RoutingTable {
   }
 
   [[nodiscard]] const ShardMap& map() const { return map_; }
+  // Returns whether this node has the cluster's shard map. A joining node has none yet.
   [[nodiscard]] bool is_known() const { return is_known_; }
+  // Returns the last shard map version in which keys changed their shard or key_scope_of() changed.
   [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
   // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
   [[nodiscard]] bool has_one_owner() const { return key_scope_ == KeyScope::Kind::kAll; }
@@ -163,6 +169,7 @@ class RoutingTable {
   // the ACL users.
   [[nodiscard]] const std::vector<GroupId>& shards() const { return shards_; }
   [[nodiscard]] const std::vector<GroupId>& data_groups() const { return data_groups_; }
+  // Returns the number of databases.
   [[nodiscard]] std::uint32_t databases() const { return database_count_; }
 
   // Returns the shard that owns the keys of `slot` in `database`. Only database 0 is divided by
@@ -175,10 +182,12 @@ class RoutingTable {
     return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
                              : shard_of(unit - kSlotCount, 0);
   }
-  // Returns which keys one log entry may use together with a key of `database`.
+  // Returns the rule for which keys a single log entry may combine in `database`, such as only keys
+  // of the same slot.
   [[nodiscard]] KeyScope::Kind scope_of(std::uint32_t database) const {
     return database == 0 || has_one_owner() ? key_scope_ : KeyScope::Kind::kDatabase;
   }
+  // Returns whether the keys of `database` are divided among shards by hash slot.
   [[nodiscard]] bool is_sharded(std::uint32_t database) const {
     return scope_of(database) == KeyScope::Kind::kSlot;
   }
@@ -186,6 +195,7 @@ class RoutingTable {
  private:
   ShardMap map_;
   bool is_known_;
+  // Which keys of database 0 one request may use together, for example only those of one slot.
   KeyScope::Kind key_scope_ = key_scope_of(map_);
   std::uint32_t database_count_ = 1;
   std::vector<GroupId> shards_;

@@ -22,6 +22,7 @@ namespace seshat {
 
 // ---- Moves (kv/shards/move_steps.hpp) -----------------------------------------------------------
 
+// The number of keys in one database.
 struct KeyCount {
   std::uint32_t database = 0;
   std::uint64_t keys = 0;
@@ -59,7 +60,7 @@ struct MoveStep {
   std::string rows = {};      // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
   std::uint64_t time_ms = 0;  // in a kComplete step: the clock of the source shard
   bool has_moved = false;     // in a kFinish step: whether the move succeeded
-  std::vector<KeyCount> counts = {};  // in the source's kFinish step: the target's key counts
+  std::vector<KeyCount> counts = {};  // the target shard's key counts; set in the source's kFinish
 };
 
 // A shard's stored record of which keys it serves, and of its latest key move.
@@ -74,30 +75,34 @@ struct Ownership {
     kKeeping = 4,
   };
 
-  // The keys that the shard has given away or does not own yet. Their rows are invisible. Keys that
-  // were never assigned to the shard are not listed, because no map has ever routed them here.
+  // The keys that have moved out of this shard, or are still moving in. Their rows are invisible.
+  // Keys that were never assigned to the shard are not listed, because no shard map has ever routed
+  // them here.
   KeySet absent;
   std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
-  // Requests routed by a shard map older than this epoch are refused.
+  // The oldest ShardMap::epoch that this shard accepts. It refuses requests routed by older maps.
   std::uint64_t rules_since = 0;
   // A tag in the ids of new collections, so that the ids of different shards do not collide
   // (Keyspace::set_collection_id_tag()).
   std::uint64_t id_tag = 0;
 
   std::uint64_t move = 0;  // the id of the shard's latest move (Move::number)
+  // The shard's role in its latest move.
   Role role = Role::kIdle;
   KeySet keys;              // the keys of the latest move
   bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // A fingerprint of the database ids in row keys. A change reveals a flush during the move.
+  // A fingerprint of the ids that the databases have in row keys. Flushing a database changes its
+  // id, so the fingerprint reveals a flush during the move.
   std::uint64_t numbers = 0;
   std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
 
   // The remaining fields were added in release 1.1.
   std::optional<KeySet> received;  // all keys that have ever moved to this shard
-  GroupId kept_for;                // in the role kKeeping: the shard to which the keys have moved
+  GroupId kept_for;                // the shard that received the keys; set if `role` is kKeeping
 
+  // Returns whether the shard takes part in a key move that it has not committed or cancelled yet.
   [[nodiscard]] bool awaits_decision() const {
     return role == Role::kSending || role == Role::kReceiving;
   }
@@ -126,8 +131,8 @@ struct CommitStep {
 
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
-  // In a kPrepare step: the shard whose log decides the transaction. If 0, the step only locks the
-  // whole shard for a backup.
+  // In a kPrepare step: the shard whose log records whether the transaction commits. If 0, the step
+  // only locks the whole shard for a backup.
   GroupId home = {};
   std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards
   bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)
@@ -137,10 +142,11 @@ struct CommitStep {
   // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and
   // kCommit steps since release 1.1.
   std::uint64_t rank = 0;
-  // Since 1.1: whether the transaction is one command for all shards. An error in any shard then
-  // aborts it.
+  // Whether the transaction runs a single command, such as FLUSHALL, on all shards. If so, an error
+  // in any shard aborts the transaction. Added in release 1.1.
   bool is_broadcast = false;
 
+  // Returns whether this kind of step carries the transaction's commands for its shard.
   [[nodiscard]] bool has_commands() const {
     return kind == Kind::kPrepare || kind == Kind::kCommit;
   }
@@ -148,11 +154,14 @@ struct CommitStep {
 
 // The stored record of a prepared transaction, or of the decision to commit or abort one.
 struct TransactionRow {
+  // The index of the log entry that wrote this record.
   Index index;
   std::uint64_t time_ms = 0;
+  // The encoded Operation that prepared or decided the transaction.
   std::string_view operation;
 };
 
+// Returns whether `type` is a step of a two-phase commit across shards.
 [[nodiscard]] constexpr bool is_commit_step(OperationType type) {
   return type == OperationType::kCommitStep || type == OperationType::kCommitScripts;
 }
@@ -173,6 +182,7 @@ struct TransactionRow {
   return ok ? std::optional(std::move(step)) : std::nullopt;
 }
 
+// Decodes the MoveStep in `operation`. Returns nullopt if there is no valid one.
 [[nodiscard]] inline std::optional<MoveStep> move_step_of(const Operation& operation) {
   MoveStep step;
   const bool ok =

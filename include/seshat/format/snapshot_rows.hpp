@@ -28,7 +28,9 @@ namespace seshat {
 
 inline constexpr std::size_t kSnapshotChunkSizeBytes = 1 << 20;
 
+// A chunk of consecutive, encoded rows of a snapshot.
 struct SnapshotRows {
+  // The rows, encoded by append_row().
   std::string rows;
   std::string last_key;
   bool last = false;  // whether `rows` ends the snapshot
@@ -122,6 +124,7 @@ struct SnapshotReply {
   Status status = Status::kRefused;
   std::string reason = {};
   std::string after_key = {};  // reply to an offer: the last key already received, if any
+  // For kInstalled: the log index up to which the receiver has all data.
   Index index = {};
   std::uint64_t received_chunk = 0;  // number of the last chunk that was received
   // Whether the receiver accepts rows that span chunks. It is set in the reply to an offer, since

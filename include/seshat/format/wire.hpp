@@ -45,6 +45,7 @@ inline constexpr std::size_t kMaxVarintSizeBytes = 10;
   return (static_cast<std::size_t>(std::bit_width(value | 1)) * 9 + 64) / 64;
 }
 
+// Returns the protobuf tag for a field number and wire type.
 [[nodiscard]] constexpr std::uint32_t tag(std::uint32_t field, Type type) {
   return field << 3 | static_cast<std::uint32_t>(type);
 }
@@ -52,6 +53,7 @@ inline constexpr std::size_t kMaxVarintSizeBytes = 10;
 // Counts the bytes that a Writer would write.
 class Size {
  public:
+  // Adds the encoded size of an integer field. The value 0 is not encoded.
   void number(std::uint32_t field, std::uint64_t value) {
     if (value == 0) return;
     size_bytes_ += varint_size_bytes(tag(field, Type::kVarint)) + varint_size_bytes(value);
@@ -60,13 +62,16 @@ class Size {
     if (!value) return;
     size_bytes_ += varint_size_bytes(tag(field, Type::kVarint)) + varint_size_bytes(*value);
   }
+  // Adds the size of a bytes field. An empty value takes no space.
   void bytes(std::uint32_t field, std::string_view value) {
     if (!value.empty()) element(field, value);
   }
+  // Adds the size of one element of a repeated bytes field, even if `value` is empty.
   void element(std::uint32_t field, std::string_view value) {
     head(field, value.size());
     size_bytes_ += value.size();
   }
+  // Counts the tag and length prefix of a bytes field, without its contents.
   void head(std::uint32_t field, std::size_t size_bytes) {
     size_bytes_ += varint_size_bytes(tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
@@ -123,6 +128,7 @@ class Writer {
     varint(tag);
     varint(number);
   }
+  // Appends `number` to the buffer as a varint. The buffer must have room for it.
   void varint(std::uint64_t number) {
     char* at = buffer_.data() + buffered_bytes_;
     for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
@@ -146,6 +152,7 @@ class Reader {
 
   // Moves to the next field. Returns false at the end, if the input is invalid, or after refuse().
   [[nodiscard]] bool next();
+  // Returns the protobuf field number of the current field.
   [[nodiscard]] std::uint32_t field() const { return field_; }
 
   // Copies the current field into `value`. A wrong type, or a number that does not fit, makes the

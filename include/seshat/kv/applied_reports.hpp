@@ -81,7 +81,9 @@ class AppliedReports {
     if (batch_is_reported_) has_unreported_batch_ = false;
     if (!batch_report_.empty()) batch_report_ = {};  // drop the report of an abandoned batch
   }
+  // Returns whether a report is being collected for the current batch.
   [[nodiscard]] bool is_listening() const { return batch_is_reported_; }
+  // Returns the report of the batch that is being applied.
   [[nodiscard]] Report& batch() { return batch_report_; }
   // Discards the current report, because the batch's changes so far were rolled back.
   void undo() { batch_report_ = {}; }
@@ -105,7 +107,7 @@ class AppliedReports {
   static constexpr std::size_t kMaxQueuedReports = 64;
 
   std::atomic<bool> are_reports_wanted_{false};
-  std::atomic<bool> has_unreported_batch_{false};  // a batch is being applied without a report
+  std::atomic<bool> has_unreported_batch_{false};  // the current batch's changes are not collected
   // The state of the batch that is being applied.
   bool batch_is_reported_ = false;
   Report batch_report_;
@@ -115,6 +117,7 @@ class AppliedReports {
   std::deque<std::pair<Index, Report>> queued_reports_;
 };
 
+// The keys that applied log entries have changed, for invalidating client-side caches.
 class ChangedKeys {
  public:
   // Maps each key to the index of the entry that changed it, or to 0 if several entries did.
@@ -125,6 +128,8 @@ class ChangedKeys {
   [[nodiscard]] bool has_all() const { return all_keys_changed_; }
   [[nodiscard]] bool empty() const { return keys_.empty() && !all_keys_changed_; }
 
+  // Records that the log entry `index` has changed `key`. If the recorded keys exceed kMaxBytes,
+  // all keys count as changed.
   void add(std::string_view key, Index index) {
     if (all_keys_changed_) return;
     const auto known = keys_.find(key);
@@ -136,6 +141,7 @@ class ChangedKeys {
     if (size_bytes_ > kMaxBytes) return add_all();
     keys_.emplace(key, index);
   }
+  // Marks all keys as changed.
   void add_all() {
     keys_.clear();
     size_bytes_ = 0;
@@ -152,6 +158,7 @@ class ChangedKeys {
   }
 
  private:
+  // If the collected keys exceed this size, all keys are reported as changed instead.
   static constexpr std::size_t kMaxBytes = 8 << 20;
   static constexpr std::size_t kOverheadBytes = 100;  // estimated memory overhead per key
 
@@ -164,6 +171,7 @@ using ChangeReports = AppliedReports<ChangedKeys>;
 
 // Says how many of the clients that are blocked on a key (BLPOP, XREAD) should retry.
 struct KeyGain {
+  // The value of `elements` that wakes all blocked clients.
   static constexpr std::uint64_t kAllWaiters = ~std::uint64_t{0};
   std::uint64_t elements = 0;  // how many blocked clients can get an element
   bool is_more = false;        // true: `elements` adds to earlier reports; false: it replaces them
@@ -177,6 +185,7 @@ struct GainedKeys {
   std::map<Key, KeyGain> keys;
   // Whether any key may have changed, because of SWAPDB or an installed snapshot.
   bool has_all = false;
+  // The highest KeyGain::fill_order assigned so far.
   std::uint64_t last_fill_order = 0;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
@@ -205,15 +214,18 @@ struct GainedKeys {
   }
 };
 
+// Collects the keys that have gained elements, so that blocked clients can be woken.
 class GainReports : public AppliedReports<GainedKeys> {
  public:
+  // Records in the current batch how many elements `key` offers to blocked clients.
   void changed(std::uint32_t database, std::string_view key, const KeyGain& gain) {
     batch().add({database, std::string(key)}, gain);
   }
   void mark_all_changed() { batch().has_all = true; }
 };
 
-// Each database's id in row keys (its "number"), shared with reading threads through a seqlock.
+// Maps each Redis database to the internal id ("number") that its row keys contain. Other threads
+// read the ids through a seqlock.
 class DatabaseNumbers {
  public:
   DatabaseNumbers() {
@@ -224,6 +236,7 @@ class DatabaseNumbers {
   // ---- Reading
   // Returns the seqlock counter. It is odd while the database ids are changing.
   [[nodiscard]] std::uint64_t version() const { return version_; }
+  // Returns the id that represents `database` in row keys.
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const { return numbers_[database]; }
   // Returns whether no database id has changed since version() returned `version`. If none has, all
   // rows read in that time were looked up under the right ids.
@@ -254,12 +267,15 @@ class DatabaseNumbers {
     });
     return changes != 0;
   }
+  // Stores the current internal number of each Redis database.
   void set(const DatabaseStates& databases) {
     databases.for_each(
         [&](std::uint32_t i, const DatabaseState& state) { numbers_[i] = state.number; });
   }
 
+  // The seqlock counter for `numbers_`. It is odd while the database ids are changing.
   std::atomic<std::uint64_t> version_{0};
+  // The internal number of each database, by the index that clients pass to SELECT.
   std::array<std::atomic<std::uint32_t>, kMaxDatabases> numbers_{};
 };
 

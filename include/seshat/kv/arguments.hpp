@@ -126,6 +126,8 @@ struct Range {
   std::uint64_t count = 0;
 };
 
+// Converts inclusive indexes, as in LRANGE, to a Range within `size` elements. Negative indexes
+// count from the end.
 [[nodiscard]] inline Range range_of(std::int64_t first, std::int64_t last, std::uint64_t size) {
   const auto count = static_cast<std::int64_t>(size);
   if (first < 0) first = std::max<std::int64_t>(0, first + count);
@@ -154,6 +156,7 @@ struct ElementScan {
   return cursor;
 }
 
+// Returns the error text for an option that a scan command does not accept.
 [[nodiscard]] inline std::string_view scan_option_error(std::string_view option) {
   return equals_ignoring_case(option, "novalues") ? "ERR NOVALUES option can only be used in HSCAN"
                                                   : kSyntaxError;
@@ -220,13 +223,15 @@ struct KeysAndOptions {
   return KeysAndOptions{rest.first(keys), rest.subspan(keys)};
 }
 
-// The arguments of LMPOP and ZMPOP: numkeys key ... first|last [COUNT count].
+// The arguments of LMPOP and ZMPOP: the keys, the end to pop from, and the COUNT option.
 struct PopArguments {
   Args keys;
   bool is_first = false;  // true for LEFT or MIN, false for RIGHT or MAX
   std::uint64_t count = 1;
 };
 
+// Parses the arguments of LMPOP or ZMPOP. `first` and `last` are the keywords for the two ends,
+// such as LEFT and RIGHT. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<PopArguments> parse_pop_arguments(Args args,
                                                                      std::string_view first,
                                                                      std::string_view last,

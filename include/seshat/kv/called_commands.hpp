@@ -28,8 +28,10 @@
 
 namespace seshat {
 
+// Records the Redis commands that a script has called, for MONITOR and INFO commandstats.
 class CalledCommands {
  public:
+  // How often scripts called one command, and how many of those calls failed.
   struct Count {
     std::string_view command;
     std::uint64_t calls = 0;
@@ -58,7 +60,10 @@ class CalledCommands {
       monitor_lines_ += "0 \"... (further calls are not shown)\"\n";
   }
 
+  // Returns whether the keys that scripts read are recorded, for CLIENT TRACKING.
   [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
+  // Records that the script has read `key`, for CLIENT TRACKING. Stops tracking if there are too
+  // many keys.
   void add_read(std::string_view key) {
     tracks_keys_ = tracks_keys_ && key_lines_.size() < kMaxKeysBytes;
     if (!tracks_keys_ || !read_keys_.emplace(key).second) return;
@@ -89,10 +94,13 @@ class CalledCommands {
   // cluster with several shards.
   static constexpr std::string_view kCrossesSlots = "!slots";
   static constexpr std::string_view kCrossesDatabases = "!databases";
+  // Records the pseudo-command `name`, unless it is already recorded.
   void note(std::string_view name) {
     if (std::ranges::count(counts_, name, &Count::command) == 0) counts_.push_back({name, 1});
   }
 
+  // Serializes the script's activity as text: the tracked keys, the call counts of each command,
+  // and the lines for MONITOR.
   [[nodiscard]] std::string report() const {
     std::string text = tracks_keys_ ? std::string(kTrackedKeysMarker) + key_lines_ : "";
     for (const auto& [command, calls, failed] : counts_) {
@@ -105,7 +113,8 @@ class CalledCommands {
     return text + monitor_lines_;
   }
 
-  // Calls on_count(Count) and on_call(database, quoted arguments) for the lines of a report.
+  // Parses a result of report(). Calls on_count(Count) for each command's call counts, and
+  // on_call(database, quoted arguments) for each call recorded for MONITOR.
   template <class OnCount, class OnCall>
   static void read(std::string_view report, OnCount on_count, OnCall on_call) {
     for (const std::string_view line : split(report, "\n")) {
@@ -122,12 +131,14 @@ class CalledCommands {
   }
 
  private:
+  // The first line of report() if the report lists the keys that were read.
   static constexpr std::string_view kTrackedKeysMarker = "!keys\n";
   static constexpr std::size_t kMaxKeysBytes = 256 << 10;
   static constexpr std::size_t kMaxMonitorBytes = 64 << 10;
   static constexpr std::size_t kMaxArguments = 32;
   static constexpr std::size_t kMaxArgumentBytes = 128;
 
+  // Whether the called commands are reported for MONITOR.
   bool is_monitored_;
   bool tracks_keys_;
   std::set<std::string> read_keys_;

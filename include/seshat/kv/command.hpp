@@ -42,7 +42,8 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-// The value of ReadCall::first_key if no key's slot is known.
+// The value of ReadCall::first_key that matches no argument, for a read without a precomputed hash
+// slot.
 inline constexpr int kNoKey = 1 << 30;
 // The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
 // high, because reads do not delay writes.
@@ -57,7 +58,7 @@ struct LazyReadTimes {
   bool is_fresh = false;  // whether a log entry has advanced the clock since the request arrived
 };
 
-// One request of a read command.
+// The arguments and context of one call of a read command.
 struct ReadCall {
   const OrderedMap& map;
   Args args;
@@ -65,12 +66,12 @@ struct ReadCall {
   ReadScratch& scratch;
   std::variant<ReadTimes, LazyReadTimes> clock;  // the time for expiry checks, or how to fetch it
   int first_key = 1;  // position in `args` of the key from which `slot` was computed
-  std::optional<std::uint64_t> key_count = {};  // if set, overrides the key count in `map`
+  std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read it from `map`
   // The limits on reply size and work. Only commands with many keys or values come near them.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The id of `database` in row keys (DatabaseState::number). A scan outside a transaction or
-  // script looks up the id itself.
+  // The id that represents `database` in row keys (DatabaseState::number). Scans outside
+  // transactions and scripts look up the id on their own.
   std::uint32_t number = 0;
   // The seed for commands that choose elements at random. In a log entry, it is the same on every
   // replica. If it is 0, the command picks its own seed.
@@ -92,14 +93,15 @@ struct ReadCall {
   CalledCommands* called = nullptr;    // records the commands that a script calls; may be null
   // Keys that the shard does not own, which scans skip; may be null.
   const KeySet* absent = nullptr;
-  // The release whose behavior the command must follow. Only a read inside a log entry can have an
-  // older release than the newest.
+  // The Seshat release whose behavior the command must follow. It is the newest release, except
+  // that a read inside a log entry may follow an older one.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
   // The work limit for a script, in Lua instructions. It does not apply on a thread that must
   // return quickly (`budget.is_urgent`).
   std::uint64_t max_steps = kMinReadStepLimit;
   bool is_nested = false;  // the read runs in a transaction or script
 
+  // Returns the clock values by which this read decides whether a key has expired.
   [[nodiscard]] ReadTimes times() const;
 
   // Looks up `key`. Returns kFound, kAbsent, or why the answer is unknown. `value.data` points into
@@ -128,13 +130,15 @@ struct WriteCall {
   std::uint32_t databases = kDatabases;   // the number of databases in the cluster
   const CommandToApply* entry = nullptr;  // the log entry's context; null before it is proposed
   bool has_waited = false;                // this is a retry of a blocking command
-  // Whether the thread must return quickly. Slow checks may then wait until the entry is applied.
+  // Whether the calling thread has little time. If so, the command may postpone slow argument
+  // checks until its log entry is applied.
   bool is_urgent = false;
 
+  // Returns whether this call only validates the arguments, instead of executing the command.
   [[nodiscard]] bool checking() const { return keys == nullptr; }
   // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
-  // false if the entry's work limit is exceeded. Validating the arguments of a command that a
-  // script calls is charged, too.
+  // false if the entry's work limit is exceeded. If a script calls the command, the work is charged
+  // even while the arguments are only being validated.
   [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) const {
     return entry == nullptr || entry->keys.count_work_since(version, bytes);
   }
@@ -150,6 +154,7 @@ struct WriteCall {
 struct ExpireTime {
   enum class Kind : std::uint8_t { kSeconds, kMilliseconds, kAtSeconds, kAtMilliseconds };
   Kind kind;
+  // The time argument as the client sent it, not parsed yet.
   std::string_view text;
 };
 
@@ -204,8 +209,9 @@ inline void refuse_expire_time(const WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// The null array in RESP2. Write commands append it instead of calling null_array(): their replies
-// are written in RESP3, which has only one null, but a RESP2 client must still get a null array.
+// The RESP2 encoding of a null array. Write commands append it instead of calling null_array(),
+// because they write their replies in RESP3. RESP3 has no null array, but a RESP2 client must still
+// get one.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -216,7 +222,8 @@ inline constexpr std::string_view kChannelTooLarge =
 inline constexpr std::string_view kDiskFull =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
-// The start of the error for a stopped script. The next three constants are reasons to append.
+// The prefix of the error for a stopped script. One of the next three constants follows it as the
+// reason.
 inline constexpr std::string_view kScriptStopped =
     "ERR the script was stopped, and nothing was changed: ";
 inline constexpr std::string_view kNeedsMoreSteps =
@@ -234,13 +241,15 @@ using LocalFunction = void (*)(const LocalCall& call);
 using ReadFunction = Lookup (*)(const ReadCall& call, resp::Writer& reply);
 // Executes a write command, and appends the reply. If `call.checking()`, it appends only errors.
 using WriteFunction = void (*)(WriteCall& call);
-// read_with() and write_with() bind constant arguments, so that several commands can share a
-// function: LPUSH is &write_with<push, End::kLeft, IfAbsent::kCreate>.
+// Calls the read function `kFunction` with extra constant arguments, so that several commands can
+// share one function.
 template <auto kFunction, auto... kConstants>
 Lookup read_with(const ReadCall& call, resp::Writer& reply) {
   return kFunction(call, reply, kConstants...);
 }
 
+// Calls the write function `kFunction` with extra constant arguments. For example, LPUSH is
+// &write_with<push, ListEnd::kLeft, IfKeyMissing::kCreate>.
 template <auto kFunction, auto... kConstants>
 void write_with(WriteCall& call) {
   kFunction(call, kConstants...);
@@ -301,12 +310,12 @@ enum CommandFlag : std::uint32_t {
   kChecksSizes = 1U << 19,          // the command checks the sizes of its arguments itself
   kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
   kNoMulti = 1U << 21,             // not allowed inside a transaction
-  kNotQueuedInMulti = 1U << 22,    // runs at once after MULTI, instead of being queued
-  kClearsWatches = 1U << 23,       // clears the client's watches, so it waits for pending WATCHes
+  kNotQueuedInMulti = 1U << 22,    // runs immediately inside MULTI, and is not queued
+  kClearsWatches = 1U << 23,       // clears the client's watches; runs after pending WATCHes
   kSelectsDatabase = 1U << 24,     // SELECT: changes the database of later commands
   kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
   kSubscribes = 1U << 26,          // the command subscribes to channels, as SUBSCRIBE does
-  kNeedsChangeReports = 1U << 27,  // CLIENT TRACKING: needs the reports of changed keys
+  kNeedsChangeReports = 1U << 27,  // needs to learn of key changes, like CLIENT TRACKING
   kAllowedWhileSubscribed = 1U << 28,  // allowed while a RESP2 client has subscriptions
   // The command's replies are RESP3 pushes: they stay in order with Pub/Sub messages, and CLIENT
   // REPLY OFF does not suppress them.
@@ -344,7 +353,7 @@ enum class ReplyMerge : std::uint8_t {
 enum class Resp2Form : std::uint8_t {
   kUsual,
   kFlatPairs,         // an array of pairs becomes a flat array
-  kPairsByKey,        // a map becomes an array of pairs, and each null a null array
+  kPairsByKey,        // a map becomes an array of pairs; each null becomes a null array
   kNullArrays,        // each null becomes a null array
   kEndsWithNullArray  // a null at the end becomes a null array
 };
@@ -363,18 +372,22 @@ struct KeyPositions {
   int step = 0;
   std::string_view access = {};
   int numkeys_at = 0;
+  // The earliest position of the STREAMS keyword in the arguments; 0: the command has none.
   int streams_at = 0;
   int store_at = 0;
 
+  // Returns the distance between the keys that follow the `numkeys` argument.
   [[nodiscard]] std::size_t numkeys_step() const {
     return first == 0 && step > 1 ? static_cast<std::size_t>(step) : 1;
   }
 };
 
+// Returns a command's name without its parent command: "get" for "config|get".
 constexpr std::string_view name_after_bar(std::string_view name) {
   return name.substr(name.find('|') + 1);  // without '|', npos + 1 is 0: the whole name
 }
 
+// Derives a command's kind from its flags and from which of its handler functions are set.
 constexpr CommandKind default_kind(std::uint32_t flags, bool reads, bool writes, bool is_local,
                                    bool is_admin) {
   if (writes && (flags & kReadOnly) == 0) return CommandKind::kWrite;
@@ -419,7 +432,7 @@ struct Command {
   std::string_view arguments = {};
   CommandKind kind =
       default_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
-  // The operation type of the command's log entry if it has no options and runs in database 0.
+  // The type of log entry that the command uses when it is called without options in database 0.
   OperationType plain_operation = OperationType::kCommand;
   std::span<const Command> subcommands = {};
   WaitFunction block_timeout =
@@ -427,13 +440,16 @@ struct Command {
   ConsumerGroupFunction shares_with = nullptr;  // returns the consumer group of an XREADGROUP
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
   OnlyReadsFunction only_reads = nullptr;
+  // How the command's RESP3 reply is converted for RESP2 clients.
   Resp2Form resp2 = Resp2Form::kUsual;
+  // Which keys or other data the command may access.
   Reach reach = Reach::kKeys;
+  // How the replies are combined if several shards execute the command.
   ReplyMerge merge = ReplyMerge::kAllSucceeded;
   // The cluster version that introduced the command. In an older cluster, clients get an error, and
   // scripts in log entries do not see the command.
   ClusterVersion first_version = ClusterVersion::k1_0;
-  std::string_view short_name = name_after_bar(name);  // the name without the parent command
+  std::string_view short_name = name_after_bar(name);  // "get" for "config|get"
 
   [[nodiscard]] constexpr bool has(CommandFlag flag) const { return (flags & flag) != 0; }
   [[nodiscard]] constexpr bool is_write() const { return kind == CommandKind::kWrite; }
@@ -561,7 +577,7 @@ void for_each_key(const Command& command, Args args, Visit visit) {
 }
 
 // Updates the last access times of the command's keys in `uses`, which may be null. `number` is the
-// id of the keys' database in row keys.
+// database's internal id (DatabaseState::number).
 inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
                             std::uint32_t number) {
   if (uses == nullptr || !uses->is_recording() || command.has(kNoTouch)) return;
@@ -582,8 +598,8 @@ inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
   return keys;
 }
 
-// Returns whether `reply` is a RESP2 or RESP3 null, which a blocking command replies if it finds
-// nothing.
+// Returns whether `reply` is a RESP2 or RESP3 null. A blocking command replies with null if it
+// finds nothing.
 [[nodiscard]] inline bool is_null(std::string_view reply) {
   return reply == "_\r\n" || reply == "$-1\r\n" || reply == kNullArrayReply;
 }

@@ -131,6 +131,7 @@ inline void describe_stored_key(const KeyPositions& keys, std::string_view keywo
   end_range_key_spec(0, 1, 0, reply);
 }
 
+// Writes the command's key specifications, as COMMAND INFO shows them.
 inline void describe_keys(const Command& command, resp::Writer& reply) {
   const KeyPositions& keys = command.keys;
   if (keys.streams_at != 0) {
@@ -173,15 +174,18 @@ inline void describe(const Command& command, resp::Writer& reply) {
 
 // ---- COMMAND and its subcommands ----------------------------------------------------------------
 
+// Implements COMMAND without a subcommand: describes every command.
 inline void all(CommandTable commands, Args /*request*/, resp::Writer& reply) {
   reply.array(commands.size());
   for (const Command& command : commands) describe(command, reply);
 }
 
+// Implements COMMAND COUNT.
 inline void count(CommandTable commands, Args /*request*/, resp::Writer& reply) {
   reply.integer(commands.size());
 }
 
+// Implements COMMAND INFO.
 inline void info(CommandTable commands, Args request, resp::Writer& reply) {
   const Args names = request.subspan(2);
   if (names.empty()) return all(commands, request, reply);
@@ -264,6 +268,7 @@ inline std::vector<std::string_view> keys_of(CommandTable commands, Args args,
 
 }  // namespace detail
 
+// Implements COMMAND GETKEYS.
 inline void get_keys(CommandTable commands, Args request, resp::Writer& reply) {
   const std::vector<std::string_view> keys = detail::keys_of(commands, request.subspan(2), reply);
   if (keys.empty()) return;

@@ -24,6 +24,7 @@ template <class = void>
 [[nodiscard]] const CommandIndex& index();
 
 inline CommandTable commands() { return index().all(); }
+// Returns the command that `args` names, or null if there is none.
 inline const Command* find(Args args) { return index().find(args); }
 
 }  // namespace seshat::kv

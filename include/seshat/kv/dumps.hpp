@@ -146,6 +146,8 @@ inline std::optional<StreamId> parse_id(std::string_view text) {
   return id ? std::optional(StreamId{id->time_ms, id->sequence}) : std::nullopt;
 }
 
+// Appends the entry in the XADD command `part` to `stream`. Returns false if `part` is invalid. The
+// MAXLEN form stands for an empty stream and adds nothing.
 inline bool add_entry(Stream& stream, const StreamPart& part) {
   if (part[1] == "MAXLEN") return true;
   const auto id = parse_id(part[1]);
@@ -166,6 +168,7 @@ inline bool restore_stream_metadata(Stream& stream, const StreamPart& part) {
   return true;
 }
 
+// Restores a consumer group's pending entry from `part`. Returns false if `part` is invalid.
 inline bool add_pending_entry(Stream& stream, const StreamPart& part, std::uint64_t now_ms) {
   if (part.size() != 11) return false;
   ConsumerGroup group(stream, part[1]);
@@ -209,6 +212,7 @@ namespace dump_payloads {
 inline constexpr unsigned kRdbVersion = 10;
 // The RDB version of Redis 7.4, used for hashes whose fields have expiry times.
 inline constexpr unsigned kFieldExpiryRdbVersion = 12;
+// The size of a DUMP payload's footer: the RDB version (2 bytes) and a CRC-64.
 inline constexpr std::size_t kFooterBytes = 10;
 
 }  // namespace dump_payloads
@@ -242,6 +246,7 @@ inline constexpr std::size_t kFooterBytes = 10;
   return {SortedSet::member_of(element), {}, SortedSet::score_of(element)};
 }
 
+// Converts a hash field, with its value and expiry time, to an element of a backup record.
 [[nodiscard]] inline backup::Element backup_field(Hash& hash, const collections::Element& field) {
   return {
       .name = field.key, .value = field.value, .expires_at_ms = hash.expiry(field.key).value_or(0)};
@@ -279,6 +284,7 @@ class Input {
   [[nodiscard]] backup::RdbInput* operator->() { return &input_; }
 
  private:
+  // Returns the size up to which a listpack or other packed string in `value` is always accepted.
   [[nodiscard]] static std::uint64_t max_packed_bytes(std::string_view value) {
     constexpr std::uint64_t kMaxBytes = 1 << 20;
     const bool is_stream =
@@ -322,9 +328,9 @@ inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns the work limit for validating a RESTORE payload. If the early check of the arguments
-// reaches this limit, the check must accept the payload. The payload is validated again, and the
-// work is counted, when the command is applied.
+// Returns the work limit for validating a RESTORE payload. A payload is validated twice. The first
+// validation checks the arguments, and must accept the payload if it reaches this limit. The second
+// runs when the command is applied, and its work is counted.
 [[nodiscard]] inline std::uint64_t max_work_bytes(const WriteCall& call) {
   constexpr std::uint64_t kMaxWorkOnEventLoopBytes = 50'000;
   if (call.entry == nullptr) return call.is_urgent ? kMaxWorkOnEventLoopBytes : Budget::kUnlimited;
@@ -522,6 +528,7 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fie
 // stream at `key`. Parts that conflict with the stream are ignored, so they can safely be sent
 // twice. The command exists because no Redis command can make a deleted entry pending.
 inline void xrestore(WriteCall& call) {
+  // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerWord = 20;
   for (const std::string_view part : call.args.subspan(2)) {
     const auto words = backup::parse_stream_part(part);
@@ -552,6 +559,7 @@ inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
   stream.save();
 }
 
+// Decodes the value of a DUMP payload, and stores it under the key that RESTORE names.
 inline void restore_value(WriteCall& call, std::string_view value,
                           std::optional<std::uint64_t> expires_at_ms) {
   dump_payloads::Input input(value, call.max_value_size_bytes);

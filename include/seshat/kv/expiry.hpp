@@ -46,15 +46,16 @@ using ExpiryCursor = std::array<std::string, 2>;
 // The parameters of one scan of the expiry index.
 struct ExpiryScan {
   static constexpr std::size_t kKeysPerLogEntry = 512;
-  // The limit for the total size of the keys that a scan takes from each part of the expiry index.
+  // The size limit for the keys that one scan takes from each part of the index (see ExpiryCursor).
   static constexpr std::size_t kMaxBytes = 1 << 20;
 
   ExpiryCursor from = {};                   // index position at which the scan starts
   std::uint64_t until_ms = 0;               // the scan finds keys that expire up to this time
-  std::size_t max_keys = kKeysPerLogEntry;  // limit for each of the index's two parts
+  std::size_t max_keys = kKeysPerLogEntry;  // limit for each of the expiry index's two parts
   DiskRead read_mode = DiskRead::kScan;
 };
 
+// The result of one scan of the expiry index.
 struct ExpiredKeys {
   std::vector<std::string> keys;
   // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
@@ -129,26 +130,32 @@ class Expiry final : public Waiter {
   // Returns how many expired keys were removed by entries that this node proposed.
   [[nodiscard]] std::uint64_t removed() const { return removed_key_count_; }
 
+  // Records the outcome of a log entry that removed expired keys.
   void done(const Outcome& outcome) override {
     removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
     remaining_keys_ -= static_cast<std::size_t>(outcome.integer);
     was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
     if (--entries_in_flight_ == 0) end_scan();
   }
+  // Does nothing, because this waiter waits only for proposals, never for reads.
   void readable() override {}
   void failed(Refusal refusal) override {
     next_expiry_ms_ = 0;
-    // Retry without a pause, or clients would take all log space that becomes free.
+    // If the log is full, retry at once. Otherwise client writes would take all the log space that
+    // becomes free.
     if (refusal == Refusal::kLogFull) next_round_at_ms_ = 0;
     if (--entries_in_flight_ == 0) end_scan();
   }
 
  private:
+  // The minimum time between the starts of two rounds of removing expired keys.
   static constexpr std::uint64_t kRoundIntervalMs = 200;
+  // The phase of key expiry. kHasMore means that another scan should follow at once.
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // Ends the scan and decides whether another scan follows at once. The same index rows are read
-  // again later if the removal has failed, or has stopped early because it was slow.
+  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If removing
+  // the expired keys has failed, or has stopped early because it was slow, a later scan reads the
+  // same rows again.
   void end_scan() {
     if (was_removal_slow_ && remaining_keys_ != 0) next_expiry_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_ms_ != 0) scan_.from = scan_end_;
@@ -164,10 +171,13 @@ class Expiry final : public Waiter {
   std::uint64_t added_rows_ = 0;  // index rows added since the scan began
   std::uint64_t removed_key_count_ = 0;
 
-  // The result of the last scan, and the progress of the log entries that remove its keys
+  // The members below describe the last scan for expired keys, and how far the removal of those
+  // keys has progressed.
   std::uint64_t next_expiry_ms_ = 0;
   ExpiryCursor scan_end_;
+  // The number of proposed log entries that remove expired keys and have not completed yet.
   std::size_t entries_in_flight_ = 0;
+  // The number of expired keys that the last scan found and that are not removed yet.
   std::size_t remaining_keys_ = 0;
   bool was_removal_slow_ = false;
 };
@@ -179,8 +189,9 @@ namespace expiry_detail {
 // time that it has reached, so the next scan may come too early, but never too late.
 inline constexpr std::size_t kMaxSkippedRows = 1024;
 
-// Adds the expired keys in one of the two parts of the expiry index to `found`. Skips the slots and
-// databases in `absent`, which this shard does not own.
+// Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
+// the internal id 0, and part 1 covers all others. Skips the slots and databases in `absent`, which
+// this shard does not own.
 inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
                                    const MachineState& state, const KeySet& absent,
                                    ExpiredKeys& found) {
@@ -240,8 +251,9 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
   return found;
 }
 
-// Returns the operation that removes one batch of the keys in `found`. `entry` is the number of the
-// batch. The operation's arguments point into `found` and `numbers`.
+// Returns an operation that removes one batch of the expired keys in `found`. `entry` is the
+// batch's index. `numbers` is a buffer that receives the keys' database numbers. The operation's
+// arguments point into `found` and `numbers`.
 [[nodiscard]] inline Operation removal_operation(const ExpiredKeys& found,
                                                  std::vector<std::string>& numbers,
                                                  std::size_t entry = 0) {

@@ -31,8 +31,10 @@
 
 namespace seshat {
 
+// The first byte of the row keys that store function libraries.
 inline constexpr char kFunctionPrefix = '\x61';
 
+// The metadata of a library that was added with FUNCTION LOAD.
 struct FunctionLibrary {
   std::string name;
   std::string sha1;  // SHA-1 of the code, 20 bytes
@@ -59,11 +61,13 @@ class LibraryListReader {
   [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
 
+  // Reads a varint. On failure, marks the input as damaged and returns 0.
   [[nodiscard]] std::uint64_t number() {
     const auto taken = backup::take_varint(unread_bytes_);
     if (!taken) fail();
     return taken.value_or(0);
   }
+  // Reads a length-prefixed string.
   [[nodiscard]] std::string_view text() {
     const std::uint64_t size = number();
     if (size > unread_bytes_.size()) fail();
@@ -71,11 +75,13 @@ class LibraryListReader {
     unread_bytes_.remove_prefix(taken.size());
     return taken;
   }
+  // Reads a function's optional description.
   [[nodiscard]] std::optional<std::string_view> description() {
     return number() != 0 ? std::optional(text()) : std::nullopt;
   }
 
  private:
+  // Marks the input as damaged, and discards its unread bytes.
   void fail() {
     is_damaged_ = true;
     unread_bytes_ = {};
@@ -101,6 +107,7 @@ inline void append_library(const FunctionLibrary& library, std::string& out) {
   }
 }
 
+// Returns the key of the row that stores the library code with this SHA-1.
 inline std::string code_key(std::string_view sha1) { return kFunctionPrefix + std::string(sha1); }
 inline constexpr std::string_view kLibraryListKey{"\x61", 1};
 
@@ -175,6 +182,7 @@ class FunctionStore {
     }
     return names;
   }
+  // Returns whether the source code of some library has this SHA-1.
   [[nodiscard]] bool has_code(std::string_view sha1) const {
     return std::ranges::find(libraries_, sha1, &FunctionLibrary::sha1) != libraries_.end();
   }

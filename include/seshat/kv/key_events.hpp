@@ -183,6 +183,7 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
 
 }  // namespace key_event_detail
 
+// Collects the keyspace notifications of log entries, and the messages that their scripts publish.
 class KeyEvents {
  public:
   void set_classes(KeyEventClasses classes) { enabled_classes_ = classes; }
@@ -248,6 +249,7 @@ class KeyEvents {
 
   // ---- When the changes are visible
   [[nodiscard]] bool empty() const { return events_.empty(); }
+  // Removes and returns the collected keyspace events.
   [[nodiscard]] std::vector<KeyEvent> take() { return std::exchange(events_, {}); }
 
  private:
@@ -266,7 +268,9 @@ class KeyEvents {
   std::atomic<KeyEventClasses> enabled_classes_{0};
   bool are_notifications_on_ = false;
   raft::Index entry_index_;
+  // The Pub/Sub message that subscribers must get before the current entry's messages.
   MessageId preceding_message_;
+  // Whether a script in the current log entry has published a Pub/Sub message.
   bool has_published_ = false;
   // The event names of the running command
   EventNames event_names_{};

@@ -62,6 +62,8 @@ class KeyUses {
   // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
   using AccessTimes = std::array<std::atomic<std::uint32_t>, kBuckets>;
 
+  // Returns the last access time, in seconds, of the hash bucket of `key`. `number` is the internal
+  // number of the key's database.
   [[nodiscard]] std::atomic<std::uint32_t>& last_use(std::uint32_t number, std::string_view key) {
     return (*last_access_times_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];
   }

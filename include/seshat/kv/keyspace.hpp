@@ -45,26 +45,30 @@
 
 namespace seshat {
 
-// Decides which script compilations are charged to the work limit of a log entry. The decision must
-// not depend on what a replica has cached. The entry's first script is free, because it has its own
-// limit. The entry's last few scripts can be repeated for free, because every replica caches them.
+// Decides which script compilations are charged to the work limit of a log entry. All replicas must
+// decide alike, whatever they have cached. The entry's first compilation is not charged, because it
+// has a separate limit. Rerunning one of the entry's last few scripts is not charged either,
+// because every replica caches those scripts.
 class CompiledScripts {
  public:
-  // Records that the entry runs the script `id`. Returns whether its compilation is charged.
+  // Records that the log entry runs the script `id`. Returns whether compiling the script counts
+  // against the entry's work limit.
   [[nodiscard]] bool add(std::uint64_t id) {
     if (std::ranges::find(recent_ids_, id) != recent_ids_.end()) return false;
     recent_ids_[compilation_count_ % recent_ids_.size()] = id;
     return compilation_count_++ > 0;
   }
 
-  // The work that this replica has spent on compilations that were not charged to the entry.
+  // The cost of this replica's script compilations that the log entry's budget did not pay for.
   std::uint64_t uncounted_work_bytes = 0;
 
  private:
+  // A ring buffer with the ids of the scripts that were compiled last.
   std::array<std::uint64_t, 4> recent_ids_{};
   std::size_t compilation_count_ = 0;
 };
 
+// The error reply to a client's write while `seshat import --follow` runs.
 inline constexpr std::string_view kImportingReply =
     "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
     "--finish`\r\n";
@@ -74,16 +78,19 @@ class KeyObserver {
  public:
   // Called when a key is accessed, before its value or its pages change.
   virtual void on_key(std::uint32_t database, std::string_view key) = 0;
+  // Called before the key that holds `value` is renamed.
   virtual void on_rename(const StoredValue& value) = 0;
 
  protected:
   ~KeyObserver() = default;
 };
 
+// Reads and writes Redis keys while a log entry is applied. It also keeps the key counts and the
+// expiry index up to date.
 class Keyspace {
  public:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
-  // The number of copied bytes that are charged like one written byte; see cost_bytes().
+  // Copying this many bytes costs as much as writing one byte; see cost_bytes().
   static constexpr std::uint64_t kCopyCostDivisor = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
   struct Scratch {
@@ -121,8 +128,8 @@ class Keyspace {
   [[nodiscard]] Index index() const { return index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
   [[nodiscard]] ClusterVersion cluster_version() const { return state_.cluster_version; }
-  // Counts `bytes` of work if the cluster's version is at least `version`. Returns false if that
-  // exceeds the entry's limit.
+  // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
+  // false if the entry's work limit is exceeded.
   [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) {
     return cluster_version() < version || rows_.count_work(bytes);
   }
@@ -136,7 +143,7 @@ class Keyspace {
     is_import_batch_ = true;
     state_.is_importing = !is_last;
     state_.imported_database = database && !is_last ? *database + 1 : 0;
-    if (is_last) schedule_expiry_scan(0);  // rescan: expiry scans skip keys during an import
+    if (is_last) schedule_expiry_scan(0);  // find expired keys that were skipped during the import
   }
   // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> imported_database() const {
@@ -170,12 +177,13 @@ class Keyspace {
   // flush. Returns false if no database has this number any more.
   [[nodiscard]] bool select_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t database() const { return database_; }
+  // Returns the id that identifies the selected database in row keys.
   [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const {
     return database_state_of(state_, database_).key_count;
   }
-  // Removes all keys of the selected database, or of all databases, in constant time.
+  // flush() empties the selected database, and flush_all() all databases. Both take constant time.
   void flush();
   void flush_all();
   // Exchanges the keys of two databases, in constant time.
@@ -203,7 +211,7 @@ class Keyspace {
   bool erase(std::string_view key) { return erase(key, PageHandling::kDrop); }
   // Gives a key, with its value and expiry time, another name. Returns false if it is absent.
   bool rename(std::string_view from, std::string_view to);
-  // Removes the key if it has expired.
+  // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
   // Removes some expired fields of a hash, unless is_read_only(). Returns false if the hash has no
   // expired fields.
@@ -212,13 +220,14 @@ class Keyspace {
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
   // Returns the earliest expiry time that this entry has set, or kNever.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
+  // Returns how many expiry times this log entry has passed to schedule_expiry_scan().
   [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
   // Returns the size of the values and pages that the entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const {
     return written_value_bytes_ + rows_.changed_bytes();
   }
-  // Returns the bytes that count towards the entry's memory limit: the bytes that it has written.
-  // Cluster version 1.0 adds a fraction of the bytes that the entry has read and copied.
+  // Returns how many bytes count towards the log entry's memory limit. All written bytes count. In
+  // cluster version 1.0, a fraction of the bytes that were read and copied counts too.
   [[nodiscard]] std::uint64_t cost_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kCopyCostDivisor : 0);
@@ -230,6 +239,7 @@ class Keyspace {
     return std::max(reply_bytes, memory_bytes);
   }
   void count_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
+  // Adds `bytes` to the size of the values that this entry has written.
   void count_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   // Returns a hash of everything that the entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return batch_.changes_hash(); }
@@ -253,12 +263,14 @@ class Keyspace {
   // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
   // shard that has received keys uses its group id as the tag, to keep the ids unique.
   void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
+  // Seeds the random numbers with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
   // Makes the next scan for expired keys start no later than the expiry time `at_ms`.
   void schedule_expiry_scan(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
     ++new_expiry_count_;
   }
+  // Leaves the removal of an expired key to a later scan. The key's expiry time does not change.
   void postpone_expiry(std::string_view key) {
     load(key);
     if (has_row_ && may_expire(value_)) schedule_expiry_scan(due_ms(value_));
@@ -302,6 +314,7 @@ class Keyspace {
   void report_to(KeyUses& uses) {
     if (uses.is_recording()) key_uses_ = &uses;
   }
+  // Returns the recorder of key access times, or null if they are not recorded.
   [[nodiscard]] KeyUses* uses() const { return key_uses_; }
 
   // ---- For subscribers (kv/key_events.hpp)
@@ -341,23 +354,32 @@ class Keyspace {
   [[nodiscard]] bool is_expired() const {
     return has_row_ && has_expired(value_, expiry_cutoff_ms());
   }
-  // Updates the expiry index and the count of expiring keys for `next`, the new value of the loaded
-  // key. `next` is null if the key is being removed.
+  // Updates the expiry index and the count of expiring keys when the current key (see load())
+  // changes. `next` is the key's new value, or null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
+  // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
   void report_expiry();
+  // Records the keyspace notifications for a write to the loaded key.
   void report_write(std::optional<std::uint64_t> expires_at_ms);
+  // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, PageHandling pages);
-  // Schedules the pages of the loaded value for deletion, unless the new value `next` uses them.
+  // Schedules the pages of the current key's old value for deletion, unless the new value `next`
+  // still uses them.
   void drop_pages(const StoredValue& next);
-  // Reports the loaded key's new value to blocked clients. For a removal, pass kString.
+  // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
+  // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
-  // Subtracts the loaded value's size from written_bytes() if this same entry wrote that value.
+  // Subtracts the loaded value's size from written_bytes() if the current log entry wrote that
+  // value. So a value that the entry overwrites again is not counted.
   void subtract_overwritten_bytes() {
     if (has_row_ && value_.mod_index == index_) written_value_bytes_ -= value_.data.size();
   }
+  // Returns the log index of the last recorded deletion in the loaded key's hash bucket, or 0.
+  // WATCH uses it for absent keys.
   [[nodiscard]] Index last_removal_index();
   void record_key_removal(Index index);
+  // Records that the current log entry has created a key, for WATCH of absent keys.
   void record_key_creation() {
     if (state_.removals_since != Index{}) state_.last_creation = index_;
   }
@@ -375,16 +397,21 @@ class Keyspace {
   // The key that load() has read last, with its row and value
   bool is_key_loaded_ = false;
   std::string& key_;
+  // The storage row key under which the value of `key_` is stored.
   std::string& map_key_;
+  // The buffer for the encoded row of the loaded key.
   std::string& record_;
+  // A reusable buffer for row keys of the expiry index.
   std::string& expiry_key_;
   std::string& value_buffer_;
+  // Whether the key that was loaded last exists in storage, even if it has expired.
   bool has_row_ = false;
   StoredValue value_;
-  std::optional<StoredValue> assembled_string_;  // the paged string that get_string() has assembled
+  std::optional<StoredValue> assembled_string_;  // get_string()'s result for a multi-page string
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
   std::uint64_t random_seed_ = index_.value;
+  // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_tag_ = 0;
   KeyObserver* observer_ = nullptr;
   // The selected database: its index for SELECT, and its internal number, which row keys contain
@@ -397,6 +424,7 @@ class Keyspace {
   CalledCommands* called_commands_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
+  // Whether the next put() of a stream should wake no blocked client.
   bool skips_stream_wakeup_ = false;
   CompiledScripts scripts_;
 };
@@ -430,8 +458,8 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   StoredValue value;
   token = {};
   token.number = number;
-  // Read the state first: an entry that creates the key between the two reads must have an index
-  // above `watch_index`.
+  // Read the MachineState before the value. If a log entry creates the key between the two reads,
+  // this order ensures that the entry's index is above `token.watch_index`.
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -466,7 +494,7 @@ inline void Keyspace::load(std::string_view key) {
                          kWorkPerKeyByte * key.size());
   if (has_row_) {
     count_copied_bytes(value_.data.size());
-    // Charge less for reading a value than put() does for writing it, which takes more copies.
+    // Charge only half the value's size, because a read copies the value less often than put().
     (void)rows_.count_work(value_.data.size() / 2);
   }
   is_key_loaded_ = true;
@@ -626,8 +654,9 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
   if (has_field_times(value_)) drop(field_times(value_).sorted_set, field_times(next).sorted_set);
 }
 
-// Reports how many blocked clients the loaded key can serve. The removal of a stream wakes all its
-// blocked clients, because clients that wait in its consumer groups must get an error.
+// Reports how many clients that are blocked on the current key (`key_`) can now be served. Removing
+// a stream wakes all its blocked clients, because clients that wait in its consumer groups must get
+// an error.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
   const bool skips_wakeup = std::exchange(skips_stream_wakeup_, false);
   if (type == ValueType::kStream) {
@@ -641,12 +670,13 @@ inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view
   }
 }
 
-// Returns a new collection id, built from the shard's tag, the entry's index and a 16-bit counter.
-// In cluster version 1.0, each id is charged 16 KB, so a transaction reaches its size limit (at
-// most 544 MB) before the counter overflows.
+// Returns a new collection id, built from collection_id_tag_, the log entry's index and a 16-bit
+// counter. In cluster version 1.0, each id counts as 16 KB of written data, so a transaction
+// reaches its size limit (at most 544 MB) before the counter overflows.
 inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
   constexpr int kOrdinalBits = 16;
   constexpr int kTagShift = 58;
+  // In cluster version 1.0, each new collection counts as this many written bytes.
   constexpr std::uint64_t kBytesPerCollection = 16 << 10;
   if (cluster_version() == ClusterVersion::k1_0) count_written_bytes(kBytesPerCollection);
   if (new_collection_count_ >> kOrdinalBits != 0) rows_.mark_exceeded();
@@ -655,7 +685,7 @@ inline collections::CollectionId Keyspace::new_collection(std::string_view key) 
           collection_id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collection_count_++};
 }
 
-// Returns a pseudo-random number derived from the entry's index, its time, and a call counter.
+// Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
   std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
   state += random_call_count_++ * kSplitmix64Step;
@@ -718,7 +748,7 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   report_all_changed();
-  record_key_creation();  // for WATCH, the keys that come from the other database are new
+  record_key_creation();  // WATCH must treat the swapped keys as newly created
   state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;
   state_.databases[second] = first_counts;
@@ -735,7 +765,8 @@ inline Index Keyspace::last_removal_index() {
   return has_read_failed_ ? Index{} : Index{read_big_endian(value_buffer_)};
 }
 
-// Records for WATCH that the loaded key still existed at the entry `index`, and is now removed.
+// Records the removal of the currently loaded key, so that WATCH can detect it. `index` is a log
+// entry at which the key still existed.
 inline void Keyspace::record_key_removal(Index index) {
   if (state_.removals_since == Index{}) return;
   if (index != index_ && last_removal_index() >= index) return;

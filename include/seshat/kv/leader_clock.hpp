@@ -22,6 +22,7 @@
 
 namespace seshat {
 
+// Produces the timestamps that a leader gives to its log entries.
 class LeaderClock {
  public:
   // A function that returns the wall-clock time in milliseconds since 1970.

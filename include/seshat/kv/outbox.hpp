@@ -34,6 +34,7 @@
 
 namespace seshat::outbox {
 
+// The first byte of the row keys that record which outbox commands have been executed.
 inline constexpr char kPrefix = '\x78';
 
 [[nodiscard]] inline bool is_publish(std::span<const std::string_view> args) {
@@ -54,15 +55,16 @@ inline constexpr char kPrefix = '\x78';
   return unit_of(database, slot_of_row(args));
 }
 
-// Returns the row key that stores how far a slot or database has executed the outbox table
-// `source`.
+// Returns the key of a progress row. That row records which commands of the outbox table `source`
+// were already executed in `unit`, a slot or database.
 [[nodiscard]] inline std::string mark_key(KeyUnit unit, std::string_view source) {
   std::string key(1, kPrefix);
   append_big_endian(key, unit, 2);
   return key.append(source);
 }
 
-// Returns the slot or database that is encoded in a result of mark_key().
+// Returns the slot or database whose outbox progress the row `key` stores. `key` must come from
+// mark_key().
 [[nodiscard]] inline KeyUnit unit_of_mark(std::string_view key) {
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }
@@ -75,6 +77,7 @@ struct Record {
     std::span<const std::string_view> args;
   };
   std::string_view source;  // identifies the outbox table
+  // The sequence number of the batch.
   std::uint64_t batch = 0;
   std::vector<Row> rows;
 };
@@ -97,8 +100,8 @@ struct Record {
   return record;
 }
 
-// A progress marker: the last outbox row that a slot or database has executed, and the errors of
-// that row's batch.
+// Records how far a slot or database has executed the outbox (the Redis commands that SQL
+// transactions run at commit): the last executed row, and the errors of that row's batch.
 class Mark {
  public:
   // Decodes a stored progress marker. An empty `row` means that nothing was executed yet.
@@ -129,9 +132,11 @@ class Mark {
         .append("\n");
   }
 
+  // Returns the encoded errors of `batch`, or "" if `batch` is not the last executed batch.
   [[nodiscard]] std::string errors_of_batch(std::uint64_t batch) const {
     return batch == last_batch_ ? errors_ : std::string();
   }
+  // Serializes the last batch number, the last row id and the errors for storage.
   [[nodiscard]] std::string row() const {
     std::string row;
     append_big_endian(row, last_batch_, 8);
@@ -140,8 +145,10 @@ class Mark {
   }
 
  private:
+  // The batch number of the last executed outbox row.
   std::uint64_t last_batch_ = 0;
   std::uint64_t last_row_id_ = 0;
+  // The encoded row ids and errors of the commands that failed in `last_batch_`.
   std::string errors_;
 };
 

@@ -48,7 +48,8 @@ inline constexpr auto kCategories = std::to_array<std::string_view>(
      "@pubsub",     "@admin",       "@fast",     "@slow",        "@blocking",  "@dangerous",
      "@connection", "@transaction", "@scripting"});
 
-// Lists of the commands whose ACL categories in Redis do not follow from their group and flags.
+// Lists of special cases: commands whose ACL categories can't be derived from their group and
+// flags.
 namespace categories_detail {
 
 template <std::size_t kCount>
@@ -57,10 +58,12 @@ bool is_one_of(const Command& command, const std::array<std::string_view, kCount
 }
 
 inline constexpr auto kSortCommands = std::to_array<std::string_view>({"sort", "sort_ro"});
+// Commands on whole databases, which also belong to the ACL category @keyspace.
 inline constexpr auto kKeyspaceCommands =
     std::to_array<std::string_view>({"dbsize", "flushall", "flushdb", "swapdb"});
 inline constexpr auto kFunctionWriteCommands = std::to_array<std::string_view>(
     {"function|delete", "function|flush", "function|load", "function|restore"});
+// Commands that are in the ACL category @admin even without the flag kAdmin.
 inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsave", "role"});
 
 }  // namespace categories_detail
@@ -131,6 +134,7 @@ struct KeyAccess {
   bool is_pattern = false;  // the argument is a SORT pattern, which may read any key
 };
 
+// A user's ACL rules, prepared for checking whether the user may run a request.
 class Permissions {
  public:
   // Builds the permissions from a user's ACL selectors. `commands` lists every command that a
@@ -178,6 +182,7 @@ class Permissions {
   }
 
  private:
+  // The work limit for matching ACL patterns in one permission check.
   static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kEventLoopSteps;
 
   [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const {
@@ -193,6 +198,7 @@ class Permissions {
     return closest;
   }
 
+  // One ACL selector (a set of command, key and channel rules), prepared for checking requests.
   class CompiledSelector {
    public:
     CompiledSelector(acl::Selector selector, CommandTable commands);
@@ -273,13 +279,15 @@ void visit_patterns_of_sort(Args args, Visit visit) {
   }
 }
 
-// The arguments of a request that are channels.
+// The range of a request's arguments that name Pub/Sub channels.
 struct ChannelArguments {
+  // The channels are the arguments at the positions [first, end).
   std::size_t first = 0;
   std::size_t end = 0;
   bool are_patterns = false;
 };
 
+// Returns which arguments of a command are Pub/Sub channels or patterns that need an ACL check.
 inline ChannelArguments channels_of(const Command& command, Args args) {
   if (command.group != "pubsub") return {};
   if (command.name == "publish" || command.name == "spublish") return {1, 2};
@@ -289,6 +297,7 @@ inline ChannelArguments channels_of(const Command& command, Args args) {
   return subscribes ? ChannelArguments{1, args.size(), are_patterns} : ChannelArguments{};
 }
 
+// Calls `visit` for each command in `table`, and for each of its subcommands.
 template <class Visit>
 void for_each_command(CommandTable table, Visit visit) {
   for (const Command& command : table) {
@@ -337,6 +346,8 @@ inline bool is_only_in_redis(std::string_view name, CommandTable commands) {
   return is_help || std::ranges::count(kNames, name) != 0 || name.starts_with("debug|");
 }
 
+// Validates the command or category name in an ACL rule. `allows` is true for a "+" rule. Returns
+// an error text, or "" if the name is valid.
 inline std::string_view rule_name_error(std::string_view name, bool allows, CommandTable commands) {
   if (name.starts_with('@')) {
     const bool exists = std::ranges::find(kCategories, name) != kCategories.end();
@@ -503,6 +514,7 @@ class ScriptUser {
   }
   Permissions permissions_;
   CommandTable commands_;
+  // The cost of the permission checks since the last take_work_bytes().
   mutable std::uint64_t work_bytes_ = 0;
 };
 
@@ -519,6 +531,7 @@ class ScriptUser {
 [[nodiscard]] inline const ScriptUser* script_user(std::string_view permissions,
                                                    CommandTable commands) {
   thread_local std::string text;
+  // The command table for which the cached user `last` was built.
   thread_local const Command* table = nullptr;
   thread_local std::optional<ScriptUser> last;
   if (permissions.empty()) return nullptr;

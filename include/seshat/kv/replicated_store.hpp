@@ -48,7 +48,7 @@ struct BackupStart {
 // The status of BGSAVE, which writes an RDB file on this node.
 struct SaveStatus {
   bool is_running = false;
-  std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save, or else of startup
+  std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save; initially the start time
   std::string problem = {};              // why the last save failed; empty if it succeeded
   std::uint64_t began_ms = 0;            // start of the latest save, by ServerControl::now_ms()
   std::optional<std::uint64_t> last_duration_ms = {};  // nullopt: no save has ended yet
@@ -102,9 +102,11 @@ class BackupSource {
   virtual void read(std::uint64_t id, const std::function<void(Result<std::string>)>& done) = 0;
   // Lets read() return the ACL users, too. Call it before the first read().
   virtual void include_users(std::uint64_t id) = 0;
+  // Ends the backup `id`, and releases its snapshots.
   virtual void end(std::uint64_t id) = 0;
 };
 
+// The interface through which commands read and write the replicated keys.
 class ReplicatedStore {
  public:
   virtual ~ReplicatedStore() = default;
@@ -122,7 +124,8 @@ class ReplicatedStore {
   // has no replica. Without a replica, cached() and read_from_disk() find no keys, and reads must
   // use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_number(GroupId group) const = 0;
-  // Sends the read in `body` to the leader's RemoteReader. waiter.done() gets the answer.
+  // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReader,
+  // and waiter.done() gets the reply.
   virtual void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) = 0;
   // Returns whether requests wait for this group to elect a leader (LocalNode::check_pending_elections).
   [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
@@ -139,8 +142,8 @@ class ReplicatedStore {
   // Runs `work` when the shard map changes, when the group's leader, key locks or key ownership
   // change, or at the next tick.
   virtual void await_change(GroupId group, std::function<void()> work) = 0;
-  // Returns the slots that have recently moved to another shard, and for which Redis Cluster
-  // clients may still take this node for the master.
+  // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
+  // believe that this node is their master.
   [[nodiscard]] virtual KeyUnits former_slots() const = 0;
 
   // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
@@ -182,7 +185,8 @@ class ReplicatedStore {
   // `slot` is given. With `by_tls`, the redirection names a TLS port.
   [[nodiscard]] virtual std::string refusal_text(GroupId group, std::optional<Slot> slot,
                                                  Refusal refusal, bool by_tls) const = 0;
-  // Returns true unless a majority of the replicas has enough free disk space for data to grow.
+  // Returns whether the group lacks disk space: fewer than a majority of its replicas have room for
+  // more data.
   [[nodiscard]] virtual bool disk_is_full(GroupId group) const = 0;
   // Returns true if writes to the group must pause: uncommitted writes fill the memory of its log,
   // or too many forwarded writes wait for the leader. Further writes then stay in the input buffers

@@ -26,6 +26,7 @@
 
 namespace seshat::script_commands {
 
+// The flags that COMMAND, ECHO and SELECT have in common.
 inline constexpr std::uint32_t kServerInfoFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kPublishFlags = kPubSub | kLoading | kStale | kFast;
 

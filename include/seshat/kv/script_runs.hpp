@@ -74,6 +74,7 @@ inline constexpr std::size_t kMaxScriptBytes = 1 << 20;
 inline constexpr std::string_view kScriptTooLarge =
     "ERR the script is larger than 1 MB; pass data as arguments instead";
 
+// Checks the size of a script, and parses its optional shebang line ("#!lua flags=...").
 inline Header read_header(std::string_view body) {
   Header header{body};
   if (body.size() > kMaxScriptBytes) return {body, 0, std::string(kScriptTooLarge)};
@@ -224,6 +225,7 @@ inline std::string script_error_reply(std::string_view body) {
   return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
 
+// Builds a Script whose KEYS and ARGV come from the request `args`, which must be valid.
 [[nodiscard]] inline script::Script script_of(Args args, std::string_view sha1,
                                               std::string_view source) {
   const auto keys = static_cast<std::size_t>(*resp::parse_integer(args[kFirstKey - 1]));
@@ -242,6 +244,8 @@ class BudgetedCallHandler : public script::Commands {
     return static_cast<std::int64_t>(
         std::min(rows_.work_left_bytes() / kWorkPerStep, max_steps_between_commands_));
   }
+  // Charges the script's steps and ACL checks since the last call to the work budget. `left` is the
+  // number of granted steps that the script has not used. Returns how many steps it may still run.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes = user_ != nullptr ? user_->take_work_bytes() : 0;
     (void)rows_.count_work(static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerStep +
@@ -310,9 +314,9 @@ class BudgetedCallHandler : public script::Commands {
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// Returns how many steps (Lua instructions) a script may run without calling a command. This can be
-// less than the entry's work limit, which leaves room for slow commands, so that an endless loop of
-// pure Lua ends sooner.
+// Returns how many steps (Lua instructions) a script may run without calling a command. The log
+// entry's work limit must allow for slow commands. This limit can be lower, so that an endless loop
+// of pure Lua ends sooner.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps, keys.rows().budget().work_bytes / kWorkPerStep / 4);
@@ -339,6 +343,8 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
     kv::undo_if_limit_error(script_command_, reply);
     return may_continue && !script_command_.keys.has_exceeded_budget();
   }
+  // Returns what the command in `args` costs beyond a usual call, in steps (simple Lua
+  // instructions).
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
     return command_info_steps(known_commands_, args);
   }
@@ -347,6 +353,7 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
   }
 
  private:
+  // Executes one command that the script has called. Returns whether the script may continue.
   bool execute(const Command* command, Args args, resp::Protocol protocol, std::string& reply) {
     resp::Writer writer(reply, protocol);
     record_scope_violation(command, args, script_command_.args);
@@ -406,10 +413,13 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
   const CommandToApply& script_command_;
   const Budget budget_;  // the limits for each command
   const bool is_read_only_;
+  // Whether the script may add data while disk space is low. It may if it has the flag allow-oom,
+  // or has already run a write command.
   bool may_use_disk_reserve_;
 };
 
-// Charges the entry for compiling `script`, unless CompiledScripts exempts the script.
+// Charges the cost of compiling `script` to the log entry's work limit. The entry's first script is
+// free, and so are repeats of its recent scripts (see CompiledScripts).
 inline void count_compilation(Keyspace& keys, const script::Script& script) {
   const script::Interpreter::Compilation& compilation = interpreter().compilation();
   const std::uint64_t work_bytes = compilation.steps * kWorkPerStep;
@@ -449,8 +459,9 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
   return interpreter().compilation().succeeded;
 }
 
-// Returns whether a command may compile code now. On the event loop, where that takes too long, it
-// returns false and marks the budget as exceeded, so the entry is retried on another thread.
+// Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
+// event loop. There, this function marks the budget as exceeded and returns false, so that another
+// thread retries the log entry.
 [[nodiscard]] inline bool may_compile(Keyspace& keys) {
   if (keys.rows().budget().is_urgent) keys.rows().mark_exceeded();
   return !keys.is_too_large();
@@ -510,10 +521,12 @@ class RecordingMap final : public OrderedMap {
   }
 
  private:
+  // The limit on the total size of the rows that are copied to make reads repeatable.
   static constexpr std::size_t kMaxRecordedBytes = 16 << 20;
 
   const OrderedMap& map_;
   const bool is_snapshot_;
+  // The rows read so far, by key. nullopt means that the row was absent.
   mutable std::map<std::string, std::optional<std::string>, std::less<>> rows_;
   mutable std::size_t recorded_bytes_ = 0;
 };
@@ -562,8 +575,8 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
     const Lookup lookup = command->read(call, writer);
     if (map_.is_exceeded()) return false;
     if (lookup != Lookup::kFound) return stop(lookup);
-    // A command that exceeds its budget stops the script. If this is the event loop, the script
-    // then runs again on another thread.
+    // Stop the script if the command has exceeded its budget. A script that ran on the event loop
+    // is then retried on another thread.
     return !scratch.is_exceeded || (read_call_.budget.is_urgent && stop(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
@@ -572,12 +585,13 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
     return is_permitted(known_commands_, args, user_);
   }
-  // Returns why a command has stopped the script: kAbsent if the script wants to write, otherwise
-  // the result of the failed lookup. Returns kFound if no command has stopped it.
+  // Returns why a command has stopped the script. kFound means that no command has stopped it.
+  // kAbsent means that the script tried to write. Any other value is the result of a failed lookup.
   [[nodiscard]] Lookup stop_reason() const { return stop_reason_; }
 
  private:
   [[nodiscard]] std::uint32_t database() const override { return database_; }
+  // Records why the script must stop, and returns false.
   [[nodiscard]] bool stop(Lookup why) {
     stop_reason_ = why;
     return false;
@@ -588,6 +602,7 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
   const LimitedMap& map_;
   const bool is_read_only_;
   std::uint32_t database_;
+  // Why a command has stopped the script; kFound if none has. See stop_reason().
   Lookup stop_reason_ = Lookup::kFound;
 };
 

@@ -21,6 +21,7 @@
 
 namespace seshat {
 
+// The first byte of the row keys under which scripts are stored.
 inline constexpr char kScriptPrefix = '\x60';
 
 // Returns the 20 bytes of a SHA-1 that is given as hex digits, in upper or lower case.
@@ -44,10 +45,13 @@ inline constexpr char kScriptPrefix = '\x60';
   return map.get(kScriptPrefix + std::string(sha1), body);
 }
 
+// Stores the scripts for EVALSHA as rows of the replicated data.
 class ScriptStore {
  public:
+  // The maximum number of stored scripts that came from EVAL. Older ones are evicted.
   static constexpr std::size_t kMaxEvalScripts = 500;
   static constexpr std::size_t kMaxLoadedScripts = 10'000;
+  // The command that stored a script: EVAL or SCRIPT LOAD.
   enum class Source : char { kEval = 0, kLoad = 1 };
 
   // Creates the view through which one log entry reads and changes the stored scripts.
@@ -74,6 +78,8 @@ class ScriptStore {
  private:
   static constexpr std::size_t kSha1Bytes = 20;
 
+  // Returns the key of the row that lists the SHA-1s of the scripts from `source` (EVAL or SCRIPT
+  // LOAD).
   [[nodiscard]] static std::string list_key(Source source) {
     return {kScriptPrefix, static_cast<char>(source)};
   }
@@ -87,6 +93,8 @@ class ScriptStore {
     if (lookup != Lookup::kFound) list.clear();
     return list;
   }
+  // Returns the byte offset of `sha1` in `list`, a concatenation of SHA-1s, or npos if it is
+  // absent.
   [[nodiscard]] static std::size_t position_in(std::string_view list, std::string_view sha1) {
     for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
       if (list.substr(i, kSha1Bytes) == sha1) return i;

@@ -28,8 +28,11 @@
 
 namespace seshat {
 
+// Hashes what the applied log entries have written, so that a replica with different data can be
+// detected.
 class StateDigests {
  public:
+  // The period of log entry timestamps that one digest covers.
   static constexpr std::uint64_t kIntervalMs = 5'000;
   static constexpr std::size_t kKeptIntervals = 12;  // keeps the digests of the last minute
 
@@ -88,6 +91,7 @@ class StateDigests {
   }
 
  private:
+  // The digest of the writes in one time interval, and the time at which the interval ends.
   struct Interval {
     StateDigest digest;
     std::uint64_t end_ms = 0;
@@ -100,10 +104,12 @@ class StateDigests {
     return digest.last < digest.first;
   }
 
+  // The unfinished digest interval as of the last committed batch.
   Interval committed_interval_{{Index{1}, Index{}, 0}};
-  // The state of the batch that is being applied
+  // The next three members describe the batch of log entries that is being applied.
   Interval current_interval_;
   std::vector<StateDigest> finished_intervals_;
+  // The hash of what the current log entry has written.
   std::uint64_t changes_hash_ = 0;
 
   mutable std::mutex mutex_;  // guards the members below

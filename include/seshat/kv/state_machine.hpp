@@ -55,6 +55,7 @@ namespace seshat {
 struct BatchCost {
   bool is_first = true;          // no entry of the batch was applied yet
   std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
+  // The total CPU cost of the batch's entries, in the unit of base/budget.hpp.
   std::uint64_t work_bytes = 0;
   bool is_full = false;  // the batch must end after the current entry
 };
@@ -67,6 +68,7 @@ class KeyValueMachine final : public StateMachine {
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
+  // Makes the results of the applied batch visible to other threads, and reports its key events.
   void committed() override {
     publish();
     recorder_.publish();
@@ -77,11 +79,14 @@ class KeyValueMachine final : public StateMachine {
     user_changes_.publish();
     if (!events_.empty() && on_events_) on_events_(events_.take());
   }
+  // Returns the keys of the rows to prefetch before `entries` are applied.
   [[nodiscard]] std::vector<std::string> rows_to_read(
       const std::vector<raft::Entry>& entries) const override;
   // Returns digests of the applied writes, to compare replicas. Any thread may call it.
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
+  // Returns the shard's key locks and key ownership.
   [[nodiscard]] const SharedGuard& guard() const { return guard_.shared(); }
+  // Returns the recorder of rows that change while their keys move to another shard.
   [[nodiscard]] ChangeRecorder& recorder() { return recorder_; }
   // Returns the reports of keys that have gained elements, which wake blocked clients.
   [[nodiscard]] GainReports& gains() { return gain_reports_; }
@@ -98,8 +103,9 @@ class KeyValueMachine final : public StateMachine {
   // Sets the enabled classes of keyspace notifications. Any thread may call it.
   void set_event_classes(KeyEventClasses classes) { events_.set_classes(classes); }
   [[nodiscard]] KeyEventClasses event_classes() const { return events_.classes(); }
-  // Return the time of the last committed state, and whether it has keys that may expire. Both are
-  // updated after the rows, so that no reader sees a live key as expired. Any thread may call them.
+  // time_ms() returns the timestamp of the last committed state. may_expire() returns whether that
+  // state has keys that may expire. Both values are updated after the rows, so that no reader sees
+  // a live key as expired. Any thread may call these functions.
   [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
   [[nodiscard]] bool may_expire() const { return may_keys_expire_; }
   // Returns whether the replica was moved to another node. Call it only before entries are applied.
@@ -110,6 +116,7 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
   }
+  // Returns how many expiry times were set since the last call.
   [[nodiscard]] std::uint64_t take_new_expiry_count() { return new_expiry_count_.exchange(0); }
   // Returns and resets the largest number of bytes that one entry wrote. Any thread may call it.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
@@ -134,9 +141,12 @@ class KeyValueMachine final : public StateMachine {
   // Returns the limits of an operation for memory and work.
   [[nodiscard]] static Budget budget_of(const Operation& operation, std::size_t entry_bytes,
                                         bool is_urgent, bool is_first);
+  // Adds an applied entry's memory use and work to `cost`, and decides whether the batch is full.
+  // Also sets `outcome.was_slow`.
   static void add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
                        BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& work);
+  // Applies a SET without options.
   [[nodiscard]] Outcome set(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Outcome del(const Operation& operation, Keyspace& keys);
   // Executes one command and appends its reply to `reply`.
@@ -146,32 +156,42 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> run_transaction(const EntryContext& work);
   [[nodiscard]] Result<Outcome> run_commands(const EntryContext& work,
                                              const TransactionRecord& transaction);
+  // Runs the Redis commands that committed SQL transactions have queued (kv/outbox.hpp).
   [[nodiscard]] Result<Outcome> run_outbox(const EntryContext& work);
+  // Applies one step of the two-phase commit of a transaction over several shards.
   [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& work);
   [[nodiscard]] Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
+  // Rolls back the changes to key locks and key ownership, and the rows recorded for a key move.
   void undo_sharding_state() {
     guard_.undo();
     recorder_.undo();
   }
+  // Makes the database ids, the current time and the expiry state visible to other threads.
   void publish();
   void free_large_buffers();
 
+  // free_large_buffers() frees the argument vector if its capacity exceeds this.
   static constexpr std::size_t kMaxRetainedArguments = 1024;
   // The memory that an entry may use while it is applied, in addition to a few copies of its
   // arguments. The limit must be the same on every replica.
   static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
   static constexpr std::uint64_t kChangeOverheadBytes = 100;
+  // The memory limit for an entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopMemoryBytes = 4ULL << 20;
   // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. So only the first
   // entry may exceed kSlowWorkBytes, and an entry above kEndsBatchWorkBytes ends the batch.
   static constexpr std::uint64_t kSlowWorkBytes = 8ULL << 20;
   static constexpr std::uint64_t kEndsBatchWorkBytes = 2ULL << 20;
   static constexpr std::uint64_t kBatchWorkBytes = 32ULL << 20;
+  // The work limit for one entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopWorkBytes = 4ULL << 20;
+  // The work limit for a whole batch that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopBatchWorkBytes = 16ULL << 20;
-  // The work charged for each value in a transaction's replies. It covers parsing them again later.
+  // The work charged for each value in a transaction's replies, because the replies are parsed
+  // again later.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
+  // Returns how many values a transaction's replies may contain, given their size limit.
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
     return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
   }
@@ -183,20 +203,29 @@ class KeyValueMachine final : public StateMachine {
   Keyspace::Scratch scratch_;
   KeyEvents events_;
   std::function<void(std::vector<KeyEvent>)> on_events_;
+  // The cost of all entries applied since startup, in the unit of Budget::work_bytes.
   std::atomic<std::uint64_t> work_bytes_{0};
+  // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> time_ms_{0};
   std::atomic<bool> may_keys_expire_{false};
   DatabaseNumbers databases_;
+  // Digests of the applied writes, used to compare replicas.
   StateDigests digests_;
+  // Reports the keys that have gained elements, so that blocked clients (BLPOP) can be woken.
   GainReports gain_reports_;
+  // The reports of changed keys, which invalidate client-side caches.
   ChangeReports change_reports_;
   KeyUses key_uses_;
   UserChanges user_changes_;
+  // Maintains the shard's key locks and key ownership.
   GuardWriter guard_;
+  // Records the rows that change while their keys move to another shard.
   ChangeRecorder recorder_;
   std::uint64_t batch_min_expiry_ms_ = Keyspace::kNever;  // earliest expiry time set by this batch
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
+  // The number of expiry times that entries have set since take_new_expiry_count() was last called.
   std::atomic<std::uint64_t> new_expiry_count_{0};
+  // The most bytes that one log entry has written since the last take_largest_change_bytes().
   std::atomic<std::uint64_t> largest_change_bytes_{0};
 };
 
@@ -249,8 +278,8 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
   return Outcome{};
 }
 
-// Applies a batch of entries, for both state machines. It checks their order, skips no-ops, records
-// changes of the Raft configuration, and writes the state into the same batch. `apply_entry` applies
+// Applies a batch of entries on behalf of a state machine. It checks their order, skips no-ops,
+// records changes of the Raft configuration, and writes `state` into `batch`. `apply_entry` applies
 // a normal entry and adds to the cost of the batch.
 template <class ApplyOne>
 Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry> entries,
@@ -280,7 +309,8 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
     if (is_undone) {
       batch.undo();
       state = before;
-      // The undo discarded the earlier entries too, so apply them again without this entry.
+      // undo() has also discarded the changes of the batch's earlier entries. Apply those entries
+      // again, and leave this one out.
       if (!outcomes.empty()) {
         return apply_all(batch, entries.first(outcomes.size()), state, digests, state_key, options,
                          apply_entry);
@@ -461,8 +491,8 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
   cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
-// Returns an entry's limits for memory and work. Only the first entry of a batch can fail on them.
-// A later entry that exceeds its limits is applied again as the first entry of the next batch.
+// Returns an entry's limits for memory and work. If the first entry of a batch exceeds its limits,
+// it fails. If a later entry does, it is applied again as the first entry of the next batch.
 inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
                                          bool is_urgent, bool is_first) {
   if (is_urgent) return {kEventLoopMemoryBytes, kEventLoopWorkBytes, true};
@@ -477,7 +507,7 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
   } else if (has_limit) {
-    constexpr std::uint64_t kCopiesOfValue = 8;  // the limit must allow 8 copies of a largest value
+    constexpr std::uint64_t kCopiesOfValue = 8;  // allow copying a maximum-size value 8 times
     const std::uint64_t steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
     budget.work_bytes =
@@ -769,7 +799,8 @@ inline Result<Outcome> SystemMachine::set_membership(Batch& batch, std::string_v
   return Outcome{Outcome::Kind::kInteger, follows ? 1 : 0, {}};
 }
 
-// Stores a new shard map. It is decoded first, since an unreadable one would prevent every restart.
+// Stores a new shard map. Checks first that the record can be decoded, because a node can't restart
+// with an unreadable shard map.
 inline Result<Outcome> SystemMachine::set_shard_map(Batch& batch, std::string_view record) {
   const Result<ShardMap> shard_map = codec::decode_shard_map(record);
   if (!shard_map) return shard_map.error();

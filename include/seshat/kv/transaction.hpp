@@ -44,6 +44,7 @@ struct WatchedKey {
 class TransactionQueue {
  public:
   using Words = std::vector<std::string>;  // a command's name and arguments
+  // A command that was queued after MULTI.
   struct Queued {
     const Command* command;
     Words words;
@@ -84,6 +85,7 @@ class TransactionQueue {
     commands_.push_back({&command, {args.begin(), args.end()}});
     size_bytes_ += size_of(args);
   }
+  // Returns whether the client may watch `keys` more keys without exceeding the limit.
   [[nodiscard]] bool may_watch(std::size_t keys) const {
     return watched_keys_.size() + keys <= kMaxWatchedKeys;
   }
@@ -145,6 +147,8 @@ class ArgumentReader {
   [[nodiscard]] bool failed() const { return failed_; }
   [[nodiscard]] bool at_end() const { return unread_arguments_.empty(); }
 
+  // Consumes and returns the next `count` arguments. Marks the reader as failed if too few are
+  // left.
   [[nodiscard]] std::span<const std::string_view> take(std::uint64_t count) {
     if (failed_ || count > unread_arguments_.size()) {
       failed_ = true;

@@ -70,6 +70,7 @@ struct Selector {
   std::vector<std::string> commands;  // rules after +@all or -@all, in order, such as "+get"
 };
 
+// An ACL user.
 struct User {
   enum class PayloadSanitization : std::uint8_t { kSkip, kCheck };
 
@@ -96,11 +97,13 @@ inline constexpr std::string_view kUnknownCommandError = "Unknown command or cat
 // the function is empty, all names are valid.
 using NameCheck = std::function<std::string_view(std::string_view name, bool allows)>;
 
+// An invalid ACL rule, and the reason why it is invalid.
 struct RuleError {
   std::string rule;
   std::string_view why;
 };
 
+// Returns the ACL SETUSER rules that recreate `selector`.
 [[nodiscard]] std::vector<std::string> rules_of(const Selector& selector);
 
 // ---- Texts --------------------------------------------------------------------------------------
@@ -254,11 +257,13 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 
 namespace detail {
 
+// Returns whether `text` is a SHA-256 password hash: 64 lowercase hex digits.
 inline bool is_hash(std::string_view text) {
   constexpr std::size_t kDigits = 64;
   return text.size() == kDigits && text.find_first_not_of("0123456789abcdef") == text.npos;
 }
 
+// Applies an ACL rule that adds or removes a password. Returns an error text, or an empty string.
 inline std::string_view change_passwords(User& user, std::string_view rule) {
   const std::string hashed = with_hashed_password(rule);
   const std::string hash = hashed.substr(1);
@@ -289,6 +294,7 @@ inline std::string_view add_selector(User& user, std::string_view rule, const Na
   return {};
 }
 
+// Applies one rule of ACL SETUSER to `user`. Returns an error text, or "" on success.
 inline std::string_view apply_rule(User& user, std::string_view rule, const NameCheck& check) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule.empty()) return {};
@@ -382,6 +388,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
   return rules;
 }
 
+// Returns the user's ACL rules as one line, for ACL LIST.
 [[nodiscard]] inline std::string describe(const User& user) { return joined(rules_of(user), " "); }
 
 }  // namespace seshat::acl
@@ -456,6 +463,7 @@ inline constexpr char kPrefix = '\x70';
 inline constexpr std::string_view kFormatVersionLine = "1\n";
 
 inline std::string user_list_key() { return {kPrefix, '\0'}; }
+// Returns the key of the row that stores the ACL user `name`.
 inline std::string user_key(std::string_view name) {
   return std::string{kPrefix, '\1'} + std::string(name);
 }
@@ -476,6 +484,7 @@ class UserRows {
  public:
   explicit UserRows(Batch& batch) : batch_(batch) {}
 
+  // Returns whether reading a row has failed.
   [[nodiscard]] bool failed() const { return failed_; }
   [[nodiscard]] std::optional<std::string> get(const std::string& key) {
     std::string value;
@@ -519,6 +528,7 @@ inline void drop_repeated_selectors(acl::User& user) {
       user.selectors.end());
 }
 
+// Applies ACL SETUSER and writes its reply. Returns false if the stored users can't be read.
 inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
                      UserChanges& changes, resp::Writer& reply, ClusterVersion version) {
   const std::string_view name = arguments[1];

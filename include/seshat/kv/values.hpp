@@ -25,9 +25,9 @@ namespace seshat {
 struct ReadTimes {
   std::uint64_t state_ms = 0;
   std::uint64_t now_ms = 0;
-  // Whether a log entry has advanced state_ms since the request arrived. Hash fields then expire by
-  // state_ms alone. Otherwise a read of a large hash could wait forever, as field after field
-  // expires.
+  // Whether a log entry has advanced state_ms since the request arrived. If so, the expiry of hash
+  // fields is checked only against state_ms, not now_ms. Without this rule, a read of a large hash
+  // could wait forever while one field after another expires.
   bool is_fresh = false;
   // Returns the later of state_ms and now_ms, from which the remaining time to live is computed.
   [[nodiscard]] std::uint64_t latest_ms() const { return now_ms > state_ms ? now_ms : state_ms; }
@@ -35,7 +35,9 @@ struct ReadTimes {
 
 // Buffers for reads. Reusing them avoids an allocation for each read.
 struct ReadScratch {
+  // The encoded row key that is looked up.
   std::string map_key;
+  // The buffer for the encoded row that was read last.
   std::string record;
   // Counts of the keys that were found and not found.
   std::uint64_t hits = 0;
@@ -58,6 +60,7 @@ struct ReadScratch {
 [[nodiscard]] inline bool has_field_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
 }
+// Returns the expiry times of a hash's fields. The result is empty if `value` has none.
 [[nodiscard]] inline collections::FieldExpiryTimes field_times(const StoredValue& value) {
   return has_field_times(value) ? collections::FieldExpiryTimes::of(value.data)
                                       .value_or(collections::FieldExpiryTimes{})
@@ -75,8 +78,8 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// How far in the past a value's time in the expiry index may be when the value is written. due_ms()
-// raises earlier expiry times to this limit.
+// The maximum age of a time that is added to the expiry index. If a value is written with an older
+// expiry time, due_ms() raises that time to this limit.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if

@@ -89,13 +89,15 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot was taken while the transaction `hold` blocked writes. If `hold`
-  // is empty, returns whether the group owns all keys. Call read_info() first.
+  // Returns whether the snapshot is consistent for a backup. If a transaction id `hold` is given,
+  // that transaction must have been blocking writes when the snapshot was taken. Otherwise, the
+  // group must own all keys. Call read_info() first.
   [[nodiscard]] bool is_consistent_with(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
     return map_->get(transaction_key(hold), row) == Lookup::kFound;
   }
+  // Makes read() also return the ACL users.
   void include_users() { must_load_users_ = true; }
 
   // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
@@ -243,6 +245,7 @@ class BackupRecordReader {
   ChangedUsers users_;  // users that read() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
+  // The shard's record of which keys it owns. The backup skips all other keys.
   Ownership ownership_;
   std::size_t next_library_ = 0;
   std::string next_row_{1, kValuePrefix};
@@ -264,11 +267,14 @@ struct BackupStep {
   TransactionId hold = {};  // in a kBegin request: the transaction that blocks writes
 };
 
+// Manages the backups that clients are reading from this node.
 class Backups final : public BackupSource {
  public:
+  // The maximum number of backups that may run at the same time.
   static constexpr std::size_t kMaxBackups = 2;
   // The limit on partial backups: shard snapshots that other nodes read for their own backups.
   static constexpr std::size_t kMaxPartialBackups = 64;
+  // A backup ends if its client requests nothing for this long.
   static constexpr std::uint64_t kMaxIdleMs = 60'000;
   static constexpr std::size_t kChunkSizeBytes = 256 << 10;
 
@@ -348,13 +354,17 @@ class Backups final : public BackupSource {
     if (found != active_backups_.end() && !found->second.is_busy)
       found->second.groups.front().records->include_users();
   }
+  // Refuses new backups from now on, because the node is shutting down.
   void begin_stop() { is_stopping_ = true; }
+  // Ends the backup with this id, if it is still active.
   void end(std::uint64_t id) override {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end()) return;
     found->second.has_ended = true;
     if (!found->second.is_busy) mark_idle(found->second);
   }
+  // Runs pending retries, sends keepalives to other nodes that serve a backup, and ends idle
+  // backups.
   void tick() {
     for (const auto& repeat : std::exchange(retries_, {})) repeat();
     const std::uint64_t now_ms = environment_.clock.now_ms();
@@ -375,6 +385,7 @@ class Backups final : public BackupSource {
   using Step = BackupStep::Kind;
   using ReplyCallback = std::function<void(BackupStep)>;
   struct ActiveBackup;
+  // A Raft group that a running backup reads from this node's own replica.
   struct LocalGroup final : Waiter {
     LocalGroup(ActiveBackup& of, GroupId its_id) : job(of), id(its_id) {}
     void done(const Outcome& /*outcome*/) override {}
@@ -390,7 +401,8 @@ class Backups final : public BackupSource {
 
     ActiveBackup& job;
     const GroupId id;
-    std::shared_ptr<BackupRecordReader> records;  // the backup thread uses it during a read
+    // Used by the backup thread while it reads records.
+    std::shared_ptr<BackupRecordReader> records;
     backup::Info info;
   };
   struct ActiveBackup {
@@ -415,6 +427,7 @@ class Backups final : public BackupSource {
     bool has_ended = false;
   };
 
+  // The error for a backup whose shard snapshots do not show the same point in time.
   static constexpr std::string_view kInconsistentFreezeError =
       "TRYAGAIN the shards could not be frozen at one moment";
 
@@ -438,7 +451,8 @@ class Backups final : public BackupSource {
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
     if (environment_.routing.has_one_owner()) return begin(groups, begun);
-    // Flushing now shortens the time for which writes are blocked.
+    // Start writing the applied changes to RocksDB now, so that the snapshots block client writes
+    // for a shorter time.
     for (const GroupId group : groups) environment_.storage.write_soon(group);
     const TransactionId hold = environment_.coordinator->next_id();
     const auto frozen = [=, this,
@@ -461,6 +475,7 @@ class Backups final : public BackupSource {
               : frozen(Error{std::string(kInconsistentFreezeError)});
         }));
   }
+  // Returns whether the group has replicas on selected nodes only, rather than on every node.
   [[nodiscard]] bool is_placed(GroupId id) const {
     const GroupInfo* group = environment_.routing.find(id);
     return group != nullptr && group->is_placed;
@@ -472,6 +487,8 @@ class Backups final : public BackupSource {
       return job.second.groups.front().id != kFirstDataGroup;
     }));
   }
+  // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets one with an error
+  // text.
   void call(NodeId node, const BackupStep& step, const ReplyCallback& on_reply = {}) {
     Waiter& waiter = waiters_.add([node, on_reply](const Outcome* outcome) {
       BackupStep reply;
@@ -518,6 +535,7 @@ class Backups final : public BackupSource {
     mark_idle(job);
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
+  // Returns the metadata of the whole backup, combined from its local and remote shards.
   [[nodiscard]] backup::Info info_of(const ActiveBackup& job) const {
     backup::Info info = job.remote_info;
     for (const LocalGroup& group : job.groups) {
@@ -572,6 +590,7 @@ class Backups final : public BackupSource {
   // this node restarted.
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
   WorkPool pool_;  // one thread, started by the first backup
+  // Whether the thread of `pool_` was started.
   bool has_thread_ = false;
   bool is_stopping_ = false;
 };
@@ -691,6 +710,8 @@ class BackgroundSave {
   [[nodiscard]] const SaveStatus& status() const { return status_; }
 
  private:
+  // Reads the next chunk of the backup and writes it on a background thread. Repeats until the
+  // backup ends or fails.
   void read_next() {
     backups_.read(backup_.id, [this](const Result<std::string>& piece) {
       if (!piece) return end(piece.error());

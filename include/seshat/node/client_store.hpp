@@ -19,6 +19,7 @@
 
 namespace seshat {
 
+// Runs clients' reads and writes on this node's shards, or forwards them to the shard's leader.
 class ClientStore final : public ReplicatedStore, public Forwarding::Host {
  public:
   struct Environment {
@@ -124,6 +125,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] const RoutingTable& routing() const override { return node_.cluster.routing(); }
   [[nodiscard]] KeyReports& reports() override { return node_.reports; }
   [[nodiscard]] Backups& backups() override { return *backups_; }
+  // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
     if (placement().leader(group) == NodeId{}) return std::nullopt;
     return node_.groups[group].raft().is_leader();
@@ -137,6 +139,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
     return placement().replica_number(group);
   }
+  // Sends an encoded read to the group's leader, which executes it.
   void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
     if (!node_.lifecycle.is_serving() || !forwards(waiter))
       return waiter.failed(Refusal::kNotLeader);
@@ -178,12 +181,16 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     coordinator_.commit(limited, waited_ms, waiter);
   }
+  // Returns the last two-phase commit entry that this node has proposed to `group`.
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
     return coordinator_.last_proposal(group);
   }
+  // Returns the shard's key ownership and transaction locks.
   [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
     return node_.groups[group].guard();
   }
+  // Runs `work` when the shard map or the group's leader, key locks or key ownership change, or at
+  // the next tick.
   void await_change(GroupId group, std::function<void()> work) override {
     change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
@@ -228,15 +235,18 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     knows_all_users_ = all_users_known_index_ && raft.last_applied() >= *all_users_known_index_;
     return knows_all_users_;
   }
+  // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
     return node_.storage.cached(group);
   }
+  // Returns the internal id of each database, which is part of its row keys.
   [[nodiscard]] const DatabaseNumbers& databases(GroupId group) const override {
     return node_.groups[group].databases();
   }
   [[nodiscard]] KeyUses* key_uses(GroupId group) override {
     return &node_.groups[group].key_uses();
   }
+  // Returns the state machine's time and the leader's time, which a read uses to check key expiry.
   [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
     if (group == kSystemGroup) return {};
     const Shard& data = node_.groups[group];
@@ -324,6 +334,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         },
         node_.cluster.routing(), &coordinator_});
   }
+  // Releases unused snapshots, compacts this node's storage, and passes the result to `done`.
   void compact(const std::function<void(CallReply)>& done) {
     node_.snapshot_exchange.release_unused_snapshots();
     node_.storage.compact([this, done](const Result<void>& result) {
@@ -337,11 +348,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // What await_change() watches: the routing epoch, the version of the group's locks and key
   // ownership, the group's leader, and whether requests wait for an election.
   using WatchedState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
+  // A callback that waits until the state of `group` differs from `watched_state`.
   struct ChangeWaiter {
     GroupId group;
     WatchedState watched_state;
     std::function<void()> work;
   };
+  // Returns the group's routing, lock and leader state. Waiting requests watch it for changes.
   [[nodiscard]] WatchedState watched_state_of(GroupId group) const {
     return {routing().routing_epoch(), guard(group).current()->version, placement().leader(group),
             awaits_leader(group)};
@@ -353,6 +366,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       return Forwarding::SendResult::kNo;
     return to_send_result(node_.cluster.network()->forward(to, std::move(forwarded)));
   }
+  // Decodes and proposes a write that another node has forwarded.
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
@@ -376,6 +390,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
     return to_send_result(node_.cluster.send(to, std::move(message)));
   }
+  // Answers a backup request or a remote read from another node.
   void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
                  Waiter& waiter) override {
     if (kind == MessageKind::kBackupRequest) return backups_->answer(body, waiter);
@@ -391,6 +406,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return pushed == PeerLink::PushResult::kTooLarge ? Forwarding::SendResult::kTooLarge
                                                      : Forwarding::SendResult::kNo;
   }
+  // Adds this node's write limits and, for scripts, the disk state to `operation`, and proposes it.
   Index append(GroupId group, Operation&& operation, Waiter& waiter) {
     node_.limits.stamp(operation);
     if (has_scripts(operation.type))
@@ -398,9 +414,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
           operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
     return node_.groups[group].propose(std::move(operation), waiter);
   }
-  // Returns how full the disks are, to be recorded in a script's log entry. kLow still lets scripts
-  // run that drain a queue, until half of the reserve limits.min_free_disk_mb is used up. That
-  // threshold is checked only against this node's disk.
+  // Returns how full the disks are. The result is stored in a script's log entry. With kLow,
+  // scripts that drain a queue may still run. kLow becomes kFull when less than half of
+  // limits.min_free_disk_mb is free; that threshold is checked only on this node's disk.
   [[nodiscard]] DiskState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
       return DiskState::kHasRoom;
@@ -439,6 +455,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return !node_.groups[group].raft().is_leader() && placement().leader(group) != NodeId{} &&
            !node_.lifecycle.failure;
   }
+  // Returns the reason for refusing a request to a group that has no replica on this node.
   [[nodiscard]] Refusal refusal_without_replica(GroupId group) const {
     return placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
                                                           : Refusal::kNotLeader;
@@ -447,18 +464,23 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   const Environment node_;
   Coordinator coordinator_;
   Forwarding forwarding_;
+  // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
   Elections elections_{node_.config, node_.clock, node_.cluster};
   std::unique_ptr<Backups> backups_ = make_backups();
+  // The pending calls of await_change().
   std::vector<ChangeWaiter> change_waiters_;
   std::uint64_t read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_map_changed()
   KeyUnits former_slots_;  // slots that have recently moved away from this node's shards
   std::uint64_t former_slots_expiry_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
+  // Whether this node has applied enough of the log to know all ACL users.
   bool knows_all_users_ = false;
+  // Whether requests may have to wait for a new cluster to raise its version; see
+  // pause_for_version().
   bool awaits_cluster_version_ = false;
   std::uint64_t version_wait_deadline_ms_ = 0;  // deadline of pause_for_version(); 0: not set yet
-  std::optional<Index> all_users_known_index_;  // log index at which all ACL users are known
+  std::optional<Index> all_users_known_index_;  // applying up to this index loads all ACL users
   std::set<GroupId> paused_groups_;             // groups with too many forwarded writes in flight
 };
 

@@ -49,6 +49,7 @@
 
 namespace seshat {
 
+// Manages this node's cluster membership: joining, peer handshakes and the system Raft group.
 class ClusterMember final : public Group,
                             public Publishing::Host,
                             private ClusterChanges::OtherNodes {
@@ -95,21 +96,29 @@ class ClusterMember final : public Group,
   // ---- the event loop
   void tick() override;
   [[nodiscard]] StateMachine& machine() override { return machine_; }
+  // Reloads the cluster's records after the system group's state has changed.
   void state_changed() override { read_records(); }
+  // Adds the system group's hashes of recent writes to `status`.
   void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
   // Updates this node's handshake message (Hello), and recomputes in which groups it may vote.
   void refresh_hello_and_voting();
+  // Logs which members have lost Raft log entries.
   void log_lost_entries() { lost_entries_logger_.log(replicas_); }
 
   // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
   void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& answer);
+  // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node must
+  // refuse it.
   void peer_up(NodeId peer, const Hello& hello);
+  // Handles a peer's refusal of this node's handshake.
   void peer_refused(NodeId peer, const HelloReply& refusal);
+  // Handles a join or admin request from another node.
   void handle(const CallRequest& request, std::function<void(CallReply)> answer);
   void on_peer_status(NodeId peer, NodeStatus status) {
     placement_.heard(peer, status);
     peer_statuses_.heard(peer, std::move(status), environment_.clock.now_ms());
   }
+  // Handles an operator's request, such as removing a node, and passes the reply to `done`.
   void administer(const AdminRequest& request, std::function<void(CallReply)> done) {
     cluster_changes_->administer(request, std::move(done));
   }
@@ -152,10 +161,14 @@ class ClusterMember final : public Group,
            (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kConnectGraceMs);
   }
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
+  // Returns this node's attempt to join a cluster, or null if it is not joining.
   [[nodiscard]] const Joining* joining() const { return joining_.get(); }
+  // Returns whether a background read of the system group's records, such as the shard map, is
+  // running.
   [[nodiscard]] bool is_reading_records() const { return is_reading_records_; }
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
+  // Returns whether this node may vote in the system group.
   [[nodiscard]] bool may_vote() const { return may_vote_; }
   // Returns the address to dial for `member`. cluster.dial overrides the advertised address.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
@@ -197,6 +210,7 @@ class ClusterMember final : public Group,
     bool voted_for_another = false;
     friend bool operator==(const RaftHistory&, const RaftHistory&) = default;
   };
+  // The parts of this node's state that its handshake message (Hello) depends on.
   struct HelloState {
     RaftHistory raft_history;
     std::uint64_t membership_version = 0;
@@ -210,6 +224,7 @@ class ClusterMember final : public Group,
     if (!is_connected(node)) return std::nullopt;
     return peer_statuses_.fresh_status(node, environment_.clock.now_ms());
   }
+  // Sends an RPC to `node`, and passes the reply to `answer` on the event loop.
   void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) override {
     const auto on_reply = [this, answer = std::move(answer)](Result<CallReply> reply) {
       const CallStatus no_answer =
@@ -222,6 +237,8 @@ class ClusterMember final : public Group,
     network_->call(dial_addr(node), request, kCallTimeoutMs, on_reply);
   }
 
+  // Returns whether all local Raft logs are empty, and whether any replica has voted for another
+  // node.
   [[nodiscard]] RaftHistory raft_history() const {
     RaftHistory history;
     for (const auto& [group, replica] : replicas_) {
@@ -232,6 +249,7 @@ class ClusterMember final : public Group,
     }
     return history;
   }
+  // Returns this node's handshake message for its peers.
   [[nodiscard]] Hello own_hello() const {
     const RaftHistory now = raft_history();
     return membership_.hello(now.log_is_empty, now.voted_for_another);
@@ -253,8 +271,11 @@ class ClusterMember final : public Group,
     if (!opened) routing_ = before;
     return opened;
   }
+  // Makes this node the only voter of the shards named by `seshat recover --shards`.
   void recover_shards();
   void read_records();
+  // Adopts the membership and the shard map that read_records() has read. A read error stops the
+  // node.
   void set_records(const Result<std::optional<ClusterMembership>>& membership,
                    const Result<std::optional<ShardMap>>& shard_map);
   // Disconnects peers that were accepted earlier, but that the new membership record refuses.
@@ -268,6 +289,7 @@ class ClusterMember final : public Group,
       }
     }
   }
+  // Recomputes which peers to connect to, and tells the network if they have changed.
   void refresh_peers() {
     if (network_ == nullptr) return;
     if (peer_statuses_.set(dialed())) network_->set_peers(peer_statuses_.dialed());
@@ -293,7 +315,9 @@ class ClusterMember final : public Group,
     logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
   }
   void check_join_addr();
+  // Creates a new cluster with the members in `origin`, and stops trying to join one.
   void become_founder(const Origin& origin);
+  // Removes a member that has lost its disk, so that it can join again.
   void replace_member(NodeId node, const std::function<void(CallReply)>& answer);
   void continue_joining() {
     if (!joining_) return;
@@ -348,8 +372,8 @@ class ClusterMember final : public Group,
                         environment_.config.cluster.replace_after_secs * 1000}};
   LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_peer_cleanup_ms_ = 0;
-  std::optional<HelloState> hello_state_;  // inputs of the current handshake message
-  bool has_reached_majority_ = false;      // this node has reached a majority since it started
+  std::optional<HelloState> hello_state_;  // the state from which the current Hello was built
+  bool has_reached_majority_ = false;      // a majority was reachable at least once
   bool has_voted_ = false;
   bool may_vote_ = false;
   bool was_removed_ = false;
@@ -413,7 +437,8 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (!resolved->warning.empty()) logger_.warn(resolved->warning);
   if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
   membership_.set_founders(resolved->origin.founders, resolved->origin.incarnations);
-  // Check how the node first started, not its settings, which may have changed since then.
+  // Determine whether the node began as a cluster of one. Use its recorded origin, because its
+  // settings may have changed since the first start.
   const bool was_alone = !resolved->origin.joins() && resolved->origin.founders.size() == 1;
   storage.set_ends_on_damage(membership_.record() ? membership_.roles().voters.size() > 1
                                                   : !was_alone);
@@ -540,7 +565,8 @@ inline void ClusterMember::check_join_addr() {
 inline void ClusterMember::tick() {
   if (!first_tick_ms_) first_tick_ms_ = environment_.clock.now_ms();
   continue_joining();
-  // Make no changes while a newer membership or shard map is being read: they could undo it.
+  // Propose no cluster changes while a newer membership or shard map is being read from disk. A
+  // change based on the old record could overwrite the new one.
   if (!is_reading_records_) cluster_changes_->tick();
   if (raft().is_leader() && !is_reading_records_ && !is_stopping_)
     record_writer_->propose_next_change();
@@ -570,8 +596,9 @@ inline void ClusterMember::recover_shards() {
 }
 
 // Updates this node's handshake message and its permission to vote. In a shard that only some nodes
-// replicate, it votes only after it has reached a majority of the cluster. Otherwise nodes declared
-// lost could return and elect a shard leader before they learn that they are fenced.
+// replicate, this node may vote only after it has contacted a majority of the cluster. Otherwise,
+// nodes that a recovery has locked out could return and elect a shard leader before they learn of
+// the lockout.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -654,9 +681,10 @@ inline void ClusterMember::replace_member(NodeId node,
 
 inline void ClusterMember::answer_hello(const Hello& hello,
                                         const std::function<void(HelloReply)>& answer) {
-  // Delay the reply until this node has joined: it can't check a peer without the cluster id. A
-  // node that restarted while joining has the id, and replies at once. Its peers can then send it
-  // the membership that completes the join, even if the node at cluster.join_addr is gone.
+  // Delay the reply while this node is joining and lacks the cluster id, which it needs to check
+  // the peer. After a restart during the join, the id is known, so reply at once. The peers can
+  // then complete the join by sending the membership, even if the node at cluster.join_addr is
+  // gone.
   if (joining_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. The reply to the join request may be
     // lost, and the node that got the request may have left since.

@@ -57,8 +57,10 @@
 
 namespace seshat {
 
+// Runs the two-phase commit of operations that span several shards.
 class Coordinator {
  public:
+  // How long a two-phase commit entry is retried, and how long a transaction may stay unfinished.
   static constexpr std::uint64_t kTimeoutMs = 2'000;
 
   // A local shard replica that has unfinished multi-shard transactions.
@@ -73,8 +75,8 @@ class Coordinator {
   Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
       : store_(store), clock_(clock), coordinator_id_(origin) {}
 
-  // Makes one attempt to commit a multi-shard operation whose request has already waited
-  // `waited_ms`. Calls the waiter as Replica::propose does.
+  // Makes one attempt to commit a multi-shard operation, and reports the result to `waiter` as
+  // Replica::propose() does. `waited_ms` is how long the request has already waited.
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kMaxWaitWithoutPriorityMs = 100;
     if (operation.routing_epoch != store_.routing().routing_epoch())
@@ -86,9 +88,9 @@ class Coordinator {
       return lock_whole_shards(attempt, waited_ms);
     }
     attempt->home = parts.rbegin()->first;
-    // Give the transaction a lock priority (`rank`; see node/lock_queue.hpp). A transaction over
-    // two shards locks them in order and can't deadlock, so it gets a priority only after a long
-    // wait.
+    // Give the transaction a lock priority (`rank`; see node/lock_queue.hpp). A transaction with
+    // only two shards gets a priority only after a long wait, because it locks the shards in order
+    // and can't deadlock.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->rank = waited_ms + 1;
     prepare(attempt);
@@ -108,13 +110,15 @@ class Coordinator {
                             .routing_epoch = store_.routing().routing_epoch()};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
     for (const GroupId shard : store_.routing().shards()) attempt->split_operation.parts()[shard];
-    lock_whole_shards(attempt, UINT32_MAX);  // the longest wait gives the highest lock priority
+    // Pass the maximum `waited_ms`, for the top lock priority.
+    lock_whole_shards(attempt, UINT32_MAX);
   }
   // Releases the locks of transaction `id` in `shards`, without committing it.
   void release(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards)
       propose_with_retries(shard, {.kind = Kind::kFinish, .id = id});
   }
+  // Returns a new transaction id. Its timestamp follows the wall clock, and always rises.
   [[nodiscard]] TransactionId next_id() {
     return {last_id_timestamp_ = std::max(last_id_timestamp_ + 1, clock_.wall_ms() << 10),
             coordinator_id_};
@@ -131,6 +135,7 @@ class Coordinator {
 
  private:
   using Kind = CommitStep::Kind;
+  // The phase of a two-phase commit. In kDeciding, the commit decision has been proposed.
   enum class State : std::uint8_t { kPreparing, kDeciding, kEnded };
 
   // One attempt to commit a multi-shard operation.
@@ -187,6 +192,8 @@ class Coordinator {
     }
   }
 
+  // Starts the first phase of the two-phase commit. Proposes a prepare entry to every participating
+  // shard except the home shard, whose log decides the transaction.
   void prepare(const AttemptPtr& attempt) {
     if (attempt->is_prepared()) return propose_commit(attempt);
     for (const auto& part : attempt->split_operation.parts()) {
@@ -281,10 +288,13 @@ class Coordinator {
     return store_.propose(shard, std::move(operation), waiter);
   }
 
+  // Returns whether a request that failed with `refusal` may have been executed nevertheless.
   [[nodiscard]] static bool may_have_run(Refusal refusal) {
     return is_outcome_unknown(refusal) || refusal == Refusal::kReplyTooLarge;
   }
 
+  // Stores a shard's replies in its part of the transaction. Returns false if `outcome` has no
+  // valid replies.
   [[nodiscard]] static bool store_shard_replies(Attempt& attempt, GroupId shard,
                                                 const Outcome& outcome) {
     TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
@@ -295,8 +305,8 @@ class Coordinator {
     return true;
   }
 
-  // Returns the outcome of the whole operation, given the outcome from a shard that did not execute
-  // its share of the commands.
+  // Returns the outcome of an aborted multi-shard operation. `part_outcome` comes from a shard that
+  // did not execute its commands.
   [[nodiscard]] Outcome outcome_after_abort(const Attempt& attempt, const Outcome& part_outcome) {
     if (part_outcome.kind == Outcome::Kind::kNone)
       return attempt.split_operation.aborted_outcome(part_outcome);
@@ -331,6 +341,7 @@ class Coordinator {
       TransactionId id, GroupId home, const std::vector<GroupId>& participants,
       const std::function<bool(GroupId)>& writes,
       const std::function<void(bool)>& then = [](bool) {}) {
+    // Counts the outstanding replies of the participants, and records whether all succeeded.
     struct Progress {
       std::size_t pending_replies;
       bool ok = true;
@@ -349,8 +360,8 @@ class Coordinator {
     ended(true);
   }
 
-  // Resolves an in-doubt transaction. Asks the `home` shard, which stores the decision, to abort it
-  // unless it has committed, and passes the result on to the participants.
+  // Resolves an in-doubt transaction. Asks the shard that stores the decision (`home`) to abort the
+  // transaction unless it has already committed. Then sends the decision to the participants.
   void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release(id, participants);
     propose_with_retries(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
@@ -369,8 +380,8 @@ class Coordinator {
       std::uint64_t deadline_ms = 0) {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTimeoutMs;
     if (store_.routing().find(shard) == nullptr) return done(nullptr);  // the shard map is stale
-    // Report success for a shard that the cluster has given up for good. Such a shard has no locks
-    // and no commit decisions; see MoveSender::may_give_up_keys().
+    // Report success if the cluster has permanently abandoned the shard, because such a shard has
+    // no locks and no commit decisions; see MoveSender::may_give_up_keys().
     if (const Outcome nothing; store_.routing().find(shard)->is_abandoned) return done(&nothing);
     Waiter& waiter = waiters_.add([done](const Outcome& outcome) { done(&outcome); },
                                   [=, this](Refusal) {
@@ -384,10 +395,13 @@ class Coordinator {
                     store_.propose(shard, {OperationType::kCommitStep, 0, {encoded_step}}, waiter));
   }
 
+  // Remembers `mark` as the latest write proposed to `shard`, unless the write was refused.
   void record_proposal(GroupId shard, WriteMark mark) {
     if (!mark.was_refused()) last_proposals_.at(shard.value) = mark;
   }
 
+  // Finishes the two-phase commits that have stayed prepared or committed in a local shard for
+  // kTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<LocalShard>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto before = std::exchange(transaction_seen_at_ms_, {});
@@ -416,7 +430,9 @@ class Coordinator {
   const NodeClock& clock_;
   const std::uint64_t coordinator_id_;
   std::uint64_t last_id_timestamp_ = 0;
+  // Holds the callbacks that wait for the outcomes of this coordinator's proposals.
   CallbackWaiters waiters_;
+  // The last two-phase commit entry that this coordinator has proposed to each shard.
   std::array<WriteMark, kMaxGroups> last_proposals_{};
   // Finished transactions, by the shard that stores their commit decision. The next tick() tells
   // each shard to delete these decisions.

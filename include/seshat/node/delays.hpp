@@ -59,6 +59,7 @@ class ApplyLag {
 
  private:
   static constexpr std::uint64_t kSampleIntervalMs = 100;
+  // How long samples are kept.
   static constexpr std::uint64_t kHistoryMs = 2000;
 
   struct CommitSample {
@@ -132,10 +133,12 @@ class RoundTrips {
   [[nodiscard]] const std::map<NodeId, Histogram>& times() const { return histograms_by_peer_; }
 
  private:
+  // A heartbeat round, and when the leader sent it.
   struct Round {
     std::uint64_t number = 0;
     Time sent_at;
   };
+  // The recent heartbeats of one Raft group, kept to measure round-trip times.
   struct GroupHeartbeats {
     Term term;
     std::uint64_t last_sent_round = 0;
@@ -221,6 +224,7 @@ class Batching {
     Clock::time_point started_at;
   };
 
+  // Updates the average replication time, if the batch that is being timed has now committed.
   void note_commit(std::uint64_t committed, Clock::time_point now) {
     if (!timed_round_ || committed < timed_round_->last_index) return;
     round_time_ += (now - timed_round_->started_at - round_time_) / 8;
@@ -240,6 +244,7 @@ class Batching {
   std::optional<Clock::time_point> deadline_;  // when the held-back writes must be sent, if any
   std::uint64_t expected_writes_ = 0;          // recent peak number of uncommitted writes
   Clock::duration round_time_{};               // moving average of the time to replicate a batch
+  // The batch whose replication time is being measured, if any.
   std::optional<Round> timed_round_;
   std::uint64_t delayed_rounds_ = 0;
 };

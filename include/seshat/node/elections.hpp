@@ -22,6 +22,8 @@
 
 namespace seshat {
 
+// Tracks the groups that should elect a leader soon, so that their requests wait instead of
+// failing.
 class Elections {
  public:
   Elections(const Config& config, const Clock& clock, const ClusterMember& cluster)
@@ -44,8 +46,8 @@ class Elections {
         awaited |= bit_of(shard->id());
       }
     }
-    // Flag that some group's wait has ended while other groups still wait. If no group waits any
-    // more, the caller learns that from the return value.
+    // Remember if one group has stopped waiting for a leader while other groups still wait. The
+    // flag is not needed when no group waits, because the return value reports that.
     has_leader_wait_ended_ =
         has_leader_wait_ended_ || (awaited != 0 && (electing_groups_mask_ & ~awaited) != 0);
     electing_groups_mask_ = awaited;
@@ -55,8 +57,8 @@ class Elections {
   [[nodiscard]] bool is_awaited(GroupId group) const {
     return (electing_groups_mask_ & bit_of(group)) != 0;
   }
-  // Returns and clears a flag that says: requests for some group have stopped waiting for its
-  // election, while other groups still lack a leader.
+  // Returns whether, since the last call, requests have stopped waiting for one group's election
+  // while other groups still lacked a leader.
   [[nodiscard]] bool take_leader_wait_ended() {
     return std::exchange(has_leader_wait_ended_, false);
   }
@@ -97,6 +99,8 @@ class Elections {
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
   std::uint64_t electing_groups_mask_ =
       0;  // one bit for each group whose requests wait for a leader
+  // Whether requests have stopped waiting for one group's election while other groups still lack a
+  // leader.
   bool has_leader_wait_ended_ = false;
 };
 

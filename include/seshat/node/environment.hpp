@@ -36,6 +36,7 @@ class NodeClock : public Clock {
   [[nodiscard]] virtual std::chrono::steady_clock::time_point steady_now() const = 0;
 };
 
+// A NodeClock that reads the operating system's clocks.
 class SystemClock final : public NodeClock {
  public:
   [[nodiscard]] std::uint64_t now_ms() const override { return boot_clock_.now_ms(); }
@@ -48,6 +49,7 @@ class SystemClock final : public NodeClock {
   BootClock boot_clock_;
 };
 
+// The dependencies that a Node receives from its creator, such as storage, network and clock.
 struct NodeEnvironment {
   using Connect =
       std::function<Result<std::unique_ptr<Network>>(const NetworkSettings&, PeerEvents&)>;

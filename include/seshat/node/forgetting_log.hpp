@@ -14,6 +14,7 @@
 
 namespace seshat {
 
+// Logs when a member has lost Raft entries that it had acknowledged, and when it has caught up.
 class LostEntriesLogger {
  public:
   LostEntriesLogger(const Logger& logger, const std::string& data_dir)
@@ -73,7 +74,7 @@ class LostEntriesLogger {
   std::map<GroupId, std::vector<NodeId>>
       logged_members_;  // members already logged as having lost entries
   std::set<GroupId>
-      groups_to_warn_about_;  // groups in which this node's lost entries are not logged yet
+      groups_to_warn_about_;  // groups in which this node lost entries; a warning is still due
 };
 
 }  // namespace seshat

@@ -20,6 +20,7 @@
 
 namespace seshat {
 
+// The base class of a node's Raft groups: the system group, the shards and the SQL group.
 class Group {
  public:
   // The arguments of start().
@@ -44,6 +45,7 @@ class Group {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
                                          options.request_timeout_ms, options.environment);
   }
+  // Does the group's periodic work.
   virtual void tick() = 0;
   // Passes the Raft output of this loop iteration to the disk and the network. If `holds_proposals`
   // is set, new proposals may wait for a larger batch (see Batching).

@@ -24,6 +24,7 @@
 
 namespace seshat {
 
+// The Raft groups that this node has opened.
 class Groups final : public LogStore {
  public:
   Groups(Storage& storage, const NodeClock& clock) : storage_(storage), clock_(clock) {}
@@ -107,8 +108,8 @@ class Groups final : public LogStore {
   void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
 
  private:
-  // Returns whether new proposals should wait for a larger batch. The logs of all shards that this
-  // node leads count as one log.
+  // Returns whether new proposals should wait for a larger batch. The decision uses the combined
+  // entry counts of all shards that this node leads.
   [[nodiscard]] bool delays_proposals() {
     Batching::Log log{};
     std::uint64_t led = 0;  // bit mask of the shards that this node leads
@@ -123,6 +124,8 @@ class Groups final : public LogStore {
     if (std::exchange(led_shards_mask_, led) != led) batching_.reset();
     return led != 0 && batching_.should_wait(log, clock_.steady_now());
   }
+  // Warns the groups other than `except` of a large write, so that they do not mistake the busy
+  // disk for a stalled one.
   void expect_busy_disk(std::size_t size_bytes, std::optional<GroupId> except) {
     constexpr std::size_t kLargeWriteBytes = 1 << 20;
     if (size_bytes < kLargeWriteBytes) return;
@@ -138,6 +141,7 @@ class Groups final : public LogStore {
   std::vector<Group*> groups_;
   std::array<Group*, kMaxGroups> groups_by_id_{};
   std::map<GroupId, Replica*> replicas_;
+  // Decides whether to delay proposals, so that they form larger batches.
   Batching batching_;
   std::uint64_t led_shards_mask_ = 0;
   std::uint64_t last_index_sum_ = 0;  // sum of all applied and durable indexes at the last tick

@@ -18,6 +18,7 @@
 
 namespace seshat {
 
+// Receives events from the storage and network threads, and passes them to the node's components.
 class Inbox final : public StoreEvents, public PeerEvents {
  public:
   // The components of the node to which the inbox passes events.
@@ -52,6 +53,8 @@ class Inbox final : public StoreEvents, public PeerEvents {
       node_.groups.find(group)->state_changed();
     });
   }
+  // Has the event loop process the queued storage events: on this thread if `has_time`, or else on
+  // the loop's own thread.
   void on_batch_end(bool has_time) override {
     if (node_.mailbox.claim_wake_up())
       has_time ? node_.callbacks.run_loop() : node_.callbacks.wake();
@@ -182,6 +185,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     node_.cluster.on_peer_status(from, *std::move(frame.status));
     node_.refresh_placement();
   }
+  // Tells the replicas and other components that the connection to `peer` is lost.
   void peer_down(NodeId peer, const std::string& reason) {
     node_.logger.debug("peer is down", {{"peer", peer}, {"reason", reason}});
     for (const auto& [id, replica] : node_.groups.replicas()) replica->unreachable(peer);

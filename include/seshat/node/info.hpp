@@ -198,6 +198,7 @@ inline void append_store(std::string& out, const StoreStats& stats, bool disk_lo
   line(out, "store_last_snapshot_ms", stats.last_snapshot_build_ms);
 }
 
+// Appends the INFO section "raft".
 inline void append_raft(std::string& out, const Sources& node) {
   const Membership& membership = node.cluster.membership();
   line(out, "raft_node_id", node.cluster.id().value);
@@ -247,6 +248,8 @@ inline void append_persistence(std::string& out, const Sources& node) {
   line(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
 }
 
+// Returns the shard's key count, size and write rate. If this node has no replica of the shard,
+// uses the values that another node has reported.
 inline ShardUsage usage_of(const Sources& node, GroupId shard) {
   if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
   const auto state = detail::read_state(node.storage.cached(shard), kDataStateKey);
@@ -387,8 +390,8 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
       node.cluster.reaches_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
-  // Check for a majority even though there is a leader. Members that have lost log entries still
-  // answer heartbeats, so the leader does not step down even if it can't commit.
+  // Having a leader does not prove that the group can commit, so check for a majority. Members that
+  // have lost log entries still answer heartbeats, which keeps the leader from stepping down.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
@@ -431,10 +434,12 @@ inline std::string missing_members(const ClusterMember& cluster) {
   return text;
 }
 
+// Reports this node's state for INFO, metrics and status requests.
 class View final : public NodeView {
  public:
   explicit View(const Sources& node) : node_(node) {}
 
+  // Returns the node's components from which this view reads its data.
   [[nodiscard]] const Sources& sources() const { return node_; }
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
@@ -462,6 +467,8 @@ class View final : public NodeView {
     if (section == "persistence") return append_persistence(out, node_);
     if (section == "keyspace") return append_keyspace(out, node_);
   }
+  // Returns whether this node is the cluster's only member, and has yet to elect itself in a group
+  // other than the SQL group.
   [[nodiscard]] bool is_starting_alone() const override {
     return !node_.cluster.is_joining() && node_.cluster.membership().members().size() <= 1 &&
            std::any_of(node_.groups.replicas().begin(), node_.groups.replicas().end(),
@@ -482,6 +489,7 @@ class View final : public NodeView {
   [[nodiscard]] std::uint64_t keys_expired() const override {
     return node_.groups.sum(&Shard::keys_expired);
   }
+  // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] std::string waits_for() const override {
     const ClusterMember& cluster = node_.cluster;
     if (cluster.is_joining()) return cluster.joining()->waits_for();
@@ -560,8 +568,8 @@ class View final : public NodeView {
 
  private:
   const Sources node_;
-  // Until this time, the node is ready only if it reaches every voter that other nodes reach. Two
-  // minutes are enough for cached DNS records to expire.
+  // Until this deadline, the node reports "not ready" if it can't reach a voter that other nodes
+  // reach. The wait is two minutes, so that cached DNS records can expire.
   const std::uint64_t peer_wait_deadline_ms_ = node_.clock.now_ms() + 120'000;
   mutable bool has_been_ready_ = false;
 };

@@ -58,6 +58,7 @@ class NodeView {
   [[nodiscard]] virtual const Clock& clock() const = 0;
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
+  // Returns the shard's key count, data size and write rate.
   [[nodiscard]] virtual ShardUsage usage_of(GroupId shard) const = 0;
   // Returns how many other voters have all committed entries of the group. Returns nullopt if this
   // node is not the group's leader.
@@ -72,6 +73,7 @@ class NodeView {
       const std::function<void(GroupId, const raft::Raft&)>& visit) const = 0;
 };
 
+// The interface through which the server and the event loop use this process's Node.
 class LocalNode {
  public:
   // Callbacks that notify the event loop. The node calls one of them when drain() has work.
@@ -83,11 +85,13 @@ class LocalNode {
 
   virtual ~LocalNode() = default;
   [[nodiscard]] virtual ReplicatedStore& store() = 0;
+  // Returns the read-only interface to the node's status and metrics.
   [[nodiscard]] virtual const NodeView& view() const = 0;
 
   // ---- the event loop
   // Returns whether some shard has no reachable leader now, but should elect one soon.
   [[nodiscard]] virtual bool check_pending_elections() = 0;
+  // Runs the node's periodic work.
   virtual void tick() = 0;
   // Returns the time until the next tick() is due. The interval is long while the node is idle.
   [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
@@ -100,8 +104,9 @@ class LocalNode {
   // Returns the time by which end_iteration() must be called to send delayed proposals, if any.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
-  // Ends each pause of client requests whose cause is gone, such as a full log or an election.
-  // Returns true if a pause has ended, so that the caller should resume the requests.
+  // Ends the pauses of client requests that are no longer needed, for example because the log has
+  // room again or an election is over. Returns true if a pause has ended; the caller should then
+  // resume the requests.
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
   // Sets the handler that executes reads for nodes that have no replica of a shard. Without a
@@ -133,6 +138,7 @@ class LocalNode {
   // Begins a graceful shutdown: refuses new proposals, and transfers leadership once the pending
   // proposals are complete.
   virtual void begin_shutdown() = 0;
+  // Returns whether the graceful shutdown has finished its work, so that the node can stop.
   [[nodiscard]] virtual bool may_stop() const = 0;
   // Fails all requests that wait for the disk or for other nodes. Writes fail as "outcome unknown".
   virtual void refuse_waiting() = 0;

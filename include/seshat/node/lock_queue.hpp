@@ -29,6 +29,7 @@
 
 namespace seshat {
 
+// Holds operations on a shard's leader until their keys are unlocked, then appends them to the log.
 class LockQueue {
  public:
   using AppendToLog = std::function<Index(Operation, Waiter&)>;
@@ -86,6 +87,7 @@ class LockQueue {
 
  private:
   static constexpr std::size_t kMaxQueuedOperations = 512;
+  // How long an operation may wait for key locks before its outcome is kRetry.
   static constexpr std::uint64_t kMaxWaitMs = 500;
 
   struct QueuedOperation {
@@ -105,9 +107,9 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether `next` can run (kFree), must wait (kWait) or must be retried from the start
-  // (kMoved). `position` is its position in the queue. The prepare of a two-phase commit does not
-  // overtake earlier operations that wait for the same locks.
+  // Returns whether the operation `next`, queued at `position`, can run (kFree), must wait (kWait)
+  // or must be retried from the start (kMoved). The prepare step of a two-phase commit never
+  // overtakes earlier operations that wait for the same locks.
   [[nodiscard]] Guard::Verdict check(QueuedOperation& next, Queue::iterator position) const {
     const Guard& guard = *guard_.current();
     const Guard::Verdict verdict =
@@ -139,15 +141,20 @@ class LockQueue {
     return next.waits_for_lock ? Guard::Verdict::kWait : Guard::Verdict::kFree;
   }
 
+  // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank
+  // wins, then the lower id. Rank 0 never wins.
   [[nodiscard]] static bool outranks(const CommitStep& one, const CommitStep& other) {
     return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
   }
 
+  // Returns whether the log has an unapplied entry that releases the locks of transaction `id`.
   [[nodiscard]] bool has_pending_unlock(TransactionId id) const {
     return std::ranges::any_of(unapplied_lock_entries_, [&](const auto& each) {
       return each.step.id == id && each.step.kind == CommitStep::Kind::kFinish;
     });
   }
+  // Appends the operation to the Raft log, and returns its index, or 0 if it was refused. Remembers
+  // entries that take or release locks until they are applied.
   Index append(Operation operation, QueuedOperation& next) {
     const Index index = append_to_log_(std::move(operation), next.take_waiter());
     if (index == Index{} || !next.step || next.step->kind > CommitStep::Kind::kFinish) return index;
@@ -155,6 +162,7 @@ class LockQueue {
     unapplied_lock_entries_.push_back({*next.step, index, std::move(next.read_write_set)});
     return index;
   }
+  // Returns a queued operation to its proposer, unexecuted, with the outcome kRetry.
   static void refuse(QueuedOperation& next) {
     next.take_waiter().done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
   }

@@ -50,9 +50,11 @@ struct GroupMetrics {
   }
 };
 
+// A snapshot of one node's Raft, cluster and storage metrics.
 struct NodeMetrics {
   NodeId id;
   std::vector<GroupMetrics> groups;
+  // The number of nodes in the cluster.
   std::size_t members = 0;
   std::size_t reachable_members = 0;  // members that this node reaches, including itself
   std::size_t shards = 0;             // number of shards that own keys
@@ -61,6 +63,7 @@ struct NodeMetrics {
   std::size_t prepared_transactions = 0;
   std::uint64_t keys_expired = 0;
   std::uint64_t state_differences = 0;  // mismatches between replicas (node/state_check.hpp)
+  // The round-trip times to each peer.
   std::map<NodeId, Histogram> round_trips;
   StoreStats store;
   bool disk_low = false;
@@ -71,7 +74,7 @@ struct NodeMetrics {
       no_majority_reason;   // why some group has no reachable majority; empty if all have one
   std::string not_serving;  // why this node can't serve or redirect clients; empty if it can
   std::uint64_t entries_behind = 0;  // committed entries not applied yet, summed over the shards
-  std::uint64_t behind_ms = 0;       // how far applying lags behind committing in the slowest shard
+  std::uint64_t behind_ms = 0;       // delay from commit to apply in the slowest shard
 };
 
 namespace node_info {

@@ -36,21 +36,26 @@
 
 namespace seshat {
 
-// The services of the node, other than its ReplicatedStore, that moving keys between shards needs.
+// The node services that a move of keys between shards needs, in addition to ReplicatedStore.
 class MoveHost {
  public:
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
+  // Returns the counters of client traffic, to which a move adapts its rate.
   [[nodiscard]] virtual ClientActivity client_activity() const = 0;
   // Returns the rate limit for moves (cluster.move_mb_per_sec). 0 means that the rate adapts.
   [[nodiscard]] virtual std::uint64_t mb_per_sec() const = 0;
+  // Returns whether the system group has a known leader.
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
   // Returns the disk space that a move may use on each of a majority of the shard's replicas.
   [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
   [[nodiscard]] virtual std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const = 0;
+  // Returns the object that records changes to the moving keys while they are copied.
   [[nodiscard]] virtual ChangeRecorder& recorder(GroupId shard) = 0;
+  // Returns the index of the last applied log entry.
   [[nodiscard]] virtual Index applied(GroupId shard) const = 0;
+  // Asks the local replica of `shard` to catch up with its leader. Does not wait.
   virtual void catch_up(GroupId shard) = 0;
 
  protected:
@@ -99,9 +104,11 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
   void pause_for_ms(std::uint64_t ms) { paused_until_ms_ = now_ms() + ms; }
+  // Returns the record of which keys `shard` owns.
   [[nodiscard]] const Ownership& ownership(GroupId shard) const {
     return *store_.guard(shard).current()->ownership;
   }
+  // Proposes `step` to the log of `shard`. The previous step must have completed.
   void send(GroupId shard, MoveStep step) {
     raft::require(!is_busy_ && pending_step_.empty(), "a move has two steps under way");
     step.move = move_number_;
@@ -146,6 +153,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   bool has_read_failed_ = false;
 
  private:
+  // Proposes `pending_step_` to the shard's log. Retries after a pause if on_outcome() returns
+  // false.
   void propose() {
     constexpr std::uint64_t kRetryDelayMs = 50;
     if (store_.replica_number(shard_) != 0) pace_.count_own_entry();
@@ -168,15 +177,20 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
 
   const std::uint64_t move_number_;
+  // The shard to which `pending_step_` is proposed.
   GroupId shard_;
   std::string pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
+  // Whether the leader may delay `pending_step_` until key locks are released.
   bool step_awaits_locks_ = false;
+  // Whether a proposal or a disk read is in flight.
   bool is_busy_ = false;
   bool has_ended_ = false;
   std::uint64_t paused_until_ms_ = 0;
+  // Decides when to pause the sending of keys, so that clients are not slowed too much.
   MovePace pace_;
 };
 
+// Copies the keys of one move from the source shard to the target shard, while clients use them.
 class MoveSender final : public MoveTask {
  public:
   // Creates the sender for `move`, which must be the move in the current shard map. `token` is a
@@ -191,6 +205,7 @@ class MoveSender final : public MoveTask {
   }
 
   [[nodiscard]] const MoveReport& report() const { return report_; }
+  // Stops recording the writes to the moving keys.
   void stop_recording() { change_recorder_.record(0); }
   // Fails the move if it is stuck or its sender has restarted. Call it every tick.
   void check_progress() {
@@ -207,8 +222,13 @@ class MoveSender final : public MoveTask {
   }
 
  private:
+  // One scan reads enough rows to fill this many log entries.
   static constexpr std::size_t kEntriesPerScan = 4;
+  // Access to the moving keys is blocked once their unsent changes would fill this many log
+  // entries.
   static constexpr std::size_t kMaxBacklogEntries = 8;
+  // The limit on rounds of copying newly changed rows. After that, client access to the moving keys
+  // is blocked even if changes remain.
   static constexpr int kMaxCatchUpRounds = 8;
 
   // The state of the moving keys, as last proposed: open to clients, closed (their requests wait),
@@ -267,6 +287,8 @@ class MoveSender final : public MoveTask {
     return store_.guard(plan_.from).current()->committed.empty() ||
            !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
   }
+  // Pauses the move briefly if the target shard has no room for `needed_bytes`. Returns whether it
+  // paused.
   [[nodiscard]] bool pause_for_disk_space(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;
     if (!store_.disk_is_full(plan_.to) &&
@@ -285,14 +307,16 @@ class MoveSender final : public MoveTask {
     if (scanner_.was_flushed()) return "a database was emptied";
     return has_read_failed_ ? "its sender can't read the keys" : "";
   }
-  // Returns whether the local replica of the source shard has applied this task's last entry and
-  // all writes that the last scan saw. If so, `change_recorder_` has the changes of these writes.
+  // Returns whether the source shard's local replica has caught up. It must have applied this
+  // task's last log entry, and every write that the last scan saw. `change_recorder_` has then
+  // recorded these writes.
   [[nodiscard]] bool has_caught_up() const {
     const Ownership& own = ownership(plan_.from);
     return own.move == move() && own.sequence == last_sequence_by_shard_.at(plan_.from) &&
            host_.applied(plan_.from) >= scanner_.last_read_index();
   }
 
+  // Sends `step` to `shard`, with that shard's next sequence number.
   void send_next(GroupId shard, MoveStep step) {
     step.token = process_token_;
     step.sequence = ++last_sequence_by_shard_[shard];
@@ -302,8 +326,8 @@ class MoveSender final : public MoveTask {
   }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
-    // Even a refusal counts as progress. If the source refuses to block requests for the moving
-    // keys, clients can still use these keys.
+    // Count any answer from a shard as progress, even a refusal. A refusal does not stall clients:
+    // while the source refuses to block the moving keys, clients can still use them.
     if (outcome != nullptr && keys_state_ != KeysState::kComplete) last_progress_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = last_sequence_by_shard_[shard] == 1
@@ -329,9 +353,9 @@ class MoveSender final : public MoveTask {
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
-  // Reads the next batch of rows from a snapshot of the source shard. The target receives versions
-  // in order: the snapshot is newer than all recorded writes already sent, and the recorded writes
-  // sent next are at least as new as the snapshot.
+  // Reads the next batch of rows from a snapshot of the source shard. The target shard gets the
+  // versions of each row in order. Client writes that were already sent are older than this
+  // snapshot, and those sent next are at least as new.
   void read_next_rows() {
     report_.percent = scanner_.percent();
     has_queued_changed_rows_ = false;
@@ -361,6 +385,7 @@ class MoveSender final : public MoveTask {
   void fail(std::string_view why) {
     end(MoveReport::State::kFailed, "an attempt has failed, because " + std::string(why));
   }
+  // Stops copying, and records the result in the progress report. Only the first result counts.
   void end(MoveReport::State state, std::string problem) {
     if (report_.state != MoveReport::State::kCopying) return;
     report_.state = state;
@@ -375,14 +400,18 @@ class MoveSender final : public MoveTask {
   RowScanner scanner_{plan_.keys};
   CodeScanner script_scanner_{is_target_new_};
   MovedRows pending_rows_;  // rows waiting to be sent
-  MovedRows garbage_rows_;  // rows that list collection pages to delete; not queued yet
+  MovedRows garbage_rows_;  // deletion markers of collection pages; not in pending_rows_ yet
   std::map<GroupId, std::uint64_t>
       last_sequence_by_shard_;  // sequence number of the last entry sent, by shard
+  // The progress of the move, and its current problem, if any.
   MoveReport report_{plan_.number};
   std::uint64_t last_progress_ms_ = now_ms();
+  // The number of passes over the rows that clients changed during the copy.
   int catch_up_rounds_ = 0;
-  // Whether queue_changed_rows() has run for the current batch of rows, or since the keys were closed.
+  // Whether queue_changed_rows() has run for the current batch of rows. Blocking access to the
+  // moving keys also resets this flag.
   bool has_queued_changed_rows_ = false;
+  // Whether the scan has found all collections, so that later renames need no extra reads.
   bool knows_all_collections_ = false;
   KeysState keys_state_ = KeysState::kOpen;
 };

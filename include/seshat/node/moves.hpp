@@ -22,14 +22,14 @@
 
 namespace seshat {
 
-// Tells the source and target shards of a move whether it has succeeded or was cancelled. Repeats
-// the message until the shard has deleted the rows that it does not own. If the shard keeps these
-// rows for a lagging node, the task waits only a few seconds.
+// Tells the source and target shards of a key move whether the move succeeded or was cancelled.
+// Repeats the message to each shard until that shard has deleted the rows that it does not own. If
+// a shard keeps these rows for a lagging node, the task waits only a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
-  // Creates the task for the move in `map`. If `is_fallback` is set, the task is a fallback for
-  // the one on the system group's leader: it starts a second later, and does not wait until old
-  // rows are deleted.
+  // Creates the task for the move in `map`. Normally the system group's leader runs this task. A
+  // fallback task (`is_fallback`) starts a second later, and does not wait until old rows are
+  // deleted.
   MoveFinisher(const Environment& environment, const ShardMap& map, bool is_fallback)
       : MoveTask(environment, map.move->number),
         finish_step_{.kind = Kind::kFinish,
@@ -45,7 +45,9 @@ class MoveFinisher final : public MoveTask {
   [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }
 
  private:
+  // Sends the move's final log entry to the next shard, or stops the task if it is done.
   void advance() override { is_done() ? stop() : send(shards_to_notify_.front(), finish_step_); }
+  // Handles a shard's reply to the step that finishes the move. Returns false to retry the step.
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     constexpr std::uint64_t kMaxWaitMs = 3'000;
     MoveStep reply;
@@ -63,6 +65,7 @@ class MoveFinisher final : public MoveTask {
     return true;
   }
 
+  // The log entry that tells both shards how the key move has ended.
   MoveStep finish_step_;
   const std::uint64_t wait_started_ms_ = now_ms();
   std::deque<GroupId>
@@ -70,8 +73,9 @@ class MoveFinisher final : public MoveTask {
   const bool is_fallback_;
 };
 
-// Cleans up a shard after a move of keys. Lets the shard delete its old rows of the moved keys once
-// no node needs them, or tells the shard of a cancellation that it has missed.
+// Cleans up a shard after keys have moved to another shard. Once no node needs the shard's old copy
+// of those keys, this task lets the shard delete it. If the move was cancelled and the shard missed
+// that, this task tells the shard.
 class OldRowsReleaser final : public MoveTask {
  public:
   // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the moved keys
@@ -83,6 +87,7 @@ class OldRowsReleaser final : public MoveTask {
         are_old_rows_needed_(std::move(are_old_rows_needed)) {}
 
  private:
+  // The longest time for which a shard keeps the rows of moved keys for a lagging node.
   static constexpr std::uint64_t kMaxRowRetentionMs = 600'000;
 
   void advance() override {
@@ -99,14 +104,14 @@ class OldRowsReleaser final : public MoveTask {
     wait_started_ms_ = now_ms();
     if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
       return give_up_all_keys();
-    // If the move has ended but this shard never got the result, the move was cancelled. Only
-    // `seshat recover --shards` can lose the log entry with the result, and that command refuses to
-    // run if the keys have moved.
+    // Treat the move as cancelled if it has ended but this shard never got the result. This is safe
+    // because only `seshat recover --shards` can lose the result's log entry, and that command
+    // refuses to run if the keys have moved.
     const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
     if (has_ended) send(shard_, {.kind = Kind::kFinish});
   }
 
-  // Tells a source shard that the cluster has abandoned (given up for good) that its move has
+  // Tells an abandoned source shard (one that the cluster has given up for good) that its move has
   // succeeded. This is safe because a shard is abandoned only after all its keys have moved.
   void give_up_all_keys() {
     const auto state = detail::read_state(store_.cached(shard_), kDataStateKey);
@@ -137,6 +142,7 @@ class MovePurger final : public MoveTask {
       : MoveTask(environment, own.move), shard_(shard), scanner_(own.keys) {}
 
  private:
+  // Each disk scan reads enough rows to fill this many log entries.
   static constexpr std::size_t kEntriesPerScan = 8;
 
   void advance() override {
@@ -175,8 +181,8 @@ class Moves final : private MoveHost {
     std::uint64_t mb_per_sec;      // rate limit (cluster.move_mb_per_sec)
   };
 
-  // Creates the task runner. `token` is a random id of this process. It reveals whether the node
-  // that copies the keys has restarted during a move.
+  // Creates the runner of this node's key moves. `token` is a random id of this process; a changed
+  // token shows that the sending node has restarted during a move.
   Moves(Environment node, ClientStore& store, std::uint64_t token)
       : node_(std::move(node)),
         store_(store),
@@ -193,18 +199,20 @@ class Moves final : private MoveHost {
     return !sender_ && !finisher_ && !fallback_finisher_ && purgers_.empty() &&
            releasers_.empty() && !is_moving(map());
   }
+  // Returns the progress of the key move that this node is sending, or nullopt if there is none.
   [[nodiscard]] std::optional<MoveReport> report() const {
     return sender_ ? std::optional(sender_->report()) : std::nullopt;
   }
 
-  // Returns how much a move may write to this node's disk, or 0 if that is unknown. A move leaves
-  // 1.5 times `reserve_bytes` free, so that clients can still write.
+  // Returns how many bytes a key move between shards may write to this node's disk, or 0 if that is
+  // unknown. A move leaves 1.5 times `reserve_bytes` free, so that clients can still write.
   [[nodiscard]] std::uint64_t local_usable_disk_bytes() const {
     const std::uint64_t free_bytes = node_.storage.stats().free_disk_bytes;
     const std::uint64_t kept_bytes = node_.reserve_bytes / 2 * 3;
     return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
   }
 
+  // Checks the progress of the outgoing key move, and starts or stops each shard's cleanup tasks.
   void tick() {
     if (sender_) sender_->check_progress();
     for (const Shard* shard : node_.groups.shards()) {
@@ -267,10 +275,13 @@ class Moves final : private MoveHost {
       activity.requests += shard->raft().last_applied().value;
     return activity;
   }
+  // Returns the rate limit for moving keys (cluster.move_mb_per_sec).
   [[nodiscard]] std::uint64_t mb_per_sec() const override { return mb_per_sec_; }
   [[nodiscard]] bool has_cluster_leader() const override {
     return node_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
+  // Returns how much disk space a majority of the shard's replicas has for moved keys. A node whose
+  // space is unknown counts as having unlimited space.
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing().find(shard)->replicas;
     if (nodes.empty()) nodes = node_.cluster.raft().configuration().voters;
@@ -297,18 +308,22 @@ class Moves final : private MoveHost {
       count += database_state_of(*state, database).key_count;
     return node_.storage.size_bytes(shard) / state->key_count * count;
   }
+  // Returns the object that records writes to the shard's keys while they are being moved.
   [[nodiscard]] ChangeRecorder& recorder(GroupId shard) override {
     return node_.groups[shard].recorder();
   }
+  // Returns the last applied log index of this node's replica of the shard.
   [[nodiscard]] Index applied(GroupId shard) const override {
     return node_.groups[shard].raft().last_applied();
   }
+  // Asks the local replica of `shard` to catch up with its leader, without waiting for the result.
   void catch_up(GroupId shard) override {
     store_.catch_up(shard, waiters_.add([](const Outcome*) {}));
   }
 
   // ---- Tasks
 
+  // Returns whether `shard` takes part in `move` and has not yet learned the move's result.
   [[nodiscard]] bool awaits_decision(GroupId shard, const Move& move) const {
     const Ownership& own = *store_.guard(shard).current()->ownership;
     return own.move == move.number && own.awaits_decision();
@@ -332,8 +347,8 @@ class Moves final : private MoveHost {
     });
   }
 
-  // Runs the task for move number `move`, creating it if needed. Stops the task of any other move.
-  // If `move` is 0, no task remains.
+  // Runs `task` for the key move with the id `move`, and creates the task if needed. First stops
+  // and removes a task that belongs to another move. If `move` is 0, it only removes the task.
   template <class Task, class... Arguments>
   void reconcile_task(std::shared_ptr<Task>& task, std::uint64_t move,
                       const Arguments&... arguments) {
@@ -341,7 +356,8 @@ class Moves final : private MoveHost {
     if (!task && move != 0) task = std::make_shared<Task>(environment_, arguments...);
     if (task) task->run();
   }
-  // Runs the shard's task for its latest move if `is_wanted`, and otherwise stops and removes it.
+  // Runs the task in `tasks` that handles the shard's latest key move. If `is_wanted` is false,
+  // stops and removes that task instead.
   template <class Task, class... Arguments>
   void reconcile_task(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard,
                       bool is_wanted, const Arguments&... arguments) {
@@ -369,13 +385,20 @@ class Moves final : private MoveHost {
   const std::uint64_t process_token_;
   std::uint64_t mb_per_sec_ = node_.mb_per_sec;
   std::function<Histogram()> latencies_;  // returns client latencies; empty without a Redis server
+  // The task that copies moving keys to their target shard; null unless this node sends them.
   std::shared_ptr<MoveSender> sender_;
+  // The task that tells the source and target shards whether the move has succeeded.
   std::shared_ptr<MoveFinisher> finisher_;
+  // Finishes a decided key move if this node does not lead the system group, but the source or
+  // target shard still waits for the decision.
   std::shared_ptr<MoveFinisher> fallback_finisher_;
+  // For each shard, the task that deletes the rows of keys that the shard does not own.
   std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
+  // For each shard, the task that lets it delete its old rows after keys have moved.
   std::map<GroupId, std::shared_ptr<OldRowsReleaser>> releasers_;
   // Number of the last move that this node reported as received.
   std::uint64_t last_received_move_ = 0;
+  // The shard map's epoch at the last call of announce_new_map().
   std::uint64_t announced_map_epoch_ = 0;
   // Number of the last move whose result this node reported as sender.
   std::uint64_t last_reported_move_ = 0;

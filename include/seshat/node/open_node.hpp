@@ -42,6 +42,7 @@ inline constexpr const char* kFusedMultiplyAddError =
   return a * b - 1 != 0;
 }
 
+// Returns the Raft settings that all groups share, derived from the node's configuration.
 inline raft::Config raft_defaults(const Config& config) {
   raft::Config raft;
   raft.lease_reads = config.raft.read_mode == Config::ReadMode::kLease;

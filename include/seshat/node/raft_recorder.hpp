@@ -77,7 +77,8 @@ struct AnsweredRequest {
 struct PeerTimes {
   NodeId id;
   std::uint64_t sent_us = 0;
-  // Arrival of the reply; for a write, of the reply that acknowledges the entry as on disk.
+  // When the peer's reply arrived. For a write, this is the reply that confirms that the entry is
+  // on the peer's disk.
   std::uint64_t answered_us = 0;
   // How long the peer took to sync the entries and to reply, by its own clock. Both durations are 0
   // if the peer runs an older release that does not report them.
@@ -105,8 +106,9 @@ struct RequestStep {
   std::vector<TraceStep> leader_steps = {};  // the leader's trace, if this phase called the leader
 };
 
+// The recorded timings of one traced client request.
 struct RequestTimes {
-  EntryTimes entry;  // set if the request is a write that this node proposed
+  EntryTimes entry;  // the log entry's times, for a write that this node proposed
   std::vector<RequestStep> steps = {};
 
   [[nodiscard]] bool have_all_peers_replied() const {
@@ -120,6 +122,7 @@ struct RequestTimes {
   }
 };
 
+// Builds the trace steps of an answered request from its recorded `times`.
 [[nodiscard]] std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId self,
                                               const RequestTimes& times);
 
@@ -175,6 +178,7 @@ class TraceBuilder {
   [[nodiscard]] std::vector<TraceStep> take() { return std::move(steps_); }
 
  private:
+  // Appends a step (a timed span) to the trace.
   void add(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t from_us,
            std::uint64_t to_us) {
     steps_.push_back(
@@ -222,6 +226,7 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
   }
 }
 
+// Adds the phases of a write request, from execution to reply, to its trace.
 inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::uint64_t ended_us) {
   steps.add_top_level_step("execute", times.proposed_us);
   std::uint64_t sent_us = times.write_started_us;
@@ -267,11 +272,12 @@ inline std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId se
   return steps.take();
 }
 
+// Records the times of Raft events, from which request traces are built.
 class RaftRecorder final : public RaftListener {
  public:
   static constexpr std::size_t kMaxEvents = 16'384;
-  // The limit on detailed traces of forwarded requests per second. The limit exists because
-  // building a trace scans all recorded events.
+  // The maximum number of detailed traces that are built per second for forwarded requests.
+  // Building a trace is expensive, because it scans all recorded events.
   static constexpr std::uint64_t kMaxReportsPerSecond = 500;
 
   // The source of time. It is called only while events are recorded.
@@ -283,6 +289,7 @@ class RaftRecorder final : public RaftListener {
     ++active_recordings_;
     update_is_listening();
   }
+  // Undoes one begin(). The last call stops the recording and discards the recorded events.
   void end();
   // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
   // `since_us`, which may belong to an overwritten entry with the same index.
@@ -330,6 +337,7 @@ class RaftRecorder final : public RaftListener {
                                                      Index index) override;
 
  private:
+  // The maximum number of received AppendEntries for which a follower keeps timings.
   static constexpr std::size_t kMaxTimedAppends = 256;
 
   struct RecordedEvent {
@@ -343,6 +351,7 @@ class RaftRecorder final : public RaftListener {
     raft::FollowerTimes follower = {};
     std::uint64_t round = 0;  // heartbeat round, if the event is a message
   };
+  // The timings recorded so far for one traced request.
   struct Request {
     std::uint64_t began_us = 0;  // arrival time; set only for requests forwarded to this node
     std::vector<RequestStep> steps;
@@ -358,23 +367,28 @@ class RaftRecorder final : public RaftListener {
   };
 
   [[nodiscard]] std::uint64_t now_us() const { return to_us(clock_().time_since_epoch()); }
+  // Records when an AppendEntries arrived, so that the reply can tell how long this follower took.
   void start_timing_append(GroupId group, const raft::AppendEntries& append) {
     if (append.entries.empty()) return;
     if (timed_appends_.size() >= kMaxTimedAppends) timed_appends_.pop_front();
     timed_appends_.push_back({group, append.entries.back().index, now_us()});
     update_is_listening();
   }
+  // Records when this follower starts writing and finishes syncing each traced AppendEntries.
   void update_append_times(const RaftEvent& event);
   [[nodiscard]] std::optional<raft::FollowerTimes> take_follower_times(GroupId group,
                                                                        Index match_index);
+  // Adds `event` to the ring buffer, overwriting the oldest event if the buffer is full.
   void record(const RecordedEvent& event) {
     if (event_ring_.size() < kMaxEvents) return event_ring_.push_back(event);
     event_ring_[oldest_event_position_] = event;
     oldest_event_position_ = (oldest_event_position_ + 1) % kMaxEvents;
   }
   [[nodiscard]] std::vector<PeerTimes> heartbeat_times_of(const RequestStep& step) const;
+  // Stores the time of `event` in `times` if the event concerns the log entry `index`.
   static void add_event_time(const RecordedEvent& event, Index index, std::uint64_t& write_id,
                              EntryTimes& times);
+  // Sets `is_listening` to whether any recording, timed append or listener needs Raft events.
   void update_is_listening() {
     is_listening = active_recordings_ != 0 || !timed_appends_.empty() || listener_ != nullptr;
   }
@@ -382,6 +396,7 @@ class RaftRecorder final : public RaftListener {
   Clock clock_;
   NodeId self_;
   RaftListener* listener_ = nullptr;
+  // The number of recordings in progress. Raft events are stored only while it is above 0.
   std::size_t active_recordings_ = 0;
   std::vector<RecordedEvent> event_ring_;
   std::size_t oldest_event_position_ =
@@ -543,9 +558,9 @@ inline std::vector<PeerTimes> RaftRecorder::heartbeat_times_of(const RequestStep
   return peers;
 }
 
-// Ends the trace of a forwarded request and returns the trace's steps. A request faster than
-// `request.min_us` gets only its total time: the forwarding node has to ask for a trace before it
-// knows whether the request will be slow.
+// Ends the trace of a forwarded request and returns the trace's steps. If the request took less
+// than `request.min_us`, returns only its total time. Such fast requests are traced too, because
+// the forwarding node can't know in advance which requests will be slow.
 inline std::vector<TraceStep> RaftRecorder::end_forwarded(const TraceHandle& request, GroupId group,
                                                           Index index) {
   const AnsweredRequest answered{.command = "on the leader",

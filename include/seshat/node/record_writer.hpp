@@ -19,8 +19,11 @@
 
 namespace seshat {
 
+// Keeps the membership record and the shard map up to date, by proposing changes while this node
+// leads the system group.
 class RecordWriter {
  public:
+  // The parts of the node that a RecordWriter uses.
   struct Environment {
     const Config& config;
     const NodeClock& clock;
@@ -35,6 +38,7 @@ class RecordWriter {
 
   explicit RecordWriter(Environment node) : node_(std::move(node)) {}
 
+  // Sets this node's replica of the SQL group.
   void set_sql(Replica& sql) { sql_replica_ = &sql; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it
   // every tick while this node leads the system group and has loaded the latest applied records.
@@ -52,9 +56,9 @@ class RecordWriter {
     if (!next) return propose_map();
     propose(OperationType::kSetMembership, codec::encode(*next));
   }
-  // Bootstraps the SQL group if the membership record names this node as its founder. It first
-  // checks again that no other member has SQL entries, because this node may run on an old copy of
-  // its disk. Call it every tick.
+  // Bootstraps the SQL Raft group if the membership record names this node as the group's first
+  // voter. Does nothing unless the other members' SQL logs are empty, because this node's disk may
+  // be an old copy with an outdated record. Call it every tick.
   void bootstrap_sql() {
     if (lacks_sql_members() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&
@@ -70,7 +74,7 @@ class RecordWriter {
     if (node_.placement.map() != wanted)
       propose(OperationType::kSetShardMap, codec::encode(wanted));
   }
-  // Returns whether all other members have just reported an SQL group without entries.
+  // Returns whether every other member has recently reported that its SQL group's log is empty.
   [[nodiscard]] bool others_have_empty_sql_log() const {
     return std::ranges::all_of(membership_.members(), [this](const auto& member) {
       if (member.first == membership_.self().node_id) return true;
@@ -79,6 +83,7 @@ class RecordWriter {
       return sql != status.groups.end() && sql->last_index == Index{};
     });
   }
+  // Returns whether the SQL Raft group has no voters yet, although the membership record exists.
   [[nodiscard]] bool lacks_sql_members() const {
     return sql_replica_ != nullptr && sql_replica_->raft().configuration().voters.empty() &&
            membership_.record();
@@ -96,6 +101,7 @@ class RecordWriter {
     ++next.membership_version;
     return next;
   }
+  // Proposes the encoded `record` to the system group's Raft log.
   void propose(OperationType type, const std::string& record) {
     is_proposing_ = true;
     (void)node_.system.propose(codec::encode(Operation{type, stamp_ms(), {record}}),
@@ -112,6 +118,7 @@ class RecordWriter {
   Replica* sql_replica_ = nullptr;
   CallbackWaiters waiters_;
   bool is_proposing_ = false;
+  // The latest Unix time used as a timestamp. It keeps timestamps from going backwards.
   std::uint64_t last_stamp_ms_ = 0;
 };
 

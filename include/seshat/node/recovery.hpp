@@ -25,6 +25,8 @@ namespace seshat {
 
 namespace recovery_detail {
 
+// Returns the membership record of a recovered cluster: it has the id `cluster_id`, and the node
+// `identity` is its only member.
 [[nodiscard]] inline ClusterMembership with_sole_member(ClusterMembership record,
                                                         const NodeIdentity& identity,
                                                         const std::string& cluster_id,
@@ -49,6 +51,8 @@ namespace recovery_detail {
   return record;
 }
 
+// Plans the recovery of the shards: resolves open transactions, assigns the keys to the surviving
+// shards, and removes the other shards from `map`.
 [[nodiscard]] inline Result<void> plan_shard_recovery(const Survivor& survivor, ShardMap& map,
                                                       RecoveryPlan& plan) {
   const RoutingTable routing(map);
@@ -97,8 +101,9 @@ namespace recovery_detail {
   return done;
 }
 
-// Plans the recovery of the SQL group. If this node's PostgreSQL database can't continue the
-// group's log without another node, the database begins a new log, as it does after a restore.
+// Plans the recovery of the SQL group. The group's Raft log is kept if this node's PostgreSQL
+// database can continue it without help from another node. Otherwise a new log begins, as after a
+// restore.
 [[nodiscard]] inline Result<void> plan_sql_recovery(const Survivor& survivor, GroupId id,
                                                     ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;

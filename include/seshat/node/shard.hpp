@@ -38,6 +38,7 @@
 
 namespace seshat {
 
+// One data shard on this node: a Raft group and the Redis keys that it stores.
 class Shard final : public Group {
  public:
   struct Environment {
@@ -102,6 +103,7 @@ class Shard final : public Group {
     leadership_ended_at_ms_ = environment_.clock.now_ms();
     had_writes_at_step_down_ = state_time_ms() != 0;
   }
+  // Adds the shard's state hashes and received_move() to the status that is sent to peers.
   void add_to(GroupStatus& status) const override {
     status.digests = machine_.digests().read();
     status.received_move = received_move();
@@ -121,8 +123,8 @@ class Shard final : public Group {
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
   // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
-  // had been written to when this node stepped down, the period is at least kLongestScanMs. See
-  // ReplicatedStore::was_master.
+  // had received any write before this node stepped down, `ms` is raised to at least
+  // kLongestScanMs. See ReplicatedStore::was_master.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader, so it assumes so for a minute.
@@ -136,7 +138,9 @@ class Shard final : public Group {
   // ---- clients
   // Adds the leader's timestamp to `operation` and proposes it; see Replica::propose.
   Index propose(Operation operation, Waiter& waiter);
+  // Returns the record of which keys the shard owns and which of them are locked.
   [[nodiscard]] const SharedGuard& guard() const { return machine_.guard(); }
+  // Returns the recorder of writes to keys that are moving to another shard.
   [[nodiscard]] ChangeRecorder& recorder() { return machine_.recorder(); }
   // Returns the highest timestamp of the entries that this node has applied.
   [[nodiscard]] std::uint64_t state_time_ms() const { return machine_.time_ms(); }
@@ -150,17 +154,21 @@ class Shard final : public Group {
   // Starts to collect the keys that gain elements, for blocked clients (BLPOP). Returns false if
   // collecting starts too late for the log entries that are being applied right now.
   [[nodiscard]] bool report_gained_keys() { return machine_.gains().listen(); }
+  // Returns and clears the collected keys that have gained elements, for waking blocked clients.
   [[nodiscard]] GainedKeys take_gained_keys() {
     return machine_.gains().take(raft().last_applied());
   }
-  // Starts to collect changed keys, for client-side caching. Returns false if collecting starts too
-  // late for the log entries that are being applied right now.
+  // Starts to collect changed keys, for client-side caching. Returns false if the changes of the
+  // log entries that are being applied right now will be missed.
   [[nodiscard]] bool report_changed_keys() { return machine_.changes().listen(); }
   [[nodiscard]] ChangedKeys take_changed_keys();
+  // Stops collecting changed keys for client-side caches.
   void ignore_changed_keys() { machine_.changes().ignore(); }
   [[nodiscard]] ChangedUsers take_changed_users() { return machine_.users().take(); }
-  // Returns the mapping from Redis databases to the numbers that represent them in row keys.
+  // Returns the internal id of each Redis database. RocksDB keys contain this id instead of the
+  // index that SELECT uses.
   [[nodiscard]] const DatabaseNumbers& databases() const { return machine_.databases(); }
+  // Returns the last access times of keys, for OBJECT IDLETIME.
   [[nodiscard]] KeyUses& key_uses() { return machine_.uses(); }
   // Pauses writes and returns true if the in-memory log is full. See end_write_pause().
   [[nodiscard]] bool pause_if_full() {
@@ -168,8 +176,9 @@ class Shard final : public Group {
     writes_paused_ = true;
     return true;
   }
-  // Ends the pause of pause_if_full() if the log has room again, and returns whether it did. A
-  // quarter of the log's memory must be free, so that clients do not resume for only one write.
+  // Resumes the writes that pause_if_full() has paused, if the log has room again. Returns whether
+  // they resumed. A quarter of the log's memory must be free, so that the next write does not pause
+  // them again.
   [[nodiscard]] bool end_write_pause() {
     if (!writes_paused_) return false;
     writes_paused_ = raft().is_leader() &&
@@ -202,7 +211,8 @@ class Shard final : public Group {
   }
 
  private:
-  // A node that lags by more than kMaxLagMs for kMaxStaleCacheMs invalidates client caches.
+  // A node invalidates its clients' caches once its replication lag has stayed above kMaxLagMs for
+  // the duration kMaxStaleCacheMs.
   static constexpr std::uint64_t kMaxLagMs = 1000;
   static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
 
@@ -212,8 +222,11 @@ class Shard final : public Group {
     const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
     environment_.notify(id_, {first, events.end()});
   }
+  // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
   Index append(Operation&& operation, Waiter& waiter);
+  // Tells the lock queue whether this node is an active leader, and which index it has applied.
   void update_locks() { locks_.update(raft().is_leader() && !is_stopping_, raft().last_applied()); }
+  // Updates entries_per_sec_, the rate of applied log entries, at most once a second.
   void measure_load() {
     const std::uint64_t passed_ms = environment_.clock.now_ms() - load_measured_at_ms_;
     if (passed_ms < 1000) return;
@@ -246,21 +259,25 @@ class Shard final : public Group {
   KeyValueMachine machine_;
   LockQueue locks_{machine_.guard(), environment_.clock, std::bind_front(&Shard::append, this)};
   mutable LeaderClock leader_clock_;
+  // Schedules the scans that find and remove expired keys.
   Expiry expiry_;
   Term expiry_term_;  // the term in which expiry_ was last used
   ApplyLag apply_lag_;
+  // Detects when the commit index does not advance although writes are pending.
   CommitStall commit_stall_;
   Index last_restored_index_;  // the end of the log when this node started
   // The time at which this node last was caught up with the leader, or last invalidated its
   // clients' caches.
   std::uint64_t caught_up_at_ms_ = 0;
   std::uint64_t load_measured_at_ms_ = 0;
+  // The applied index when entries_per_sec_ was last computed.
   Index last_measured_index_;
   std::uint64_t entries_per_sec_ = 0;
   Term last_term_as_leader_;
   std::uint64_t started_at_ms_ = 0;
   std::uint64_t leadership_ended_at_ms_ = 0;
   bool was_leader_ = false;
+  // Whether the shard had ever applied a write when this node last lost its leadership.
   bool had_writes_at_step_down_ = false;
   bool writes_paused_ = false;
 };

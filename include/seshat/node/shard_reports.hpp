@@ -50,8 +50,8 @@ struct ShardReport {
   };
   GroupId group;
   Term term;
-  // The sequence number, which starts at 1 for each receiver. It is 0 if the report has only
-  // events.
+  // The report's sequence number, counted from 1 for each receiver. A report that contains only
+  // keyspace events has the number 0.
   std::uint64_t number = 0;
   bool has_all_gained = false;            // any key may have gained elements
   bool has_all_changed = false;           // any key may have changed
@@ -61,10 +61,12 @@ struct ShardReport {
   std::vector<KeyEvent> events = {};
 };
 
+// Tells this node's clients which keys a shard has changed, even if the node has no replica of it.
 class ShardReports final : public KeyReports {
  public:
-  // `redirects` says that clients use the Redis Cluster protocol. Such clients subscribe to
-  // keyspace events on every master.
+  // Creates the reports for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
+  // Such clients subscribe on every master, so only the shard's leader delivers the keyspace events
+  // of a sharded database.
   ShardReports(Groups& shards, ClusterMember& cluster, Publishing& publishing, const Clock& clock,
                bool redirects)
       : shards_(shards),
@@ -79,6 +81,7 @@ class ShardReports final : public KeyReports {
     set_report_wanted(id, &WantedReports::gained, true);
     return shards_[id].report_gained_keys();
   }
+  // Turns on the reporting of changed keys. Returns false while changes could still be missed.
   [[nodiscard]] bool report_changed_keys(GroupId id) override {
     ShardState& group = state_of(id);
     if (!group.local_wants.changed && !placement_.has_replica(id)) {
@@ -109,6 +112,7 @@ class ShardReports final : public KeyReports {
   // Delivers the events of entries that this node has applied to local subscribers. If only some
   // nodes have a replica of the shard, its leader also sends the events to all non-voters.
   void distribute_events(GroupId id, std::span<const KeyEvent> events);
+  // Handles an encoded ShardReport from a shard's leader.
   void receive(std::string_view body);
   // Records which reports the node `from` requests in its status.
   void update_listeners(NodeId from, const NodeStatus& status);
@@ -122,6 +126,7 @@ class ShardReports final : public KeyReports {
     is_status_dirty_ = is_status_dirty_ || (number == 0 && group.local_wants != WantedReports{});
   }
   void tick();
+  // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
   void end_iteration() {
     if (!has_listeners_) return;
     for (const auto& shard : shards_.shards()) {
@@ -142,12 +147,16 @@ class ShardReports final : public KeyReports {
 
  private:
   static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
+  // How long a node without a replica waits for the leader's next report.
   static constexpr std::uint64_t kMaxSilenceMs = 2'000;
   // How long a former leader keeps sending events. It may apply its last entries as a follower.
   static constexpr std::uint64_t kFormerLeaderEventsMs = 1'000;
+  // How long a node without a replica of a shard waits for the shard's first report of changed
+  // keys.
   static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
   static constexpr std::size_t kMaxReportBytes = 64 << 10;
 
+  // Which kinds of key reports a node wants from a shard.
   struct WantedReports {
     bool gained = false;   // keys that have gained elements, for blocked clients
     bool changed = false;  // changed keys, for client-side caching
@@ -160,12 +169,13 @@ class ShardReports final : public KeyReports {
     std::uint64_t number = 0;            // sequence number of the last report
     std::uint64_t last_sent_at_ms = 0;
   };
+  // The state of the reports about one shard's gained and changed keys.
   struct ShardState {
     WantedReports local_wants;  // the reports that the clients of this node need
     GainedKeys gained;    // keys that have gained elements, until take_gained_keys() takes them
     ChangedKeys changed;  // changed keys, until take_changed_keys() takes them
     bool has_missed_reports = false;
-    std::uint64_t replica_number = 1;  // the last known Placement::replica_number()
+    std::uint64_t replica_number = 1;  // changes when this node gains or loses its replica
     Index last_delivered_index;        // the last entry whose events were delivered
     // The next two fields are used only on the shard's leader.
     std::map<NodeId, Listener> listeners;
@@ -179,6 +189,8 @@ class ShardReports final : public KeyReports {
   };
 
   [[nodiscard]] ShardState& state_of(GroupId id) { return shard_states_.at(id.value); }
+  // Sets whether this node wants the kind of key report `what` for shard `id`. A node without a
+  // replica of the shard announces the change in its next status.
   void set_report_wanted(GroupId id, bool WantedReports::* what, bool is_wanted) {
     const bool has_changed = std::exchange(state_of(id).local_wants.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
@@ -191,15 +203,18 @@ class ShardReports final : public KeyReports {
   [[nodiscard]] bool awaits_first_report(const ShardState& group) const {
     return clock_.now_ms() < group.first_report_deadline_ms;
   }
-  // Makes the shard collect the keys that `wants` selects. Returns false if collecting starts too
-  // late for the log entries that are being applied right now.
+  // Makes the shard record which keys change or gain elements, as `wants` selects. Returns false if
+  // the recording misses the log entries that are being applied right now.
   [[nodiscard]] bool start_collecting_keys(GroupId id, WantedReports wants) {
     const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
     return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
   }
+  // Takes the key changes that the shard has collected, and passes them to the nodes that want
+  // them.
   void distribute_collected_keys(GroupId id);
   [[nodiscard]] static ShardReport make_key_report(const GainedKeys& gained,
                                                    const ChangedKeys& changed, WantedReports wants);
+  // Stores the reported keys if this node's blocked or caching clients need them.
   void keep_for_local_clients(ShardState& group, GainedKeys&& gained, ChangedKeys&& changed) {
     if (group.local_wants.gained && !gained.empty()) group.gained.add(std::move(gained));
     if (group.local_wants.changed && !changed.empty()) group.changed.add(std::move(changed));
@@ -216,7 +231,9 @@ class ShardReports final : public KeyReports {
   const Clock& clock_;
   const bool redirects_clients_;
   std::array<ShardState, kMaxGroups> shard_states_;
+  // Whether another node has asked this node to report the key changes of some shard.
   bool has_listeners_ = false;
+  // Whether this node must resend its status, which tells the leaders which reports it wants.
   bool is_status_dirty_ = false;
 };
 

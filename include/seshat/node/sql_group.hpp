@@ -34,6 +34,7 @@
 
 namespace seshat {
 
+// This node's part of the Raft group that replicates PostgreSQL's WAL.
 class SqlGroup final : public Group, public sql::Group {
  public:
   // The services of the node that the SQL group uses. Any thread may call these functions.
@@ -41,7 +42,7 @@ class SqlGroup final : public Group, public sql::Group {
     NodeId self;
     const Clock& clock;
     std::function<void(std::function<void()>)> post;  // runs work on the event loop
-    // Runs work with the rows of the group, on a thread that may wait for the disk.
+    // Passes the group's stored rows to a callback, on a thread that may wait for the disk.
     std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read;
     std::function<void(NodeId, EncodedMessage)> send;
     // Runs work on the event loop, like `post`. The calling thread may execute the loop's iteration
@@ -99,9 +100,12 @@ class SqlGroup final : public Group, public sql::Group {
         [&](Listener& listener) { is_taken = listener.try_receive_early(from, message); });
     return is_taken;
   }
+  // Tells the group's listener that `peer` has disconnected.
   void peer_down(NodeId peer) {
     notify_listener([&](Listener& listener) { listener.disconnected(peer); });
   }
+  // Adds the SQL group's hashes of recent writes to `status`. Reports the group as restoring while
+  // this node lacks a copy of an existing PostgreSQL database.
   void add_to(GroupStatus& status) const override {
     status.digests = machine_.digests().read();
     const std::lock_guard lock(mutex_);
@@ -127,6 +131,7 @@ class SqlGroup final : public Group, public sql::Group {
       }));
     });
   }
+  // Reads about 4 MB of PostgreSQL's WAL at most, from piece number `first` on. Blocks on the disk.
   [[nodiscard]] Result<std::vector<sql::Piece>> read(std::uint64_t first) override {
     if (id_.load() == GroupId{}) return std::vector<sql::Piece>();
     constexpr std::size_t kMaxBytes = 4 << 20;
@@ -142,12 +147,15 @@ class SqlGroup final : public Group, public sql::Group {
     const std::lock_guard lock(mutex_);
     return view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
   }
+  // Checks with a linearizable read that this node leads in `term`, and passes the result to
+  // `done`.
   void confirm(Term term, Done done) override {
     environment_.post([this, term, done = std::move(done)] {
       if (!replica_ || raft().current_term() != term) return done(false);
       replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
     });
   }
+  // Queues `done` until the committed entries are replicated; see sql::Group::await_copies().
   void await_copies(Term term, std::function<void()> done) override {
     constexpr std::size_t kMaxWaiting = 1024;
     const std::lock_guard lock(mutex_);
@@ -155,6 +163,7 @@ class SqlGroup final : public Group, public sql::Group {
     if (copy_waiters_.size() == kMaxWaiting) copy_waiters_.pop_back();
     copy_waiters_.push_back({{}, std::move(done)});
   }
+  // Records which other nodes have a copy of the SQL database, if `term` is the current term.
   void set_replicas(Term term, std::vector<NodeId> replicas) override {
     const std::lock_guard lock(mutex_);
     if (term == view_.term) postgres_replicas_ = std::move(replicas);
@@ -175,6 +184,7 @@ class SqlGroup final : public Group, public sql::Group {
     });
   }
   void set_has_copy(bool has_copy) override { has_postgres_copy_ = has_copy; }
+  // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
   void probe_disk() override {
     environment_.post([this] {
       if (replica_) replica_->probe_disk();
@@ -206,8 +216,13 @@ class SqlGroup final : public Group, public sql::Group {
     const std::lock_guard lock(listener_mutex_);
     if (listener_ != nullptr) call(*listener_);
   }
+  // Copies the leader, term and lease from Raft, so that other threads can read them.
   void publish_view();
+  // Runs the callbacks of await_copies() whose log entries have reached a majority of nodes with a
+  // copy of the database.
   void complete_copy_waiters();
+  // Updates the view after entries were applied. Notifies the listener, unless this node leads and
+  // the WAL has merely continued on its timeline.
   void committed(const sql::WalLog& log, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool is_routine = leads() && log.current() == view_.log.current() &&
@@ -224,6 +239,7 @@ class SqlGroup final : public Group, public sql::Group {
   Index announced_commit_index_;  // the last commit index that tick() sent to the followers
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
+  // Whether the leader lease was used recently, and so should be kept alive.
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_postgres_copy_{false};
 
@@ -234,6 +250,7 @@ class SqlGroup final : public Group, public sql::Group {
   std::uint64_t leader_transfer_deadline_ms_ = 0;
   std::vector<NodeId> postgres_replicas_;
   std::vector<NodeId> leader_candidates_;
+  // The pending callbacks of await_copies().
   std::deque<CopyWaiter> copy_waiters_;
 
   std::mutex listener_mutex_;

@@ -28,6 +28,7 @@
 
 namespace seshat {
 
+// The state machine of the SQL group. It stores PostgreSQL's WAL as rows.
 class SqlMachine final : public StateMachine {
  public:
   // A callback that runs when applied entries become visible to readers. It receives the state of
@@ -57,6 +58,7 @@ class SqlMachine final : public StateMachine {
     log_ = std::move(log);
     return outcomes;
   }
+  // Loads the state machine's state and the WAL metadata from `map`.
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
     Result<MachineState> state = detail::read_state(map, kDataStateKey);
     if (!state) return state;
@@ -71,6 +73,7 @@ class SqlMachine final : public StateMachine {
     digests_.publish();
     on_committed_(log_, state_.applied_term);
   }
+  // Returns the hashes of recent writes, which replicas compare to detect divergence.
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
 
   // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. It stops at
@@ -100,12 +103,15 @@ class SqlMachine final : public StateMachine {
  private:
   static constexpr std::string_view kLogKey = "\x80";
 
+  // Returns the row key of the WAL chunk with sequence number `piece`.
   [[nodiscard]] static std::string piece_key(std::uint64_t piece) {
     std::string key = "\x81";
     append_big_endian(key, piece, 8);
     return key;
   }
 
+  // Applies one log entry, which appends WAL, trims old WAL or marks the database as established.
+  // Returns false if the entry is rejected.
   [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
                                                 sql::WalLog& log) {
     const Result<sql::Entry> entry = sql::decode<sql::Entry>(bytes);
@@ -121,6 +127,8 @@ class SqlMachine final : public StateMachine {
     return log.is_established;
   }
 
+  // Deletes the WAL pieces with numbers below `before`. Returns false if there are none, or if
+  // `before` is beyond the log's end.
   [[nodiscard]] static Result<bool> trim(Batch& batch, std::uint64_t before, sql::WalLog& log) {
     if (before <= log.first || before > log.next) return false;
     log.start = log.end;
@@ -135,6 +143,7 @@ class SqlMachine final : public StateMachine {
 
   const OnCommitted on_committed_;
   MachineState state_;
+  // Hashes of the recently applied changes, which replicas compare to detect differences.
   StateDigests digests_;
   sql::WalLog log_;
 };

@@ -33,8 +33,9 @@ struct ReportedDigests {
   std::vector<StateDigest> digests;
 };
 
+// A mismatch between the data of this replica and that of other voters.
 struct StateDifference {
-  StateDigest own;             // this replica's digest of the entries in question
+  StateDigest own;             // this replica's digest of the compared log entries
   std::vector<NodeId> others;  // voters whose digest differs from `own`
   // Whether a majority of the voters agrees on a digest that differs from this replica's.
   bool is_outvoted = false;
@@ -42,12 +43,13 @@ struct StateDifference {
   friend bool operator==(const StateDifference&, const StateDifference&) = default;
 };
 
+// The result of comparing this replica's hashes of applied writes with those of the other voters.
 struct StateComparison {
   // The index up to which a majority of the voters has written the same data as this replica, or 0
   // if that is unknown.
   Index confirmed_index;
-  // The first range of entries for which a majority contradicts this replica. If there is none, the
-  // last range for which any voter differs.
+  // The first range of entries for which a majority has written different data than this replica.
+  // If no such range exists, this is the last range for which any voter has written different data.
   std::optional<StateDifference> difference;
 };
 
@@ -79,6 +81,8 @@ struct StateComparison {
   return comparison;
 }
 
+// Detects diverged data by comparing this node's hashes of applied writes with those of other
+// nodes.
 class StateCheck {
  public:
   explicit StateCheck(const Logger& logger) : logger_(logger) {}
@@ -121,6 +125,7 @@ class StateCheck {
  private:
   static constexpr std::uint64_t kWarningIntervalMs = 60'000;
 
+  // How far one Raft group's state digests have been compared with those of other voters.
   struct Group {
     Index confirmed_index;
     Index last_counted_index;  // the end of the last range of entries counted in difference_count_
@@ -141,6 +146,8 @@ class StateCheck {
     }
     return recent_digests;
   }
+  // Counts a mismatch between the data of replicas. Logs a rate-limited warning, unless a majority
+  // disagrees with this node.
   void record_difference(GroupId group, const StateDifference& difference, std::uint64_t now_ms) {
     if (difference.own.last <= groups_[group].last_counted_index) return;
     groups_[group].last_counted_index = difference.own.last;
@@ -164,7 +171,9 @@ class StateCheck {
 
   Logger logger_;
   std::map<GroupId, Group> groups_;
+  // The number of comparisons in which the replicas' data differed.
   std::uint64_t difference_count_ = 0;
+  // The earliest time at which another warning about differing replicas may be logged.
   std::uint64_t next_warning_ms_ = 0;
 };
 

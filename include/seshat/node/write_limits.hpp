@@ -13,6 +13,7 @@
 
 namespace seshat {
 
+// Computes the limits of a write, which must suit every node that applies the write.
 class WriteLimits {
  public:
   static constexpr std::size_t kUnlimitedSize = std::size_t{1} << 31;
@@ -29,6 +30,7 @@ class WriteLimits {
     return 2 * config_.common_request_bytes() +
            TransactionQueue::kMaxWatchedKeys * config_.limits.max_key_size_bytes;
   }
+  // Returns this node's memory limit for one write.
   [[nodiscard]] std::uint64_t write_memory_bytes() const {
     return seshat::write_memory_bytes(config_.storage.memory_mb, limits_.max_memory_per_write_mb);
   }
@@ -38,8 +40,9 @@ class WriteLimits {
     return 1000 * (limits_.raft_rpc_timeout_secs + limits_.max_steps_per_write / kStepsPerSecond);
   }
 
-  // Returns whether every node can receive and hold `operation`, and lowers its reply limit if
-  // necessary. This node's settings may allow more than those of another node.
+  // Checks `operation` against the size limits of all nodes, which may be lower than this node's.
+  // Lowers the operation's reply size limit if necessary. Returns false if some node could not
+  // receive or hold the operation.
   [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
     const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
@@ -61,14 +64,13 @@ class WriteLimits {
                                          kUnlimitedSize, cluster_.routing().databases()});
   }
 
-  // Writes the limits on work (counted in steps) and on memory into the operation. The leader calls
-  // it. Every node applies the entry, so the node with the least memory determines the memory
-  // limit.
+  // Writes the CPU limit (max_steps) and the memory limit into an operation that the leader
+  // proposes. Every node applies the operation, so the node with the least memory sets the limit.
   void stamp(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
-    // A cluster at version 1.0 uses the default instead of a very high work limit (max_steps). That
-    // release relies on the work limit to bound the memory of an entry.
+    // At cluster version 1.0, replace a very high work limit (max_steps) with the default, because
+    // release 1.0 relies on the work limit to bound the memory of an entry.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
@@ -79,11 +81,12 @@ class WriteLimits {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return cluster_.membership().cluster_version();
   }
-  // Returns the size limit for requests and replies that exceed the normal limits. Returns 0 at
-  // cluster version 1.0, which allows no such exceptions.
+  // Returns the higher size limit for those requests and replies that are allowed to exceed the
+  // normal limits. Returns 0 at cluster version 1.0, which allows no such exceptions.
   [[nodiscard]] std::uint64_t max_large_request_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
   }
+  // Returns the lowest per-write memory limit among this node and the nodes that have reported one.
   [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
     std::uint64_t limit_bytes = write_memory_bytes();
     for (const auto& [node, addr] : cluster_.other_nodes()) {

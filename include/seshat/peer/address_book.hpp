@@ -115,6 +115,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
  private:
   using Clock = std::chrono::steady_clock;
 
+  // The DNS results and connection attempts for one peer address.
   struct Entry {
     IpAddresses resolved_ips;  // result of the last successful lookup
     std::string last_good_ip;
@@ -150,6 +151,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
       move_to_front(entry.candidates, entry.last_good_ip);
     drop_stale_candidates(entry);
   }
+  // Resolves the host of `addr` on a background thread, at most once a second, and stores the
+  // result in `entry`. A literal IP address is stored at once.
   void refresh(const std::string& addr, Entry& entry) {
     const std::string host = host_of(addr);
     if (config::detail::is_ipv4(host) || config::detail::looks_like_ipv6(host))

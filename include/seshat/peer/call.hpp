@@ -41,6 +41,7 @@ namespace seshat::peer_detail {
 
 using CallDone = std::function<void(Result<CallReply>)>;
 
+// A single RPC that this node sends to another node, outside the Raft streams.
 class OutgoingCall final : public DialedCall, public OutgoingRpc {
  public:
   OutgoingCall(std::shared_ptr<Core> core, std::string addr, std::uint64_t timeout_ms,
@@ -78,6 +79,7 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
     complete(result_of(status));
     core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
+  // Passes `result` to the caller's callback, unless the callback has already run.
   void complete(Result<CallReply> result) {
     core_->run_completion([&] {
       CallDone done;
@@ -88,6 +90,7 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
       if (done) done(std::move(result));
     });
   }
+  // Returns the decoded reply of the finished gRPC call, or an error if the call has failed.
   [[nodiscard]] Result<CallReply> result_of(const grpc::Status& status) const {
     if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED) {
       return failure("no answer within " + std::to_string(timeout_ms_) + " ms");
@@ -98,6 +101,7 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
     if (!reply) return failure(reply.error().text);
     return reply;
   }
+  // Returns the error for a failed request, with the node's address, `reason` and any DNS error.
   [[nodiscard]] Error failure(const std::string& reason) const {
     const std::string dns = core_->addresses->lookup_error(addr_);
     return {"the request to the node at " + addr_ + " failed: " + reason +
@@ -169,10 +173,12 @@ class IncomingCall final : public AcceptedStream,
   }
   void on_cancelled() override { end("the caller has disconnected", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->forget(core_->calls, this); }
+  // Decodes the received request. Fails if it is too large or malformed.
   [[nodiscard]] Result<CallRequest> request() const {
     if (read_buffer_.Length() > kMaxCallRequestSizeBytes) return Error{"its request is too large"};
     return decoded(read_buffer_, codec::decode_call_request);
   }
+  // Sends `reply` and finishes the call, unless the call has already finished.
   void answer(const CallReply& reply) {
     std::string bytes = encoded(reply);
     if (!try_mark_finished()) return;

@@ -35,8 +35,9 @@ namespace seshat::codec {
 // The maximum number of forwarded, published or encoded messages in a frame. Without a limit, a
 // frame of empty requests would take far more memory than bytes on the wire.
 inline constexpr std::size_t kMaxItemsPerFrame = 65'536;
-inline constexpr std::size_t kMaxTraceSteps = 256;  // a request's trace has about twenty steps
+inline constexpr std::size_t kMaxTraceSteps = 256;  // ample: a typical trace has about 20 steps
 
+// Passes each field of `request` to the visitor `field`, for protobuf encoding or decoding.
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
   proto::ForwardedRequest::describe(field, request);
 }
@@ -74,7 +75,7 @@ struct MessageScalars {
   Index log_index;  // last_log_index, prev_log_index, match_index or rejected_index
   Term log_term;    // last_log_term, prev_log_term or conflict_term
   Index commit_index;
-  std::uint64_t round = 0;        // see raft::AppendEntries::round
+  std::uint64_t round = 0;        // heartbeat round number (raft::AppendEntries::round)
   std::uint32_t withhold_ms = 0;  // how long the follower promises not to vote
   Index conflict_index;
   bool success = false;  // AppendEntriesReply::success or RequestVoteReply::granted
@@ -85,6 +86,8 @@ struct MessageScalars {
   bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
   std::uint32_t held_us = 0;    // how long the follower took to reply
   std::uint32_t sync_us = 0;    // how long the follower's disk sync took
+  // The index that a follower that has lost entries must reach to count for commits again; 0: no
+  // loss.
   Index catch_up_index;
   bool is_empty = false;  // the follower has no data and needs a snapshot
 };
@@ -164,6 +167,7 @@ inline FlatMessageView flat(const PeerMessage& message) {
   return out;
 }
 
+// Converts the wire message `in` to a Raft message of type Body, and stores it in `message`.
 template <class Body>
 bool unflatten_as(OwnedFlatMessage& in, PeerMessage& message) {
   auto& [from, to, term, any] = message.message;
@@ -199,6 +203,7 @@ inline bool unflatten_message(OwnedFlatMessage& in, PeerMessage& message) {
 
 // ---- Frames -------------------------------------------------------------------------------------
 
+// Returns `message` in the flat form that is written as protobuf.
 template <class Out>
 FlatMessageView record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
   return detail::flat(message);
@@ -314,12 +319,14 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
 
 // ---- Snapshots ----------------------------------------------------------------------------------
 
+// A snapshot offer in its wire layout.
 struct FlatOffer {
   FlatMessage<std::vector<std::string_view>, std::optional<raft::Configuration>> message;
   std::string cluster_id;
   SnapshotMetadata metadata;
 };
 
+// A frame of a snapshot transfer in its wire layout: either the offer or a chunk of rows.
 struct FlatSnapshotFrame {
   std::optional<FlatOffer> offer;
   std::optional<SnapshotChunk> chunk;

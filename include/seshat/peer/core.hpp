@@ -206,7 +206,9 @@ struct Core : std::enable_shared_from_this<Core> {
   std::shared_ptr<WorkPool> disk_threads;  // threads for disk I/O; null after shutdown
   std::map<NodeId, IncomingPeerStream*>
       accepted_streams;  // the newest accepted stream from each peer
+  // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
+  // The number of faults that rate limiting has kept out of the log since the last logged fault.
   std::uint64_t suppressed_faults = 0;
   std::map<std::string, std::uint64_t> repeated_fault_log_times_ms;
 
@@ -220,6 +222,7 @@ struct Core : std::enable_shared_from_this<Core> {
     const auto found = all->find(id);
     return found == all->end() ? nullptr : found->second;
   }
+  // Returns this node's handshake message, or nullopt if none has been set yet.
   [[nodiscard]] std::optional<Hello> current_hello() {
     const std::lock_guard lock(mutex);
     return hello;
@@ -238,8 +241,8 @@ struct Core : std::enable_shared_from_this<Core> {
   }
   // Keeps an outgoing stream or call alive until forget(). Returns false during shutdown.
   [[nodiscard]] bool register_outgoing(const std::shared_ptr<OutgoingRpc>& call);
-  // Removes the stream `ended` from `kept`, which may destroy the stream. Call it when gRPC has
-  // released the stream.
+  // Erases the stream `ended` from the map `kept`. This may destroy the stream, so call it only
+  // after gRPC has released the stream.
   template <class Stream>
   void forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
   // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
@@ -296,6 +299,8 @@ struct Core : std::enable_shared_from_this<Core> {
   }
 
  private:
+  // Records that a PeerEvents callback has returned. During shutdown, the last one wakes the
+  // waiting thread.
   void end_notification() {
     if (--running_notifications_ > 0 || !stopping_) return;
     const std::lock_guard lock(mutex);
@@ -306,6 +311,7 @@ struct Core : std::enable_shared_from_this<Core> {
   PeerEvents& events_;
   const Logger log_;
   std::atomic<bool> stopping_ = false;
+  // The number of notify_owner() and run_completion() calls in progress. Shutdown waits for them.
   std::atomic<int> running_notifications_ = 0;
 };
 

@@ -112,8 +112,8 @@ inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
   return grpc::CreateCustomChannel(addr, grpc::SslCredentials(options), arguments);
 }
 
-// Wraps and owns server credentials of gRPC's C core, because only those can change their
-// certificate at run time.
+// Adapts server credentials from gRPC's C API to its C++ API, and owns them. Only credentials from
+// the C API can change their certificate at run time.
 template <class Base = grpc::ServerCredentials>
 class CoreCredentials final : public Base {
  public:
@@ -236,6 +236,7 @@ inline std::string with_tls_advice(const std::string& reason, const PeerSecurity
                        : "; perhaps it speaks TLS: then this node needs peer_tls too");
 }
 
+// The log lines that were collected from gRPC.
 struct GrpcLog {
   static constexpr std::size_t kMaxLines = 16;
   std::mutex mutex;
@@ -273,6 +274,7 @@ inline GrpcLogLine parse_handshake_failure(std::string_view text) {
 
 #ifdef SESHAT_GRPC_HAS_LOG_FUNCTION
 
+// Receives a line of gRPC's log. Keeps errors and handshake failures for take_grpc_log().
 inline void collect_grpc_line(gpr_log_func_args* record) {
   const std::string_view file = record->file;
   const std::string_view text = record->message;

@@ -30,6 +30,7 @@ inline constexpr std::size_t kMessageOverheadBytes = 64;
   return size_bytes;
 }
 
+// The AppendEntries messages that wait to be sent to one peer.
 class EntryQueue {
  public:
   struct QueuedAppend {
@@ -45,6 +46,7 @@ class EntryQueue {
   [[nodiscard]] std::size_t size() const { return queue_.size(); }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] const QueuedAppend& front() const { return queue_.front(); }
+  // Returns whether a message of `group` is queued.
   [[nodiscard]] bool has(GroupId group) const {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
@@ -86,6 +88,7 @@ class EntryQueue {
 
  private:
   [[nodiscard]] static GroupId group_of(const QueuedAppend& queued) { return queued.message.group; }
+  // Returns whether two queued AppendEntries messages can be sent as one.
   [[nodiscard]] static bool can_merge(QueuedAppend& last, QueuedAppend& next) {
     const raft::Entry& end = last.append().entries.back();
     return last.message.message.term == next.message.message.term &&

@@ -24,11 +24,14 @@
 
 namespace seshat::peer_detail {
 
+// The sending side of a second connection to a peer. It carries copies of heartbeats, so that they
+// do not wait behind log entries.
 class OutgoingHeartbeats final : public DialedStream, public OutgoingRpc {
  public:
   OutgoingHeartbeats(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
       : DialedStream(core->callbacks), core_(std::move(core)), peer_(std::move(peer)) {}
 
+  // Opens the heartbeat connection. `stream_token` tells the peer which main stream it belongs to.
   void start(std::uint64_t stream_token) {
     Frame frame;
     frame.stream_token = stream_token;
@@ -95,7 +98,7 @@ class OutgoingHeartbeats final : public DialedStream, public OutgoingRpc {
   grpc::ByteBuffer read_buffer_;
   grpc::ByteBuffer write_buffer_;
   // The peer's mutex guards the members below.
-  bool is_writing_ = true;  // true at first, because start() writes the first frame
+  bool is_writing_ = true;  // a write is in progress; start() begins the first one
   bool has_ended_ = false;
   bool has_read_ended_ = false;  // on_read() was called, so the call is over
   std::uint64_t last_write_at_ms_ = core_->now_ms();

@@ -23,6 +23,7 @@
 
 namespace seshat::peer_detail {
 
+// The base class of incoming peer and snapshot streams. It lets any thread end the stream safely.
 class IncomingStream : public AcceptedStream {
  public:
   // Starts to read the next message.
@@ -59,6 +60,7 @@ class IncomingStream : public AcceptedStream {
     ++claim_count_;
     return true;
   }
+  // Undoes one claim(). Calls gRPC's Finish if the stream is ending and no other claim remains.
   void release_claim() {
     grpc::Status status;
     {
@@ -83,10 +85,13 @@ class IncomingStream : public AcceptedStream {
   grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
   grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
 
-  std::mutex mutex_;  // guards the members below, and the marked members of derived classes
+  std::mutex mutex_;  // guards the members below, and those of derived classes that say so
+  // The number of operations that are using the stream. gRPC's Finish is deferred until it is 0.
   int claim_count_ = 0;
   bool is_writing_ = false;
+  // Whether the stream was asked to end. It finishes once `claim_count_` drops to 0.
   bool is_ending_ = false;
+  // Whether gRPC's Finish has been called, or is about to be.
   bool is_finished_ = false;
   std::string end_reason_;
   grpc::StatusCode end_status_code_ = grpc::StatusCode::OK;

@@ -97,9 +97,9 @@ class FrameAssembler {
   explicit FrameAssembler(std::size_t max_body_size_bytes)
       : max_body_size_bytes_(max_body_size_bytes) {}
 
-  // Consumes a received frame, and returns it if it is complete. If it has the last piece of a
-  // large value, returns the frame that announced the value, now with the value. Returns nullopt if
-  // more pieces must follow.
+  // Processes a received frame. Returns an ordinary frame unchanged. For a large value that arrives
+  // in pieces, returns nullopt until the last piece, and then the frame that announced the value,
+  // with the whole value attached.
   [[nodiscard]] Result<std::optional<Frame>> take(Frame frame);
 
  private:
@@ -150,8 +150,8 @@ struct PeerQueueLimits {
   // The size of the largest message that is sent or accepted. It does not depend on the configured
   // size limits, because existing entries and rows may have been written under higher limits.
   std::size_t max_message_size_bytes = 2040u << 20;
-  // The size of the largest message that the settings of all nodes allow. A peer that runs release
-  // 1.0 accepts no larger one.
+  // The maximum message size that follows from the nodes' configured limits. A peer that runs
+  // release 1.0 refuses larger messages.
   std::size_t configured_message_size_bytes = 32u << 20;
   // The target size of a frame. Each kind of message may fill a quarter of it, or a quarter of the
   // send window if that is smaller. A value that exceeds this quota is sent in pieces.
@@ -172,6 +172,7 @@ struct PeerQueueLimits {
   };
 };
 
+// Statistics about the connection and the send queue to one peer.
 struct PeerStats {
   bool up = false;                    // the stream from this node to the peer is up
   std::size_t queued_messages = 0;    // Raft messages that are waiting now
@@ -228,11 +229,12 @@ class PeerEvents {
   virtual void on_call(CallRequest request, std::function<void(CallReply)> answer) = 0;
 
   // Called when a node offers a snapshot. The implementation must verify the offer's cluster,
-  // sender (message.from) and term. Call `answer` once, on any thread, within rpc_timeout_ms. After
-  // a broken connection the sender makes a new offer: answer with the same SnapshotWriter to resume
-  // the transfer. Only one stream uses a writer at a time. One of the next three callbacks follows
-  // for each writer, unless a newer stream takes the writer over, the stream ends before the
-  // answer, or the network shuts down.
+  // sender (message.from) and term. It must call `answer` once, on any thread, within
+  // rpc_timeout_ms. If the connection breaks, the sender makes a new offer; answer with the same
+  // SnapshotWriter to resume. Only one stream uses a writer at a time. The transfer ends with
+  // on_snapshot_received(), on_snapshot_broken() or on_snapshot_failed(). None of them is called if
+  // a newer stream takes over the writer, if the stream ends before the answer, or if the network
+  // shuts down.
   virtual void on_snapshot_offer(SnapshotOffer offer,
                                  std::function<void(SnapshotAnswer)> answer) = 0;
   // Called when all rows of a snapshot have arrived and the writer's finish() has succeeded. The
@@ -244,8 +246,8 @@ class PeerEvents {
   // writer. The sender usually reconnects.
   virtual void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                                   std::string reason) = 0;
-  // Called when the snapshot's writer has failed. The sender gets a refusal. The writer can only be
-  // destroyed.
+  // Called when `writer` has failed to store a snapshot. The sender gets a refusal. The handler
+  // must not use the writer again, except to destroy it.
   virtual void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                                   std::string reason) = 0;
 
@@ -253,6 +255,8 @@ class PeerEvents {
   ~PeerEvents() = default;
 };
 
+// The state of the outgoing connection to one peer: send queues, reconnection schedule and
+// counters.
 class PeerLink {
  public:
   static constexpr std::uint64_t kMinDialDelayMs = 100;
@@ -263,6 +267,7 @@ class PeerLink {
 
   // ---- the queue
   enum class PushResult : std::uint8_t { kQueued, kLost, kTooLarge };
+  // Queues a Raft message. Drops it if it is too large, the queue is full or the stream is down.
   PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
   PushResult push(Forwarded forwarded) {
@@ -326,6 +331,8 @@ class PeerLink {
   // Returns whether the stream has recently carried bulk data, which may delay heartbeats and
   // votes.
   [[nodiscard]] bool is_busy() const { return is_busy_; }
+  // Returns whether the stream is busy, and heartbeats, votes or a new status wait to be duplicated
+  // on the separate heartbeat connection.
   [[nodiscard]] bool has_urgent_copies() const {
     return is_busy_ && (!urgent_copies_.empty() || copied_status_number_ != status_number_);
   }
@@ -335,8 +342,10 @@ class PeerLink {
   [[nodiscard]] std::optional<Frame> take_urgent_copies(std::uint64_t now_ms);
 
   // ---- the dialing schedule
+  // Returns whether it is time for the next connection attempt.
   [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= next_dial_at_ms_; }
   void dial_at_once() { next_dial_at_ms_ = 0; }
+  // Records the time of a connection attempt.
   void dialed(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
   // Marks the stream as established. `protocol_version` is the highest that the peer supports.
   void up(std::uint64_t now_ms, std::uint32_t protocol_version = kProtocolVersion);
@@ -344,36 +353,38 @@ class PeerLink {
   void down(std::uint64_t now_ms);
   // Delays the next dial by kMaxDialDelayMs. Call it after a refusal or a deliberate disconnect.
   void delay_next_dial(std::uint64_t now_ms) { next_dial_at_ms_ = now_ms + kMaxDialDelayMs; }
-  // Records a failed dial and schedules the next one. The delay counts from the start of the failed
-  // attempt, so a slow failure is retried at once. Returns whether to log the failure. An outage is
-  // logged once, after `grace_period_ms`, because nodes that start together miss each other at
-  // first.
+  // Records a failed dial, schedules the next one, and returns whether to log the failure. The
+  // delay counts from the start of the failed attempt, so a slow failure is retried at once. An
+  // outage is logged once, and only after `grace_period_ms`, because the peer may still be
+  // starting.
   [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
     next_dial_at_ms_ = last_dial_at_ms_ + next_dial_delay_ms();
     ++failed_attempts_;
     if (now_ms < disconnected_at_ms_ + grace_period_ms) return false;
     return !std::exchange(is_outage_logged_, true);
   }
-  // Records that the peer refused the stream. Returns whether to log it: only if the reason is new.
+  // Records that the peer refused the stream. Returns true if the reason has changed, so that it
+  // should be logged.
   [[nodiscard]] bool refused(std::uint64_t now_ms, const std::string& reason) {
     delay_next_dial(now_ms);
     return std::exchange(last_logged_refusal_, reason) != reason;
   }
 
-  // Records that a frame has arrived from the peer. The next frame with a status confirms the
-  // receipt.
+  // Records that a frame has arrived from the peer. This node confirms the receipt when it next
+  // sends its status to the peer.
   void note_received() { has_unreported_receipt_ = true; }
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
  private:
   using QueuedAppend = peer_detail::EntryQueue::QueuedAppend;
   using Item = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
-  // A queue of messages other than Raft's. The first lane has forwarded requests and replies, the
-  // last has published messages, and each of the others has one MessageKind.
+  // A send queue for non-Raft messages. The first lane holds forwarded requests and replies, and
+  // the last holds Pub/Sub messages. Each MessageKind has its own lane in between.
   struct Lane {
     std::deque<std::pair<Item, std::size_t>> items;  // each message with its size in bytes
     std::size_t size_bytes = 0;
   };
+  // The number of send queues (lanes) for messages other than Raft's.
   static constexpr std::size_t kLanes = 9;
   static constexpr std::size_t kEntriesLane =
       kLanes;  // the lane number that represents entry_queue_
@@ -385,7 +396,9 @@ class PeerLink {
   };
 
   static constexpr std::size_t kFrameOverheadBytes = 64;  // estimated overhead of a frame
+  // The link repeats a group's last heartbeat if none was sent for this long.
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
+  // The minimum time between two frames with duplicates of urgent messages.
   static constexpr std::uint64_t kCopyIntervalMs = 40;
   // How long is_busy() stays true after the last bulk data was sent.
   static constexpr std::uint64_t kBusyDurationMs = 3000;
@@ -401,10 +414,13 @@ class PeerLink {
                              ? limits_.max_message_size_bytes
                              : limits_.configured_message_size_bytes);
   }
+  // Returns whether the AppendEntries has a payload so large that it must be sent in pieces.
   [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;
+  // Returns the index of the send queue (lane) for messages of this kind.
   [[nodiscard]] static std::size_t lane_of(MessageKind kind) {
     return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
   }
+  // Returns the payload bytes of a queued message.
   [[nodiscard]] static std::string& value_of(Item& item) {
     if (auto* request = std::get_if<ForwardedRequest>(&item)) return request->operation;
     if (auto* reply = std::get_if<ForwardedReply>(&item)) return reply->reply;
@@ -412,6 +428,7 @@ class PeerLink {
     return std::get<EncodedMessage>(item).bytes;
   }
   PushResult push(Lane& lane, std::size_t max_size_bytes, Item item);
+  // Moves the first message of the queue `lane` into `frame`.
   static void move_first_to_frame(Lane& lane, Frame& frame);
   // Returns whether the next message in the queue `lane` is so large that it must be sent in
   // pieces. `lane` may be kEntriesLane.
@@ -425,6 +442,8 @@ class PeerLink {
     const bool is_empty = lane == kEntriesLane ? entry_queue_.empty() : lanes_[lane].items.empty();
     return !is_empty && !(body_ && body_lane_ == lane) && !has_large_message(lane);
   }
+  // Returns whether `message`, if sent now, could overtake log entries that are queued or partly
+  // sent.
   [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
     return (body_ && body_lane_ == kEntriesLane) || entry_queue_.has(message.group);
   }
@@ -440,7 +459,10 @@ class PeerLink {
     stats_.queued_messages = urgent_messages_.size() + entry_queue_.size();
     stats_.queued_size_bytes = entry_queue_.size_bytes();
   }
+  // Keeps a copy of `message` for the heartbeat connection if the main stream is busy.
   void duplicate_urgent_message(const PeerMessage& message);
+  // Returns the next frame of a message whose value is sent in pieces. Adds the size of the frame's
+  // piece, if any, to `size_bytes`.
   [[nodiscard]] Frame take_large_value_frame(std::size_t& size_bytes) {
     if (!body_) return begin_large_value();
     Frame frame;
@@ -450,7 +472,10 @@ class PeerLink {
     if (body_sent_bytes_ == body_->size()) body_.reset();
     return frame;
   }
+  // Returns a frame that announces the next large value, which later frames carry in pieces.
   [[nodiscard]] Frame begin_large_value();
+  // Builds a frame from queued messages that need no splitting, and adds their size to
+  // `size_bytes`.
   [[nodiscard]] Frame take_small_messages(std::size_t& size_bytes, bool is_only_urgent);
   void take_urgent_messages(Frame& frame, std::size_t& size_bytes);
   // Moves queued AppendEntries into `frame`, up to lane_quota_bytes(), and returns their size.
@@ -488,26 +513,35 @@ class PeerLink {
   std::uint32_t protocol_version_ = kProtocolVersion;  // the peer's version
   std::deque<PeerMessage> urgent_messages_;            // Raft messages without entries
   peer_detail::EntryQueue entry_queue_;                // Raft messages with entries
+  // The send queues for non-Raft messages, such as forwarded requests and Pub/Sub messages.
   std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest heartbeat of each group
 
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
   std::shared_ptr<const std::string> body_;
   std::size_t body_sent_bytes_ = 0;
+  // The send queue (lane) from which the large message in `body_` was taken.
   std::size_t body_lane_ = kEntriesLane;
+  // Whether the next frame carries small messages. They take turns with pieces of large values.
   bool sends_small_messages_next_ = true;
   std::optional<NodeStatus> status_;
+  // Whether this node's status, which also serves as a keepalive, is waiting to be sent.
   bool is_status_due_ = false;
   // Whether a frame has arrived from the peer whose receipt this node has not confirmed yet.
   bool has_unreported_receipt_ = false;
+  // The sequence number of `status_`, the latest status of this node.
   std::uint64_t status_number_ = 0;
 
   std::optional<peer_detail::SendWindow> window_;
   bool is_busy_ = false;
   bool has_sent_data_ = false;  // bulk data (any non-urgent message) was sent since tick()
   std::uint64_t last_busy_at_ms_ = 0;
+  // Copies of the latest urgent messages (heartbeats, votes and replies), which wait to be sent on
+  // the heartbeat connection.
   std::vector<PeerMessage> urgent_copies_;
+  // The sequence number of the last status that was also sent on the heartbeat connection.
   std::uint64_t copied_status_number_ = 0;
+  // The earliest time at which urgent_copies_ may be sent again.
   std::uint64_t next_copies_at_ms_ = 0;
 
   PeerStats stats_;
@@ -590,6 +624,7 @@ inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
   if (!stats_.up) return std::nullopt;
   const bool has_room = !window_ || !window_->is_full();
   if (has_room) entry_queue_.split_front_to_fit(lane_quota_bytes());
+  // Find out whether large values and small messages are ready to be sent.
   bool large = has_room && body_ != nullptr;
   bool small = false;
   for (std::size_t lane = 0; has_room && lane <= kEntriesLane; ++lane) {

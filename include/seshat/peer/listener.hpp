@@ -57,9 +57,11 @@ class IncomingPeerStream final : public IncomingStream,
         assembler_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
+  // Returns the random id by which the peer's heartbeat connection refers to this stream.
   [[nodiscard]] std::uint64_t token() const { return token_; }
   [[nodiscard]] std::string source_ip() const { return host_port_of(remote_addr_).host; }
-  // Delivers a frame of the peer's heartbeat connection. Returns false if this stream has ended.
+  // Delivers copies of urgent Raft messages, which the peer has sent on its separate heartbeat
+  // connection. Returns false if this stream has ended.
   [[nodiscard]] bool receive_urgent_copies(Frame copies) {
     {
       const std::lock_guard lock(mutex_);
@@ -93,11 +95,15 @@ class IncomingPeerStream final : public IncomingStream,
   void on_done() override;
   // Handles a received frame. Returns an error text if it violates the protocol, or nullopt.
   [[nodiscard]] std::optional<std::string> receive(const grpc::ByteBuffer& in);
+  // Handles the first frame, which must be a handshake. Returns an error text if it is not.
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
+  // Passes `frame` to PeerEvents::on_frame(), after removing a stale status and misaddressed
+  // messages.
   void deliver(Frame frame);
-  // Acknowledges Frame::sent_bytes to the peer, now or after the current write. If `sent_bytes` is
-  // 0, it sends only an earlier acknowledgement that is still pending.
+  // Acknowledges the peer's byte count (Frame::sent_bytes), now or after the current write. Pass 0
+  // to send only an acknowledgement that is already pending.
   void acknowledge_bytes(std::uint64_t sent_bytes);
+  // Tells this node's outgoing link to the peer that a frame from that peer has arrived.
   void note_received() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
       outgoing_peer_ = core_->peer(peer_);
@@ -119,6 +125,7 @@ class IncomingPeerStream final : public IncomingStream,
     const std::shared_ptr<OutgoingPeerStream> ours = peer ? peer->current_stream() : nullptr;
     return ours && ours->has_confirmed_receipt();
   }
+  // Sends the handshake reply, which accepts or refuses the stream.
   void answer(HelloReply reply);
   void register_accepted_stream();
   // Writes `frame`. The caller must have incremented claim_count_ and set is_writing_; on_written() undoes
@@ -133,7 +140,8 @@ class IncomingPeerStream final : public IncomingStream,
   // looked up again when the set of peers changes. Used by read callbacks only.
   std::shared_ptr<Peer> outgoing_peer_;
   std::uint64_t peers_version_ = 0;
-  // The highest sequence number of a status from the peer. Only read callbacks use it.
+  // The sequence number of the peer's newest status report; older reports are dropped. Only read
+  // callbacks use it.
   std::uint64_t status_number_ = 0;
   // The random id by which the peer's heartbeat connection refers to this stream.
   const std::uint64_t token_ = system_random() | 1;
@@ -141,7 +149,9 @@ class IncomingPeerStream final : public IncomingStream,
   // mutex_ guards the members below.
   State state_ = State::kAwaitingHello;
   NodeId peer_;
+  // The random id of the peer's data directory, from the peer's handshake.
   std::uint64_t incarnation_ = 0;
+  // When a frame last arrived on the peer's heartbeat connection.
   std::uint64_t copies_received_at_ms_ = 0;
   std::uint64_t pending_ack_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
@@ -281,9 +291,9 @@ inline void IncomingPeerStream::answer(HelloReply reply) {
   send(frame);
 }
 
-// Registers this stream as the current one from its peer, and ends the previous one. It also dials
-// the peer now, because the peer is evidently up. If two processes run on copies of one data
-// directory, they keep replacing each other's streams here.
+// Makes this stream the peer's current incoming stream, and ends the previous stream. Also dials
+// the peer at once, because the peer is evidently up. Two processes that run on copies of one data
+// directory count as the same peer, so they keep replacing each other's streams.
 inline void IncomingPeerStream::register_accepted_stream() {
   std::shared_ptr<IncomingPeerStream> older;
   {
@@ -361,6 +371,7 @@ class IncomingHeartbeats final : public IncomingStream {
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->forget(core_->heartbeat_streams, this); }
 
+  // The id of the peer stream to which this heartbeat connection belongs; 0 until the first frame.
   std::atomic<std::uint64_t> token_ = 0;
 };
 
@@ -379,6 +390,7 @@ class RejectedCall final : public AcceptedStream {
   void on_done() override { delete this; }
 };
 
+// The gRPC server that accepts streams and calls from other nodes.
 class Listener final {
  public:
   explicit Listener(std::shared_ptr<Core> core) : core_(std::move(core)) {}
@@ -407,12 +419,15 @@ class Listener final {
                          next_call_->arrival_callback.tag());
   }
   void dispatch_call(bool ok);
+  // Records that the listener accepts no more gRPC calls, and wakes the threads that wait for this.
   void end_accepting() {
     core_->callbacks->leave();
     const std::lock_guard lock(core_->mutex);
     core_->is_accepting_calls = false;
     core_->state_changed.notify_all();
   }
+  // Starts a Stream for the incoming call `arrival`, and stores the stream in `kept`. Refuses the
+  // call if the node is stopping or `limit` is reached.
   template <class Stream>
   void start_stream(std::unique_ptr<ServerCall> arrival,
                     std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit);

@@ -31,6 +31,7 @@
 
 namespace seshat {
 
+// The interface through which a node talks to the other nodes.
 class Network : public Transport, public SnapshotTransport {
  public:
   // Sets the handshake message for new streams; existing streams stay up. Dialing begins when this
@@ -58,8 +59,8 @@ class Network : public Transport, public SnapshotTransport {
     flush();
   }
   [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, MessageKind kind) const = 0;
-  // Queues a published message; flush() sends it. It is lost if the stream breaks, or if too many
-  // are waiting.
+  // Queues a Pub/Sub message for flush() to send. The message is lost if the stream breaks or the
+  // queue is full.
   virtual void publish(NodeId /*to*/, Published&& /*published*/) {}
   // Sets the status that all peers get with the next flush(), with every keepalive, and on every
   // new stream.

@@ -44,6 +44,7 @@
 
 namespace seshat::peer_detail {
 
+// Accepts TCP connections from other nodes, limits their number, and hands them to gRPC.
 class PeerPort {
  public:
   struct Options {
@@ -52,7 +53,7 @@ class PeerPort {
     int max_unacknowledged_ms = 0;
     // Takes ownership of an accepted, non-blocking socket.
     std::function<void(int listener, int connection)> on_accepted;
-    // Reports a problem, and the address that it concerns.
+    // Called to report a problem. `what` describes it, and `from` is the address involved.
     std::function<void(std::string_view what, const std::string& from)> report;
   };
 
@@ -64,6 +65,7 @@ class PeerPort {
   // Listens on all addresses of host:port. A wildcard host means IPv4 and IPv6. The error says why
   // none of them can be used.
   [[nodiscard]] Result<void> listen(const std::string& addr);
+  // Returns the TCP port number.
   [[nodiscard]] int number() const { return port_number_; }
   void start(Options options) {
     options_ = std::move(options);
@@ -88,7 +90,9 @@ class PeerPort {
     bool is_disconnected = false;
   };
 
+  // Configures an accepted socket, tracks it as unauthenticated, and passes it to `on_accepted`.
   void adopt_connection(int listener, Acceptors::Socket& socket);
+  // Returns whether another connection can be accepted. May close an unauthenticated one first.
   [[nodiscard]] bool make_room();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
   // deadline.

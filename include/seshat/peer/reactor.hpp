@@ -60,9 +60,11 @@ class Callback {
 
  private:
   const std::function<void(bool)> call_;
+  // Makes gRPC's synchronization visible to ThreadSanitizer; see tag(). The value is unused.
   std::atomic<std::uint64_t> sync_counter_ = 0;
 };
 
+// Wraps a gRPC completion queue, and runs the callback of each operation that completes.
 class CallbackQueue {
  public:
   explicit CallbackQueue(std::unique_ptr<grpc::ServerCompletionQueue> queue)
@@ -77,15 +79,17 @@ class CallbackQueue {
   // operation completed within that call, as a small write usually does. `done` is then not called,
   // which saves waking the callback thread.
   [[nodiscard]] bool completes_inline(const Callback& done, const std::function<void()>& start);
-  // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must still be
-  // registered with enter().
+  // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must have
+  // called enter(), and not yet leave().
   void post(Callback& callback, bool ok);
   // Registers a gRPC call, which keeps the queue open until the matching leave(). Call it before
   // the gRPC call's first operation. After close(), only a registered call may register another.
   void enter() { active_calls_.fetch_add(1); }
+  // Unregisters a gRPC call. After close(), the last call to leave shuts the queue down.
   void leave() {
     if (active_calls_.fetch_sub(1) == 1) queue_->Shutdown();
   }
+  // Shuts the queue down as soon as all registered gRPC calls have ended.
   void close() { leave(); }
 
  private:
@@ -143,6 +147,7 @@ class StreamReactor : public Reactor {
   Callback write_callback_{[this](bool ok) { complete_operation(&StreamReactor::on_written, ok); }};
 
  private:
+  // Calls the handler `react` of a finished gRPC operation, and releases the operation's reference.
   void complete_operation(void (StreamReactor::*react)(bool), bool ok) {
     (this->*react)(ok);
     release();
@@ -239,10 +244,12 @@ struct ServerCall {
   Callback end_callback{[this](bool) { on_ended(); }};
 
  private:
+  // Tells the reactor that the gRPC call has ended.
   void on_ended();
 };
 
-// The server end of a stream. The Listener has already called CallbackQueue::enter() for it.
+// The server end of a gRPC stream. The Listener has already registered the call with
+// CallbackQueue::enter().
 class AcceptedStream : public StreamReactor {
  protected:
   AcceptedStream(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> arrival);
@@ -272,6 +279,7 @@ class AcceptedStream : public StreamReactor {
 
  private:
   friend ServerCall;
+  // Handles the end of the gRPC call. Calls on_cancelled() if the call was cancelled.
   void call_ended() {
     if (server_call_->context.IsCancelled()) on_cancelled();
     release();

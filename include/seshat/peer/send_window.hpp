@@ -22,6 +22,7 @@
 
 namespace seshat::peer_detail {
 
+// Limits the bytes in flight to a peer to what the link delivers in half a second.
 class SendWindow {
  public:
   explicit SendWindow(std::size_t min_size_bytes) : min_size_bytes_(min_size_bytes) {}
@@ -29,17 +30,19 @@ class SendWindow {
   [[nodiscard]] std::size_t size_bytes() const {
     return std::max(min_size_bytes_, recently_delivered_bytes_);
   }
+  // Returns whether the bytes that await the peer's acknowledgement fill the send window.
   [[nodiscard]] bool is_full() const {
     return ack_requested_bytes_ - delivered_bytes_ >= size_bytes();
   }
+  // Returns whether a requested acknowledgement from the peer is still outstanding.
   [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < ack_requested_bytes_; }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return now_ms - ack_awaited_since_ms_.value_or(now_ms);
   }
 
-  // Counts a frame as sent. Once per `interval_bytes`, it returns the total of sent bytes, which
-  // the peer must acknowledge. Otherwise it returns 0.
+  // Counts a frame as sent. After every `interval_bytes`, returns the total number of bytes sent,
+  // which the peer must acknowledge. Otherwise returns 0.
   [[nodiscard]] std::uint64_t sent(std::size_t size_bytes, std::size_t interval_bytes) {
     sent_bytes_ += size_bytes;
     if (sent_bytes_ - ack_requested_bytes_ < interval_bytes) return 0;
@@ -55,6 +58,8 @@ class SendWindow {
     ack_awaited_since_ms_.reset();
     tick(now_ms);
   }
+  // Forgets deliveries older than kMeasurementPeriodMs, and records when the wait for an
+  // acknowledgement began.
   void tick(std::uint64_t now_ms) {
     for (; !recent_deliveries_.empty() &&
            recent_deliveries_.front().at_ms + kMeasurementPeriodMs < now_ms;
@@ -68,6 +73,7 @@ class SendWindow {
   // round trips, so that TCP has data to send while it repairs a loss.
   static constexpr std::uint64_t kMeasurementPeriodMs = 500;
 
+  // How many bytes the peer has newly acknowledged, and when.
   struct Delivery {
     std::uint64_t at_ms;
     std::size_t size_bytes;

@@ -53,6 +53,8 @@ class IncomingSnapshotStream final : public IncomingStream,
   IncomingSnapshotStream(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)) {}
 
+  // Runs the stream's periodic work, such as checking its timeouts and retrying to acquire the
+  // snapshot writer.
   void tick();
   // Ends this stream because a newer stream needs its SnapshotWriter. PeerEvents is not notified.
   void end_as_replaced();
@@ -87,7 +89,11 @@ class IncomingSnapshotStream final : public IncomingStream,
     refuse(fault);
   }
 
+  // Validates the stream's first frame, a snapshot offer, and passes it to PeerEvents. Returns an
+  // error text if the frame is invalid.
   [[nodiscard]] std::optional<std::string> receive_offer();
+  // Handles this node's decision on the snapshot offer: starts receiving rows, or declines the
+  // offer.
   void answer(SnapshotAnswer answer) {
     const bool is_accepted = answer.reply.status == SnapshotReply::Status::kContinue;
     {
@@ -103,6 +109,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     begin_receiving();
   }
   void begin_receiving();
+  // Decodes the chunk in read_buffer_, and has a disk thread store it. Returns an error text if the
+  // chunk violates the protocol.
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
   // The result of acquire_writer(). kBusy means that another stream still uses the writer, and
@@ -134,6 +142,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (written && !chunk.last) acknowledge_chunk(chunk.number);
     release_claim();
   }
+  // Validates `chunk` and passes its rows to the snapshot writer. A partial chunk is only buffered.
+  // Returns false on failure.
   [[nodiscard]] bool write_rows(const SnapshotChunk& chunk);
   void acknowledge_chunk(std::uint64_t number) {
     {
@@ -144,7 +154,9 @@ class IncomingSnapshotStream final : public IncomingStream,
     reply({SnapshotReply::Status::kContinue, "", "", {}, number});
     start();
   }
+  // Completes the snapshot after its last chunk, and calls PeerEvents::on_snapshot_received().
   void finish();
+  // Reports that the snapshot could not be stored, both to this node and to the sender.
   void fail(const std::string& reason) {
     std::shared_ptr<SnapshotWriter> writer;
     {
@@ -167,6 +179,7 @@ class IncomingSnapshotStream final : public IncomingStream,
     release_writer_if_ending();
   }
 
+  // Releases the snapshot writer if the stream is ending and no thread uses the writer.
   void release_writer_if_ending();
   // Sends a reply to the sender. Any status but kContinue ends the stream.
   void reply(SnapshotReply reply) {
@@ -208,6 +221,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   GroupId group_;
   std::shared_ptr<SnapshotWriter> writer_;  // null once the outcome was reported to PeerEvents
   bool is_using_writer_ = false;            // a thread is using the writer
+  // Whether a newer stream has taken over this snapshot transfer.
   bool is_replaced_ = false;
   std::uint64_t received_chunks_ = 0;
   std::optional<SnapshotReply> pending_reply_;
@@ -328,6 +342,7 @@ inline void IncomingSnapshotStream::begin_receiving() {
     }
   }
   if (late) return static_cast<void>(release_writer(writer));
+  // Accept the offer, and tell the sender after which key to continue.
   SnapshotReply first;
   first.status = SnapshotReply::Status::kContinue;
   first.after_key = writer->last_key();

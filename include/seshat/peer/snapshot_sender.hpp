@@ -54,6 +54,7 @@ using SnapshotDone = std::function<void(Result<Index>)>;
 
 class SnapshotStream;
 
+// The transfer of a snapshot to another node. Each attempt uses a new SnapshotStream.
 class OutgoingSnapshot final : public SnapshotTransfer,
                                public std::enable_shared_from_this<OutgoingSnapshot> {
  public:
@@ -70,10 +71,14 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   // Dials the receiver if an attempt is due. Fails the transfer if it has made no progress for too
   // long.
   void tick();
+  // Ends the snapshot transfer, and reports `reason` as its error.
   void give_up(const std::string& reason) { report_end(failure(reason)); }
 
   // ---- called by SnapshotStream
+  // Records the key after which the receiver wants to resume. A higher key than before counts as
+  // progress.
   void note_resume_key(const std::string& after_key);
+  // Records that the transfer has advanced, and resets the count of failed attempts.
   void note_progress() {
     const std::lock_guard lock(mutex_);
     last_progress_at_ms_ = core_->now_ms();
@@ -83,6 +88,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     const std::lock_guard lock(mutex_);
     progress_.sent_bytes += size_bytes;
   }
+  // Ends the transfer and passes `result` to its callback. Only the first result is reported.
   void report_end(Result<Index> result);
   void on_stream_lost(const SnapshotStream& stream, const std::string& reason);
   // Reads the next rows on a disk thread, unless too many chunks are unacknowledged or the rate
@@ -90,6 +96,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void read_more();
 
  private:
+  // Reads the snapshot's next chunk of rows after `after_key`, for `stream` to send.
   void read(const std::shared_ptr<SnapshotStream>& stream, const std::string& after_key);
   // Marks the read as finished. If the transfer has ended, destroys the reader on this thread.
   void end_reading() {
@@ -98,8 +105,8 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     is_reading_rows_ = false;
     if (is_end_reported_) reader = std::move(reader_);
   }
-  // Refills the token bucket of the rate limit. It holds up to two ticks' worth of bytes, so that
-  // the average rate is reached.
+  // Refills the token bucket of the rate limit. The bucket holds two ticks' worth of bytes, so that
+  // a late tick does not lower the average rate.
   void refill_budget() {
     const std::uint64_t rate = options_.max_bytes_per_second;
     const std::uint64_t now_ms = core_->now_ms();
@@ -109,6 +116,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     budget_bytes_ = std::min(budget_bytes_, static_cast<std::int64_t>(max_budget_bytes));
     budget_refilled_at_ms_ = now_ms;
   }
+  // Builds the error for a failed snapshot transfer.
   [[nodiscard]] Error failure(const std::string& reason) const {
     return {"sending a snapshot to the node at " + addr_ + " failed: " + reason};
   }
@@ -130,14 +138,15 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   std::uint64_t failed_attempts_ = 0;  // failed attempts since the last progress
   std::uint64_t last_progress_at_ms_;
   std::string highest_resume_key_;  // the highest key after which the receiver has asked to resume
+  // The reason to report if the transfer times out without progress.
   std::string last_failure_ = "nothing was heard from it";
-  std::int64_t budget_bytes_;  // bytes that the rate limit allows now
+  std::int64_t budget_bytes_;  // the number of bytes that the rate limit allows to be sent now
   std::uint64_t budget_refilled_at_ms_;
   SnapshotProgress progress_;
 };
 
-// The gRPC stream of one attempt to send a snapshot. A failed read reveals its end, as in
-// `Outgoing` (peer/stream.hpp).
+// The gRPC stream of one attempt to send a snapshot. Like OutgoingPeerStream (peer/stream.hpp), it
+// treats a failed read as the end of the stream.
 class SnapshotStream final : public DialedStream, public OutgoingRpc {
  public:
   SnapshotStream(std::shared_ptr<Core> core, std::shared_ptr<OutgoingSnapshot> transfer)
@@ -157,6 +166,7 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
                         chunks_in_flight() <= (kMaxReadsInFlight - 1) * chunks_per_read();
     return wanted ? std::optional(last_queued_key_) : std::nullopt;
   }
+  // Queues `rows` for sending, as one or more chunks.
   void push(SnapshotRows rows);
 
  private:
@@ -172,6 +182,7 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
     report_end(reason.empty() ? "it ended the stream" : reason);
     core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
+  // Sends the next queued chunk, unless a write is in progress or the stream has ended.
   void write_next();
   void handle_reply(const SnapshotReply& reply) {
     if (reply.status == SnapshotReply::Status::kInstalled)
@@ -184,6 +195,7 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
     write_next();
     transfer_->read_more();
   }
+  // Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
   [[nodiscard]] bool handle_acknowledgement(const SnapshotReply& reply);
   void on_stream_lost() {
     bool idle = false;
@@ -207,6 +219,7 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
     }
     transfer_->on_stream_lost(*this, first);
   }
+  // Returns how many chunks the rows of one disk read normally fill.
   [[nodiscard]] std::size_t chunks_per_read() const {
     return splits_rows_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
   }

@@ -59,18 +59,19 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   void start(const Hello& hello, const IpAddresses& candidates);
   // Writes the queued frames, unless a write is in progress. Any thread may call it.
   void write_next();
+  // Checks the stream's timeouts, and requests a keepalive if one is due.
   void tick() override;
   void abort_call(std::string reason) override;
   // Cancels the stream, and delays the next dial by a second.
   void abort_and_back_off(std::string reason);
-  // Records that the peer has confirmed that this stream's frames arrive. The confirmation comes on
-  // the stream in the opposite direction.
+  // Records the peer's confirmation that it receives this stream's frames. The peer sends the
+  // confirmation on its own stream to this node.
   void note_receipt_confirmed() {
     const std::lock_guard lock(peer_.mutex);
     last_received_at_ms_ = core_->now_ms();
   }
-  // Returns whether this stream has recently confirmed to the peer that the peer's frames arrive.
-  // Returns false while this stream is busy with bulk data, which may delay the confirmation.
+  // Returns whether this stream has recently acknowledged the peer's frames. Returns false while
+  // this stream is busy with bulk data, which may delay the acknowledgement.
   [[nodiscard]] bool has_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
     return !peer_.link.is_busy() && confirmed_receipt_at_ms_ &&
@@ -80,6 +81,7 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
     const std::lock_guard lock(peer_.mutex);
     return state_ == State::kUp && !ended_at_ms_;
   }
+  // Returns whether this is the current stream to `peer`. While it is, `peer` is not dialed again.
   [[nodiscard]] bool blocks_dial_to(NodeId peer) const override {
     return peer_.id == peer && peer_.current_stream().get() == this;
   }
@@ -138,11 +140,12 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   bool is_end_reported_ = false;
   bool should_delay_redial_ = false;
   std::string end_reason_;  // why the stream ended; the first reason is kept
-  HelloReply refusal_;  // the peer's handshake reply; on_peer_refused() gets it with end_reason_
+  HelloReply refusal_;      // the peer's handshake reply, kept for on_peer_refused()
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
+  // When this node last told the peer that the peer's frames arrive.
   std::optional<std::uint64_t> confirmed_receipt_at_ms_;
   // The id by which the heartbeat connection refers to this stream. It is 0 if the peer accepts no
   // heartbeat connection.
@@ -205,7 +208,8 @@ inline void OutgoingPeerStream::write_next() {
   }
 }
 
-// Continues with the next frame. A failed write needs no handling, because the read fails, too.
+// Writes the next frame. A failed write is ignored here, because the stream's pending read then
+// fails too.
 inline void OutgoingPeerStream::on_written(bool) {
   bool last = false;
   {

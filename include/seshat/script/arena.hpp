@@ -36,12 +36,14 @@
 
 namespace seshat::script {
 
+// The memory allocator of a Lua interpreter. It can save and restore all of its memory at once.
 class Arena {
  public:
   // The offset at which the memory of scripts begins. It is fixed, so that the interpreter's memory
   // below it can grow in a later release without changing the addresses that scripts see.
   static constexpr std::uint32_t kScriptStart = 256 << 10;
 
+  // The size of an arena's address space, which bounds the memory of a script.
   static constexpr std::size_t kMaxBytes = 256 << 20;
 
   // Maps address space. Physical memory is used only where something is stored.
@@ -64,7 +66,8 @@ class Arena {
   // grown beyond it.
   [[nodiscard]] bool begin_scripts();
   [[nodiscard]] std::size_t used_bytes() const { return head().end; }
-  // Limits the sum of the arena's memory and the memory that is counted with hold().
+  // Sets the memory limit. It covers the arena, plus the memory outside the arena that hold()
+  // counts.
   void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
   // Counts memory that a script needs outside the arena, until release_held(). Returns false, and
@@ -74,6 +77,7 @@ class Arena {
     external_bytes_ += bytes;
     return true;
   }
+  // Stops counting `bytes` of memory outside the arena, which hold() has counted.
   void release_held(std::size_t bytes) { external_bytes_ -= bytes; }
   // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has used any.
   // Call restore() before the arena is used again.
@@ -88,7 +92,9 @@ class Arena {
     std::string script;
     [[nodiscard]] std::size_t size_bytes() const { return interpreter.size() + script.size(); }
   };
+  // Returns a copy of the arena's used memory, for restore().
   [[nodiscard]] Image save() const;
+  // Overwrites the arena's memory with an image that save() has returned.
   void restore(const Image& image);
 
  private:
@@ -144,6 +150,7 @@ class Arena {
                                        : (size + kPageBytes - 1) / kPageBytes * kPageBytes;
   }
 
+  // Returns the allocator's bookkeeping data, which is stored at the start of the arena.
   [[nodiscard]] Head& head() const { return *reinterpret_cast<Head*>(base_); }
   [[nodiscard]] FreeBlock& free_block_at(Offset offset) const {
     return *reinterpret_cast<FreeBlock*>(base_ + offset);
@@ -203,6 +210,7 @@ class Arena {
     return block;
   }
 
+  // Frees a block that was allocated with this `size`.
   void release(Offset block, std::size_t size) {
     if (size > kMaxSmallBlockBytes) return release_large(block, allocated_size(size));
     Offset& free = head().small_free_lists[size_class_of(size)];
@@ -238,8 +246,8 @@ class Arena {
     *link = block;
   }
 
-  // Returns the end of the memory that save() copies. The unused rest of the last chunk is left
-  // out.
+  // Returns the offset at which the used memory ends, which excludes the free part of the last
+  // chunk. save() copies the memory up to this offset.
   [[nodiscard]] Offset script_end() const {
     return head().chunk_end == head().end ? head().chunk : head().end;
   }
@@ -247,6 +255,7 @@ class Arena {
   char* base_ = nullptr;
   std::size_t peak_bytes_ = 0;
   std::size_t limit_bytes_ = kMaxBytes;
+  // The memory that the script uses outside the arena; see hold().
   std::size_t external_bytes_ = 0;
 };
 

@@ -68,6 +68,7 @@ inline void push_as_text(lua_State* lua, int index) {
 
 namespace base_library {
 
+// Implements Lua's tostring().
 inline int to_text(lua_State* lua) {
   luaL_checkany(lua, 1);
   push_as_text(lua, 1);
@@ -88,6 +89,7 @@ inline void unwrap_error_table(lua_State* lua) {
   }
 }
 
+// Implements pcall().
 inline int protected_call(lua_State* lua) {
   luaL_checkany(lua, 1);
   const int status = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0);
@@ -98,6 +100,7 @@ inline int protected_call(lua_State* lua) {
   return lua_gettop(lua);
 }
 
+// Implements Lua's xpcall().
 inline int protected_call_with_handler(lua_State* lua) {
   luaL_checkany(lua, 2);
   lua_settop(lua, 2);
@@ -122,7 +125,7 @@ inline constexpr std::size_t kStepsPerSourceByte = 8;
 // pieces.
 inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kMinPieceBytes = 1024;
-  constexpr std::size_t kBytesPerName = 2;  // the shortest name, plus a separator
+  constexpr std::size_t kBytesPerName = 2;  // one letter plus a separator
   constexpr std::size_t kBucketsPerStep = 1;
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
@@ -174,6 +177,8 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   return status;
 }
 
+// Leaves the result of a compilation on the Lua stack: the function, or nil and the error message.
+// Returns the number of these values.
 inline int push_load_result(lua_State* lua, int status) {
   rethrow_stop_or_charge_error(lua, status != 0);
   if (status == 0) return 1;
@@ -271,6 +276,7 @@ inline int pairs(lua_State* lua) {
   return 3;
 }
 
+// Implements the iterator function that ipairs() returns.
 inline int ipairs_next(lua_State* lua) {
   const int index = static_cast<int>(integer_argument(lua, 2) + 1);
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -329,6 +335,7 @@ inline bool push_integer(lua_State* lua, std::string_view text, int base) {
   return true;
 }
 
+// Implements tonumber().
 inline int to_number(lua_State* lua) {
   const std::int64_t base = integer_argument(lua, 2, 10);
   luaL_checkany(lua, 1);
@@ -356,6 +363,7 @@ inline int collect_garbage_stub(lua_State* lua) {
 
 inline constexpr int kResumeFailed = -1;
 
+// Returns the status of the coroutine `thread`, as coroutine.status() reports it.
 [[nodiscard]] inline const char* status_of(lua_State* lua, lua_State* thread) {
   if (lua == thread) return "running";
   if (lua_status(thread) == LUA_YIELD) return "suspended";
@@ -392,7 +400,7 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   return results;
 }
 
-// Implements coroutine.create_coroutine(). It charges work to the script in advance, because a coroutine may
+// Implements coroutine.create(). It charges work to the script in advance, because a coroutine may
 // end before the instruction-counting hook first runs.
 inline int create_coroutine(lua_State* lua) {
   charge(lua, Runtime::kMaxHookInterval);
@@ -407,6 +415,7 @@ inline int create_coroutine(lua_State* lua) {
   return 1;
 }
 
+// Implements coroutine.resume().
 inline int resume_thread(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
@@ -416,6 +425,8 @@ inline int resume_thread(lua_State* lua) {
   return results == kResumeFailed ? 2 : results + 1;
 }
 
+// Implements the function that coroutine.wrap() returns: resumes the coroutine and rethrows its
+// errors.
 inline int resume_wrapped(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, lua_upvalueindex(1));
   const int results = resume(lua, thread, lua_gettop(lua));
@@ -434,6 +445,7 @@ inline int wrap_coroutine(lua_State* lua) {
   return 1;
 }
 
+// Implements coroutine.status().
 inline int status(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");

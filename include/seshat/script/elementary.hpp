@@ -27,14 +27,17 @@ namespace seshat::script::elementary {
 struct DoubleDouble {
   double high = 0;
   double low = 0;
+  // Returns the nearest double.
   [[nodiscard]] double rounded() const { return high + low; }
 };
 
+// Returns a + b as the rounded sum and its rounding error (Knuth's TwoSum).
 inline DoubleDouble exact_sum(double a, double b) {
   const double sum = a + b;
   const double b_part = sum - a;
   return {sum, (a - (sum - b_part)) + (b - b_part)};
 }
+// Returns high + low as a pair: the rounded sum and its rounding error.
 inline DoubleDouble normalized(double high, double low) {
   const double sum = high + low;
   return {sum, low - (sum - high)};
@@ -149,14 +152,17 @@ constexpr std::array<double, kCount> alternating_factorials(int begin) {
 
 // Returns sin x for -pi/4 <= x <= pi/4.
 inline DoubleDouble sin_near_0(DoubleDouble x) {
+  // The first Taylor coefficients, in extra precision: -1/3!, 1/5! and -1/7!.
   static constexpr std::array kFirst = {
       DoubleDouble{-0.16666666666666666, -9.25185853854297e-18},
       DoubleDouble{0.008333333333333333, 1.1564823173178714e-19},
       DoubleDouble{-0.0001984126984126984, -1.7209558293420705e-22}};
+  // The remaining Taylor coefficients, for which plain doubles are precise enough.
   static constexpr std::array kTail = alternating_factorials<8>(9);
   const DoubleDouble square = x * x;
   return x + x * square * polynomial(square, kFirst, kTail);
 }
+// Returns cos x for -pi/4 <= x <= pi/4.
 inline DoubleDouble cos_near_0(DoubleDouble x) {
   static constexpr std::array kFirst = {DoubleDouble{-0.5, 0},
                                         DoubleDouble{0.041666666666666664, 2.3129646346357427e-18},
@@ -196,7 +202,9 @@ struct Angle {
   DoubleDouble remainder;
   int right_angles = 0;
 };
+// Splits `x`, in radians, into a multiple of pi / 2 and a remainder.
 inline Angle reduce_angle(double x) {
+  // Angles above this limit are first reduced with fmod(), which loses precision.
   constexpr double kExactBelow = 1e15;
   if (std::abs(x) > kExactBelow) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
@@ -212,11 +220,13 @@ inline Angle reduce_angle(double x) {
           static_cast<int>(std::fmod(k, 4) + 4) % 4};
 }
 
+// Returns the sine of `angle` in double-double precision.
 inline DoubleDouble wide_sin(const Angle& angle) {
   const DoubleDouble result =
       angle.right_angles % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
   return angle.right_angles < 2 ? result : -result;
 }
+// Returns the cosine in double-double precision, as sin(angle + pi/2).
 inline DoubleDouble wide_cos(Angle angle) {
   angle.right_angles = (angle.right_angles + 1) % 4;
   return wide_sin(angle);

@@ -59,6 +59,7 @@
 
 namespace seshat::script {
 
+// One call of a Lua script or function: its code, keys and arguments.
 struct Script {
   std::string_view sha1;  // SHA-1 of `body`; identifies the script in the cache
   std::string_view body;
@@ -78,6 +79,7 @@ struct Limits {
   std::size_t memory_bytes = Arena::kMaxBytes;
 };
 
+// A sandboxed Lua 5.1 interpreter that runs scripts and functions as Redis does.
 class Interpreter {
  public:
   Interpreter();
@@ -103,8 +105,8 @@ class Interpreter {
     runtime_.arena.return_to_system();
     return compiles;
   }
-  // The cost and result of compiling in the last run(), compile() or load(). Only `was_cache_miss`
-  // differs between nodes.
+  // The cost and result of the compilation that the last run(), compile() or load() needed. All
+  // fields except `was_cache_miss` are the same on every node.
   struct Compilation {
     std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
     bool succeeded = false;
@@ -113,6 +115,7 @@ class Interpreter {
   };
   [[nodiscard]] const Compilation& compilation() const { return compilation_; }
 
+  // The result of loading a Redis function library (FUNCTION LOAD).
   struct Library {
     std::vector<LibraryFunction> functions;
     std::uint64_t steps = 0;  // cost of compiling and loading the library
@@ -137,6 +140,7 @@ class Interpreter {
     if (known != script_cache_.end())
       known->second.writing_functions.emplace(script.function.value_or(""));
   }
+  // Returns whether note_write() has recorded a write by this script or function.
   [[nodiscard]] bool is_known_to_write(const Script& script) const {
     const auto known = script_cache_.find(cache_key(script));
     return known != script_cache_.end() &&
@@ -173,6 +177,7 @@ class Interpreter {
   [[nodiscard]] const Library* compile_or_restore(const Script& script, bool is_urgent,
                                                   resp::Writer& reply);
   [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
+  // Runs the compiled library, so that it registers its functions. Returns false after an error.
   [[nodiscard]] bool load_functions(resp::Writer& reply);
   // Caches an image of Lua's memory under `id`. Returns false if the image is too large.
   bool add_to_cache(const std::string& id);
@@ -186,15 +191,18 @@ class Interpreter {
   // the same result as a node that cached the script earlier under other Limits.
   static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
+  // The lower step limit for compiling on a thread that must return quickly.
   static constexpr std::int64_t kMaxQuickCompileSteps = 1'000'000;
   // The limit for running a library's body. It is low, because loading may block the event loop.
   static constexpr std::int64_t kMaxLibraryLoadSteps = 2'000'000;
-  // The fixed costs of copying Lua's memory: from an image before a run, to one after compiling.
+  // The fixed costs of restoring Lua's memory from an image before a run, and of saving an image
+  // after compiling.
   static constexpr std::uint64_t kStepsToRestoreImage = 1500;
   static constexpr std::uint64_t kStepsToSaveImage = 20'000;
 
   Runtime runtime_;
   lua_State* lua_ = nullptr;
+  // Why the interpreter can't run scripts; empty if it can.
   std::string_view problem_;
   // For each cluster version, an image of Lua's memory before any script is compiled. The Lua state
   // has the same address, lua_, in every image.
@@ -224,11 +232,11 @@ inline int raise_unknown_global(lua_State* lua) {
   return luaL_error(lua, "Script attempted to access nonexistent global variable '%s'", name);
 }
 
-// Makes Lua ignore "__mode" in metatables. Lua interns strings, and recognizes a weak table by the
-// address of the string "__mode". This function changes the first character of that string, so a
-// script that writes "__mode" gets a new string, which means nothing to Lua. Scripts can't get the
-// changed string: it keeps its old hash, which differs in the lowest bit from the hash of its new
-// content, so no lookup finds it.
+// Disables weak tables by making Lua ignore "__mode" in metatables. Lua recognizes that field by
+// the address of its interned string. This function changes the first character of the interned
+// string, so a script's "__mode" becomes a separate string with no special meaning. No lookup can
+// find the changed string, because it keeps its old hash, and the hash of its new content differs
+// in the lowest bit.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
   const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: it is in our arena
@@ -270,6 +278,7 @@ inline void push_list(lua_State* lua, std::span<const std::string_view> texts) {
   }
 }
 
+// Sets the Lua global `name`, such as KEYS, to an array of `texts`.
 inline void set_global_list(lua_State* lua, const char* name,
                             std::span<const std::string_view> texts) {
   push_read_only_contents(lua, LUA_GLOBALSINDEX);
@@ -353,6 +362,8 @@ struct RunArguments {
   resp::Writer& reply;
 };
 
+// Runs a script or function inside a protected Lua call. The first Lua argument points to its
+// RunArguments.
 inline int run_protected(lua_State* lua) {
   const RunArguments& run = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
   const Script& script = run.script;

@@ -41,9 +41,11 @@ inline constexpr std::string_view kEscapeLetters = "\"\\/btnfr";
 
 // ---- Writing ------------------------------------------------------------------------------------
 
+// Converts a Lua value to JSON text.
 class Encoder {
  public:
   explicit Encoder(lua_State* lua) : lua_(lua), settings_(Runtime::of(lua).json), out_(lua) {}
+  // Pushes the encoded JSON text onto the Lua stack.
   int push() { return out_.push(); }
 
   // Appends the value at the top of the Lua stack to the output, as JSON.
@@ -203,6 +205,7 @@ inline int encode(lua_State* lua) {
 
 // ---- Reading ------------------------------------------------------------------------------------
 
+// Parses JSON text into Lua values, for cjson.decode().
 class Decoder {
  public:
   Decoder(lua_State* lua, std::string_view text)
@@ -223,6 +226,7 @@ class Decoder {
   // The token types, each named by its first character. '0' stands for any number.
   static constexpr std::string_view kTokens{"{}[]\"0tfn:,\0", 12};
   static constexpr char kEnd = '\0';
+  // The token type for invalid input.
   static constexpr char kError = '!';
 
   [[nodiscard]] char at(std::size_t position) const {
@@ -238,6 +242,7 @@ class Decoder {
           static_cast<int>(token_offset_ + 1));
   }
 
+  // Makes the current token an error token with the message `problem`.
   void fail(const char* problem) {
     token_ = kError;
     token_offset_ = position_;
@@ -267,6 +272,8 @@ class Decoder {
     }
   }
 
+  // Consumes the literal `word`, such as "true", as the next token. Returns false if the input
+  // differs.
   [[nodiscard]] bool read_word(std::string_view word) {
     if (!text_.substr(position_).starts_with(word)) return false;
     token_ = word[0];
@@ -416,6 +423,8 @@ class Decoder {
     }
   }
 
+  // Raises a Lua error if `depth` exceeds the nesting limit, or if the Lua stack has no room for
+  // `slots` more values.
   void enter_nesting_level(int depth, int slots) {
     if (depth <= std::min(settings_.max_decode_depth, kMaxDepth) &&
         lua_checkstack(lua_, slots) != 0)
@@ -456,6 +465,7 @@ class Decoder {
     }
   }
 
+  // The bytes that end a run of plain characters in a JSON string.
   static constexpr std::string_view kStringDelimiters{"\"\\\0", 3};
 
   lua_State* lua_;
@@ -480,6 +490,7 @@ inline int decode(lua_State* lua) {
 
 inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
+// Sets a cjson setting from the optional integer argument at `index`, and pushes its current value.
 inline int update_setting(lua_State* lua, int index, int& setting, int minimum,
                           int maximum = kMaxInt) {
   if (!lua_isnoneornil(lua, index)) {
@@ -516,6 +527,7 @@ inline int encode_sparse_array(lua_State* lua) {
          update_setting(lua, 2, json.sparse_array_ratio, 0) +
          update_setting(lua, 3, json.always_dense_array_size, 0);
 }
+// Implements cjson.encode_invalid_numbers(), the setting for how NaN and infinity are encoded.
 inline int encode_invalid_numbers(lua_State* lua) {
   using InvalidNumberEncoding = JsonSettings::InvalidNumberEncoding;
   InvalidNumberEncoding& setting = Runtime::of(lua).json.invalid_number_encoding;

@@ -21,6 +21,7 @@ inline constexpr std::array<std::string_view, 5> kFunctionFlags = {
 inline constexpr std::uint32_t kNoWrites = 1;
 inline constexpr std::uint32_t kAllowOom = 2;
 
+// The metadata of a function that was registered with redis.register_function().
 struct LibraryFunction {
   std::string name;
   std::optional<std::string> description = {};

@@ -29,6 +29,7 @@ namespace seshat::script {
 
 namespace math_library {
 
+// Wraps the math function kFunction as a Lua function. Each call costs the script kSteps steps.
 template <double (*kFunction)(double), std::uint64_t kSteps = 200>
 int call(lua_State* lua) {
   charge(lua, kSteps);
@@ -44,7 +45,8 @@ int call(lua_State* lua) {
   return 1;
 }
 
-// The C library's sqrt and fmod are deterministic (IEEE 754), except for the sign of a NaN.
+// These call the C library directly. That is safe for replication, because IEEE 754 fixes the
+// results of sqrt and fmod, except for the sign of a NaN.
 inline double square_root(double number) { return std::sqrt(number); }
 inline double remainder(double number, double divisor) { return std::fmod(number, divisor); }
 
@@ -65,6 +67,7 @@ inline int random(lua_State* lua) {
   return 1;
 }
 
+// Implements math.randomseed().
 inline int seed(lua_State* lua) {
   Runtime::of(lua).random.seed(static_cast<std::uint32_t>(integer_argument(lua, 1)));
   return 0;
@@ -109,14 +112,18 @@ inline std::uint32_t bits(lua_State* lua, int index) {
       std::bit_cast<std::uint64_t>(luaL_checknumber(lua, index) + kRoundingBias));
 }
 
+// Pushes `number` onto the Lua stack as a signed 32-bit value. Returns 1, the number of results.
 inline int push(lua_State* lua, std::uint32_t number) {
   lua_pushnumber(lua, static_cast<std::int32_t>(number));
   return 1;
 }
 
+// Implements bit.tobit().
 inline int to_bits(lua_State* lua) { return push(lua, bits(lua, 1)); }
+// Implements bit.bnot().
 inline int invert(lua_State* lua) { return push(lua, ~bits(lua, 1)); }
 
+// Combines all arguments with the bitwise operator Combine, and pushes the result.
 template <class Combine>
 int combine(lua_State* lua) {
   std::uint32_t number = bits(lua, 1);
@@ -124,6 +131,7 @@ int combine(lua_State* lua) {
   return push(lua, number);
 }
 
+// Returns the second Lua argument as a shift distance from 0 to 31.
 inline int shift_count(lua_State* lua) { return static_cast<int>(bits(lua, 2) & 31); }
 inline int shift_left(lua_State* lua) { return push(lua, bits(lua, 1) << shift_count(lua)); }
 inline int shift_right(lua_State* lua) { return push(lua, bits(lua, 1) >> shift_count(lua)); }

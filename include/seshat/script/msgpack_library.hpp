@@ -57,6 +57,7 @@ inline void append_number(StringBuilder& out, double number) {
   append(out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
 
+// Appends `text` as a MessagePack string.
 inline void append_text(StringBuilder& out, std::string_view text) {
   const std::size_t size = text.size();
   if (size < 32) {
@@ -78,6 +79,7 @@ inline void append_count(StringBuilder& out, std::size_t count, std::uint8_t sma
   append(out, static_cast<std::uint8_t>(large + 1), count, 4);
 }
 
+// The number of keys in a Lua table, and whether the table is an array.
 struct TableShape {
   std::size_t count = 0;
   bool is_array = true;
@@ -154,6 +156,7 @@ inline int pack(lua_State* lua) {
 
 // ---- Reading ------------------------------------------------------------------------------------
 
+// Decodes MessagePack and pushes the values onto the Lua stack.
 class Reader {
  public:
   Reader(lua_State* lua, std::string_view rest) : lua_(lua), unread_input_(rest) {}
@@ -182,18 +185,22 @@ class Reader {
     if (type >= 0xd0 && type <= 0xd3) return read_signed(std::size_t{1} << (type - 0xd0));
     read_other_type(type);
   }
+  // Consumes and returns the next `size` bytes. Raises a Lua error if the input is too short.
   [[nodiscard]] std::string_view take(std::size_t size) {
     if (size > unread_input_.size()) raise(lua_, "Missing bytes in input.");
     const std::string_view taken = unread_input_.substr(0, size);
     unread_input_.remove_prefix(size);
     return taken;
   }
+  // Reads a big-endian unsigned integer of `size` bytes.
   [[nodiscard]] std::uint64_t number(std::size_t size) { return read_big_endian(take(size)); }
   void read_signed(std::size_t size) {
     const int unused_bits = static_cast<int>(64 - 8 * size);
     const auto value = static_cast<std::int64_t>(number(size) << unused_bits) >> unused_bits;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
+  // Decodes a value whose type byte read_value() does not handle, such as nil, a boolean or a
+  // float.
   void read_other_type(std::uint8_t type) {
     switch (type) {
       case 0xc0:
@@ -243,6 +250,8 @@ class Reader {
 
 inline constexpr std::int64_t kAllValues = std::numeric_limits<std::int64_t>::max();
 
+// Decodes up to `max_values` MessagePack values from the first Lua argument, starting at byte
+// `offset`, and pushes them.
 inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
   const std::string_view data = text_argument(lua, 1);
   if (offset < 0 || max_values < 0) {
@@ -266,6 +275,7 @@ inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t o
 
 inline int unpack(lua_State* lua) { return unpack_values(lua, kAllValues, 0); }
 inline int unpack_one(lua_State* lua) { return unpack_values(lua, 1, integer_argument(lua, 2, 0)); }
+// Implements cmsgpack.unpack_limit(data, limit [, offset]), which decodes at most `limit` values.
 inline int unpack_limit(lua_State* lua) {
   return unpack_values(lua, integer_argument(lua, 2), integer_argument(lua, 3, 0));
 }

@@ -25,6 +25,7 @@
 
 namespace seshat::script {
 
+// The Lua operators that are replaced by function calls in a script's source.
 inline constexpr std::string_view kReplacedOperators = "^%/";
 
 // Returns `source` with the operators replaced by calls, or nullopt if there is none to replace.
@@ -46,11 +47,14 @@ class Lexer {
 
   [[nodiscard]] Kind kind() const { return kind_; }
   [[nodiscard]] std::string_view text() const { return source_.substr(begin_, end_ - begin_); }
+  // Returns whether the current token is `symbol_or_keyword`.
   [[nodiscard]] bool is(std::string_view symbol_or_keyword) const {
     return text() == symbol_or_keyword;
   }
   [[nodiscard]] std::size_t begin() const { return begin_; }
+  // Returns the offset in the source at which the previous token ends.
   [[nodiscard]] std::size_t previous_end() const { return previous_end_; }
+  // Advances to the next token.
   void next() {
     previous_end_ = end_;
     skip_spaces_and_comments();
@@ -92,12 +96,15 @@ class Lexer {
     end_ = found == std::string_view::npos ? source_.size() : found + closing.size();
     return true;
   }
+  // Scans the next token, moves end_ past it, and returns its kind.
   [[nodiscard]] Kind read();
 
   std::string_view source_;
   Kind kind_ = Kind::kEnd;
+  // The offset in `source_` at which the current token begins.
   std::size_t begin_ = 0;
   std::size_t end_ = 0;
+  // The offset in source_ at which the previous token ends.
   std::size_t previous_end_ = 0;
 };
 
@@ -129,11 +136,16 @@ inline Lexer::Kind Lexer::read() {
 class Rewriter {
  public:
   explicit Rewriter(std::string_view source) : source_(source), lexer_(source) {}
+  // Returns the Lua source with the operators ^, % and / replaced by function calls, or nullopt if
+  // nothing needs replacing.
   [[nodiscard]] std::optional<std::string> rewrite();
 
  private:
   using Kind = Lexer::Kind;
+  // The text that an edit adds to the source: a call's opening, comma or closing parenthesis, or a
+  // semicolon between statements.
   enum class EditKind : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
+  // A change to the source text at offset `at`, made to turn operators into calls.
   struct Edit {
     std::uint32_t at;
     std::int32_t order;  // sort order among edits at the same offset
@@ -208,6 +220,7 @@ class Rewriter {
     if (++depth_ <= kMaxDepth) return;
     while (lexer_.kind() != Kind::kEnd) lexer_.next();
   }
+  // Consumes the current token if it equals `text`, and returns whether it did.
   [[nodiscard]] bool take(std::string_view text) {
     if (!lexer_.is(text)) return false;
     lexer_.next();

@@ -39,6 +39,8 @@ inline int call_metamethod(lua_State* lua, const char* event) {
   return 1;
 }
 
+// Applies the arithmetic operator `compute` to the two Lua arguments. If either is not a number,
+// calls the metamethod named `event` instead.
 template <class Compute>
 int apply(lua_State* lua, const char* event, Compute compute) {
   // Keep exactly two operands: the right one may have been a call with any number of results.

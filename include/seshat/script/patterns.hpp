@@ -23,6 +23,7 @@
 
 namespace seshat::script {
 
+// Matches a Lua pattern against a string, for string.find, match, gmatch and gsub.
 class Matcher {
  public:
   static constexpr std::size_t kNoMatch = std::string_view::npos;
@@ -69,11 +70,13 @@ class Matcher {
     std::size_t from = 0;
     std::size_t size = 0;  // length in bytes, or one of the two special values below
   };
-  // The special values of Capture::size: the ")" is not reached yet; the capture is "()".
+  // Special values of Capture::size. kUnfinishedCapture means that the closing ")" is not reached
+  // yet. kPositionCapture marks the capture "()", which yields a position.
   static constexpr std::size_t kUnfinishedCapture = kNoMatch;
   static constexpr std::size_t kPositionCapture = kNoMatch - 1;
   static constexpr std::size_t kMaxCaptures = 32;
   static constexpr int kMaxDepth = 1000;
+  // How many match attempts accumulate before they are charged to the script's work limit.
   static constexpr std::uint32_t kMatchAttemptsPerCharge = 256;
 
   // In the functions below, `from` is an offset in the subject and `at` an offset in the pattern.
@@ -132,6 +135,8 @@ class Matcher {
     return matches ? kContinue : kNoMatch;
   }
 
+  // Matches the pattern item [at, item_end) as often as possible, then backtracks until the rest of
+  // the pattern matches. Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_greedy(std::size_t from, std::size_t at, std::size_t item_end) {
     std::size_t count = 0;
     while (match_one_character(from + count, at, item_end)) ++count;
@@ -141,6 +146,8 @@ class Matcher {
     }
   }
 
+  // Matches a pattern item with Lua's `-` suffix (as few repetitions as possible), and then the
+  // rest of the pattern. Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_lazy(std::size_t from, std::size_t at, std::size_t item_end) {
     for (;; ++from) {
       const std::size_t end = match_remaining_pattern(from, item_end + 1);
@@ -158,6 +165,7 @@ class Matcher {
     return end;
   }
 
+  // Handles ")" in a pattern: ends the innermost open capture, and matches the rest of the pattern.
   [[nodiscard]] std::size_t close_capture(std::size_t from, std::size_t at) {
     std::size_t number = capture_count_;
     while (number > 0 && captures_[number - 1].size != kUnfinishedCapture) --number;
@@ -169,6 +177,8 @@ class Matcher {
     return end;
   }
 
+  // Matches Lua's %bxy at position `from` of the subject. `at` is the position of x in the pattern.
+  // Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_balanced(std::size_t from, std::size_t at) {
     if (at + 2 > pattern_.size()) raise(lua_, "unbalanced pattern");
     const char opening = pattern_[at];
@@ -187,7 +197,7 @@ class Matcher {
   }
 
   [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
-    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" is out of range
+    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" wraps around and is rejected
     if (number >= capture_count_ || captures_[number].size == kUnfinishedCapture)
       raise(lua_, "invalid capture index");
     if (captures_[number].size == kPositionCapture) return kNoMatch;
@@ -207,6 +217,7 @@ class Matcher {
 
   // ---- Single characters
 
+  // Returns the pattern position after the character class at `at`, such as "x", "%d" or "[a-z]".
   [[nodiscard]] std::size_t end_of_item(std::size_t at) {
     const char c = pattern_[at++];
     if (c == '%') {
@@ -226,6 +237,7 @@ class Matcher {
     return at + 1;
   }
 
+  // Returns whether the subject's character at `from` matches the pattern item [at, item_end).
   [[nodiscard]] bool match_one_character(std::size_t from, std::size_t at, std::size_t item_end) {
     count_match_attempts();
     if (from >= subject_.size()) return false;
@@ -265,6 +277,8 @@ class Matcher {
     return is_negated;
   }
 
+  // Returns whether `c` is in a Lua character class. `name` is the class's letter, such as 'd' for
+  // %d.
   [[nodiscard]] static bool is_in_class(char c, char name) {
     const auto code = static_cast<unsigned char>(c);
     const bool is_digit = c >= '0' && c <= '9';
@@ -298,6 +312,7 @@ class Matcher {
     }
   }
 
+  // Counts match attempts, and charges them to the script's work limit in batches.
   void count_match_attempts(std::size_t count = 1) {
     uncharged_attempts_ += count;
     if (uncharged_attempts_ < kMatchAttemptsPerCharge) return;
@@ -312,7 +327,9 @@ class Matcher {
   std::string_view subject_;
   std::string_view pattern_;
   std::size_t capture_count_ = 0;
+  // The pattern's captures so far. The first `capture_count_` are in use.
   std::array<Capture, kMaxCaptures> captures_{};
+  // The match attempts that have not been charged to the script's work limit yet.
   std::size_t uncharged_attempts_ = 0;
   int depth_ = 0;
 };

@@ -24,15 +24,15 @@ namespace seshat::script {
 
 namespace read_only {
 
-// Integer keys in the metatable of a read-only table.
-// The key that marks a table as read-only. Its value is refuse_assignment(), which no script can
-// obtain.
+// The metatable of a read-only table has the following three integer keys. The first marks the
+// table as read-only: its value is refuse_assignment(), which no script can obtain.
 inline constexpr int kReadOnlyMarkerKey = 1;
 inline constexpr int kContentsKey = 2;          // key of the table that holds the real contents
 inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns
 
 inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly table";
 
+// Raises the Lua error for an assignment to a read-only table.
 inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
 
 // Pushes metatable[part] of the read-only table at `index`. Returns false and pushes nothing if the
@@ -49,20 +49,26 @@ inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyE
 
 // ---- Wrappers of functions that ignore metatables -----------------------------------------------
 
-// Calls the wrapped C function, which is the wrapper's upvalue and must have no upvalues itself.
+// Calls the original C function, which is stored in the wrapper's first upvalue. The original
+// function must have no upvalues of its own.
 inline int call_wrapped(lua_State* lua) { return lua_tocfunction(lua, lua_upvalueindex(1))(lua); }
 
+// Calls the wrapped table-modifying function, or raises an error if the table is read-only.
 inline int write_wrapper(lua_State* lua) {
   if (!push_hidden_field(lua, 1, kContentsKey)) return call_wrapped(lua);
   lua_pushstring(lua, kReadOnlyError);
   return lua_error(lua);
 }
 
+// Calls a wrapped Lua function that reads a table, such as rawget(). If the first argument is a
+// read-only table, passes its hidden contents instead.
 inline int read_wrapper(lua_State* lua) {
   if (push_hidden_field(lua, 1, kContentsKey)) lua_replace(lua, 1);
   return call_wrapped(lua);
 }
 
+// Replaces Lua's getmetatable(): returns the value's substitute metatable (kVisibleMetatableKey) if
+// it has one, and otherwise calls the original function.
 inline int getmetatable_wrapper(lua_State* lua) {
   return push_hidden_field(lua, 1, kVisibleMetatableKey) ? 1 : call_wrapped(lua);
 }
@@ -131,6 +137,8 @@ inline void replace_by_read_only_copy(lua_State* lua) {
   protect(lua);
 }
 
+// Wraps the Lua functions that bypass or expose metatables, such as rawset() and next(), so that
+// they respect read-only tables.
 inline void wrap_functions(lua_State* lua) {
   lua_getglobal(lua, "table");
   wrap(lua, {{"insert", &write_wrapper}, {"foreach", &read_wrapper}});

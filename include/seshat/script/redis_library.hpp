@@ -51,6 +51,7 @@ namespace redis_library {
 
 // The arguments of a command, as strings. Numbers are formatted without loss of precision.
 struct Arguments {
+  // The cost of formatting one number, in steps (simple Lua instructions).
   static constexpr std::uint64_t kStepsPerNumber = 60;
 
   std::vector<std::string_view> words;
@@ -104,21 +105,24 @@ inline bool push_reply_of_command(lua_State* lua) {
   }
   if (!runtime.sync_step_budget()) stop(lua, Stop::kSteps);
   charge(lua, reply.size() / kBytesPerStep);
-  lua_settop(lua, 0);  // the arguments may have filled the stack
+  lua_settop(lua, 0);  // pop the arguments to make room for the reply
   push_reply(lua, reply);
   return reply.starts_with('-');
 }
 
+// Implements redis.call().
 inline int call(lua_State* lua) {
   if (push_reply_of_command(lua)) return lua_error(lua);
   return 1;
 }
 
+// Implements redis.pcall(), which returns a command's error instead of raising it.
 inline int protected_call(lua_State* lua) {
   (void)push_reply_of_command(lua);
   return 1;
 }
 
+// Implements redis.acl_check_cmd(), which tells whether the user may run a command.
 inline int may_call(lua_State* lua) {
   constexpr std::uint64_t kStepsPerCheck = 200;
   const Commands* const commands = Runtime::of(lua).commands;
@@ -175,6 +179,7 @@ inline int set_protocol(lua_State* lua) {
 
 // ---- Others -------------------------------------------------------------------------------------
 
+// Implements redis.sha1hex().
 inline int sha1_of(lua_State* lua) {
   if (lua_gettop(lua) != 1) raise_redis_error(lua, "wrong number of arguments");
   const std::string_view text = text_argument(lua, 1);
@@ -183,6 +188,7 @@ inline int sha1_of(lua_State* lua) {
   return 1;
 }
 
+// Implements redis.log().
 inline int log(lua_State* lua) {
   constexpr std::size_t kMaxBytes = 1024;
   const int count = lua_gettop(lua);
@@ -210,6 +216,7 @@ inline int replicate_commands(lua_State* lua) {
   return 1;
 }
 
+// Implements redis.set_repl(). It validates the flags, but has no effect.
 inline int set_repl(lua_State* lua) {
   if (lua_gettop(lua) != 1) raise_redis_error(lua, "redis.set_repl() requires one argument.");
   const std::int64_t flags = integer_argument(lua, 1);
@@ -234,6 +241,7 @@ inline std::string string_or_raise(lua_State* lua, int index, std::string_view p
   return std::string(text_at(lua, index));
 }
 
+// Converts the flags table of redis.register_function(), at stack position `index`, to a bit mask.
 inline std::uint32_t read_flags(lua_State* lua, int index) {
   if (!lua_istable(lua, index)) {
     raise_redis_error(

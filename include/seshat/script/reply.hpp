@@ -31,6 +31,7 @@ inline void push_error(lua_State* lua, std::string_view text) {
 
 namespace reply_detail {
 
+// Converts the RESP reply of a command to Lua values.
 class ReplyReader {
  public:
   ReplyReader(lua_State* lua, std::string_view rest)
@@ -81,6 +82,7 @@ class ReplyReader {
   }
 
  private:
+  // Parses a RESP integer. Returns 0 if `text` is invalid.
   [[nodiscard]] static std::int64_t integer(std::string_view text) {
     return resp::parse_integer(text).value_or(0);
   }
@@ -90,6 +92,8 @@ class ReplyReader {
     unread_input_.remove_prefix(end + 2);
     return line;
   }
+  // Consumes and returns the contents of a bulk or verbatim string. `size` is its length in
+  // decimal.
   [[nodiscard]] std::string_view take_text(std::string_view size) {
     const std::string_view text = unread_input_.substr(0, static_cast<std::size_t>(integer(size)));
     unread_input_.remove_prefix(text.size() + 2);
@@ -102,6 +106,7 @@ class ReplyReader {
     lua_insert(lua_, -2);
     lua_setfield(lua_, -2, name);
   }
+  // Pushes a new Lua table whose only field, `name`, holds `text`.
   void push_field(const char* name, std::string_view text) {
     push_text(lua_, text);
     wrap(name);
@@ -141,6 +146,7 @@ class ReplyReader {
   bool is_resp3_;
 };
 
+// Converts the Lua value that a script returns to a RESP reply.
 class ReplyBuilder {
  public:
   ReplyBuilder(lua_State* lua, resp::Writer& reply, std::size_t max_bytes)
@@ -166,6 +172,7 @@ class ReplyBuilder {
   // accepts with resp::Limits::none(), because the reply is parsed again later.
   static constexpr int kMaxDepth = 30;
 
+  // Appends the Lua value at the top of the stack to the RESP reply.
   void append_value(int depth) {
     switch (lua_type(lua_, -1)) {
       case LUA_TSTRING:
@@ -226,6 +233,7 @@ class ReplyBuilder {
     reply_.big_number(number);
   }
 
+  // Appends a RESP3 verbatim string, from the Lua table's fields "format" and "string".
   void append_verbatim() {
     const bool has_text = push_field("string", LUA_TSTRING);
     if (!has_text) return reply_.null();
@@ -236,6 +244,8 @@ class ReplyBuilder {
     lua_pop(lua_, 1);
   }
 
+  // Appends the table at the top of the stack as a map if `with_values` is set, or else as a set of
+  // its keys.
   void append_members(int depth, bool with_values) {
     std::size_t count = 0;
     begin_traversal(lua_, -1);
@@ -278,6 +288,7 @@ class ReplyBuilder {
   resp::Writer& reply_;
   const std::size_t reply_start_offset_;
   const std::size_t max_bytes_;
+  // The bytes of the reply that were already charged to the script's execution budget.
   std::size_t charged_bytes_ = 0;
 };
 

@@ -111,6 +111,7 @@ struct JsonSettings {
   enum class InvalidNumberEncoding : std::uint8_t { kRefused, kAllowed, kNull };
   int max_encode_depth = 1000;
   int max_decode_depth = 1000;
+  // The number of significant digits with which numbers are encoded.
   int precision = 14;
   bool encodes_sparse_array_as_object = false;
   // An array is too sparse if its greatest index exceeds both `sparse_array_ratio` times its number of
@@ -127,10 +128,12 @@ struct JsonSettings {
 // the cost of starting a table traversal only once, instead of for each key.
 class TraversalCursors {
  public:
+  // Returns whether `key` is remembered as the last key that a traversal of `table` has returned.
   [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key) const {
     return std::ranges::any_of(
         cursors_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
   }
+  // Remembers `key` as the last key that a traversal of `table` has returned.
   void note(const void* table, std::uint64_t key) {
     const auto known =
         std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
@@ -140,6 +143,7 @@ class TraversalCursors {
   }
 
  private:
+  // A Lua table, and the last key that next() returned for it.
   struct Cursor {
     const void* table = nullptr;
     std::uint64_t key = 0;
@@ -148,14 +152,17 @@ class TraversalCursors {
   std::size_t next_cursor_to_replace_ = 0;
 };
 
+// The state of a running script. It counts the script's resource use, and enforces its limits.
 class Runtime {
  public:
   // The instruction hook runs at random intervals of up to about this many instructions; see
   // vm_costs.hpp.
   static constexpr int kMaxHookInterval = 1024;
-  // Costs that are slow to measure are measured in one of this many calls, and then multiplied.
+  // The sampling rate for costs that are slow to measure: one call in this many is measured, and
+  // its cost is multiplied by this number.
   static constexpr std::uint64_t kCallsPerCostSample = 8;
 
+  // Returns the Runtime of a Lua state, which Lua stores as the allocator's user data.
   [[nodiscard]] static Runtime& of(lua_State* lua) {
     void* self = nullptr;
     (void)lua_getallocf(lua, &self);
@@ -180,9 +187,11 @@ class Runtime {
     thread_ = lua;
     set_hook_interval(lua);
   }
+  // Marks the script as finished, so that resource usage is no longer counted.
   void end() { is_running_ = false; }
   // Returns whether a string longer than kLargeAllocationBytes was allocated since begin().
   [[nodiscard]] bool has_large_string() const { return has_large_string_; }
+  // Returns whether every Lua instruction is metered, instead of only a sample.
   [[nodiscard]] bool counts_each_instruction() const { return counts_each_instruction_; }
   // Deducts `steps` from the script's execution budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool spend(std::uint64_t steps) {
@@ -274,8 +283,10 @@ class Runtime {
   std::string script_sha1;
   resp::Protocol protocol = resp::Protocol::kResp2;  // protocol of the replies to redis.call()
   Random random;
+  // The settings of the cjson library.
   JsonSettings json;
   TraversalCursors traversals;
+  // The instruction hook, which Lua calls to count the script's work.
   lua_Hook hook = nullptr;
 
  private:
@@ -289,8 +300,8 @@ class Runtime {
     return kStepsPerBlock + 2 * cache_miss_steps() + size / kBytesPerStep +
            (peak_arena_bytes_ - before) / kNewBytesPerStep;
   }
-  // Returns whether an allocation looks like the hash part of a Lua table: a new block that holds a
-  // power of two of 40-byte hash nodes. No Lua instruction copies a hash part.
+  // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
+  // nodes. is_large_allocation() ignores such blocks, because no Lua instruction copies them.
   [[nodiscard]] static bool is_node_array(std::size_t old_size, std::size_t size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::Node);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
@@ -298,6 +309,8 @@ class Runtime {
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
     return size > kLargeAllocationBytes && !is_node_array(old_size, size);
   }
+  // Returns the cost, in Lua instructions, of rehashing the table that is growing to `nodes` hash
+  // slots. Small tables cost nothing.
   [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
     const vm::Table* const table =
         nodes > vm::kMaxUnchargedChainLength ? vm::growing_table(thread_) : nullptr;
@@ -306,10 +319,14 @@ class Runtime {
 
   bool is_running_ = false;
   std::int64_t steps_left_ = 0;
+  // The script's own work so far, in steps (simple Lua instructions).
   std::uint64_t spent_steps_ = 0;
   Stop stop_reason_ = Stop::kNone;
+  // The Lua thread (main thread or coroutine) that is running.
   lua_State* thread_ = nullptr;
+  // Whether Lua's count hook runs for every instruction, instead of at random intervals.
   bool counts_each_instruction_ = false;
+  // The random generator that picks the instructions and calls whose cost is measured.
   Random sampling_random_;
   bool has_large_string_ = false;
   std::size_t peak_arena_bytes_ = 0;  // peak usage of the arena since begin()
@@ -318,7 +335,7 @@ class Runtime {
 // Aborts the running script for `reason`, by raising an error that the script can't catch.
 [[noreturn]] inline void stop(lua_State* lua, Stop reason) {
   Runtime::of(lua).set_stop_reason(reason);
-  (void)lua_newuserdata(lua, 1);  // the allocation fails, so Lua throws
+  (void)lua_newuserdata(lua, 1);  // allocations now fail, so this raises a Lua error
   std::abort();
 }
 
@@ -334,8 +351,8 @@ inline void charge(lua_State* lua, std::uint64_t steps) {
   if (!Runtime::of(lua).spend(steps)) stop(lua, Stop::kSteps);
 }
 
-// Aborts the script again if stop() has been called. Otherwise, if `has_caught` is set, charges the
-// script for a caught Lua error, which is a C++ exception and takes a few microseconds.
+// Aborts the script again if stop() has been called. Otherwise, charges the script for a caught Lua
+// error if `has_caught` is set. A Lua error is a C++ exception, so it takes a few microseconds.
 inline void rethrow_stop_or_charge_error(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
@@ -371,6 +388,7 @@ inline constexpr std::uint64_t kStepsOfPower = 400;
 
 // ---- Arguments and results of library functions -------------------------------------------------
 
+// Raises a Lua error with a formatted message.
 template <class... Values>
 [[noreturn]] void raise(lua_State* lua, const char* format, Values... values) {
   (void)luaL_error(lua, format, values...);
@@ -425,6 +443,7 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
   const char* const text = luaL_checklstring(lua, index, &size);
   return {text, size};
 }
+// Returns the string at `index` of the Lua stack. A number is converted to a string.
 [[nodiscard]] inline std::string_view text_at(lua_State* lua, int index) {
   prepare_string_conversion(lua, index);
   std::size_t size = 0;
@@ -435,6 +454,7 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
 // Formats `number` like "%g" with `digits` significant digits. NaN is always "-nan", because its
 // real sign differs between machines.
 [[nodiscard]] inline std::string number_text(lua_State* lua, double number, int digits = 14) {
+  // The cost of formatting one number, which counts towards the script's work limit.
   constexpr std::uint64_t kSteps = 40;
   charge(lua, kSteps);
   if (std::isnan(number)) return "-nan";
@@ -474,14 +494,17 @@ class StringBuilder {
   }
   void append(char c) { append(std::string_view(&c, 1)); }
   [[nodiscard]] std::string& bytes() { return bytes_; }
+  // Pushes the built string onto the Lua stack. Returns 1, the number of values pushed.
   int push() {
     push_text(lua_, bytes_);
     return 1;
   }
 
  private:
+  // Charges `size` more bytes to the script's memory and work limits. Stops the script if it
+  // exceeds either limit.
   void charge_bytes(std::size_t size) {
-    constexpr std::size_t kNewBytesPerStep = 8;  // includes page faults of fresh memory
+    constexpr std::size_t kNewBytesPerStep = 8;  // bytes per step of cost, page faults included
     if (size > kMaxTextBytes - bytes_.size() || !runtime_.arena.hold(size))
       stop(lua_, Stop::kMemory);
     held_bytes_ += size;
@@ -490,7 +513,9 @@ class StringBuilder {
 
   lua_State* lua_;
   Runtime& runtime_ = Runtime::of(lua_);
+  // The string built so far.
   std::string bytes_;
+  // The bytes that this builder has charged to the script's memory limit.
   std::size_t held_bytes_ = 0;
 };
 
@@ -552,6 +577,7 @@ inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, s
   return static_cast<int>(lua_objlen(lua, index));
 }
 
+// A C function, and the name by which Lua scripts call it.
 struct Function {
   const char* name;
   lua_CFunction function;

@@ -48,6 +48,7 @@ namespace string_library {
                      static_cast<std::size_t>(last - first + 1));
 }
 
+// Implements string.sub().
 inline int sub(lua_State* lua) {
   luaL_checknumber(lua, 2);
   push_text(lua, substring(lua, text_argument(lua, 1), 1, -1));
@@ -65,6 +66,7 @@ inline int byte(lua_State* lua) {
   return count;
 }
 
+// Implements string.char().
 inline int from_bytes(lua_State* lua) {
   StringBuilder text(lua);
   for (int i = 1; i <= lua_gettop(lua); ++i) {
@@ -80,6 +82,7 @@ inline int length(lua_State* lua) {
   return 1;
 }
 
+// Copies the first Lua argument, a string, applies `change` to the copy, and pushes the result.
 template <class Change>
 int push_transformed(lua_State* lua, Change change) {
   StringBuilder text(lua);
@@ -129,10 +132,12 @@ inline int repeat(lua_State* lua) {
   return static_cast<std::size_t>(static_cast<const char*>(found) - text.data());
 }
 
+// Returns whether `pattern` has no special characters, so that a substring search suffices.
 [[nodiscard]] inline bool is_plain(std::string_view pattern) {
   return std::strpbrk(pattern.data(), "^$*+?.([%-") == nullptr;  // Lua strings end with '\0'
 }
 
+// Implements string.find() if `wants_positions` is true, and otherwise string.match().
 inline int search(lua_State* lua, bool wants_positions) {
   const std::string_view text = text_argument(lua, 1);
   std::string_view pattern = text_argument(lua, 2);
@@ -185,6 +190,7 @@ inline int next_match(lua_State* lua) {
   return 0;
 }
 
+// Implements string.gmatch().
 inline int all_matches(lua_State* lua) {
   (void)text_argument(lua, 1);
   (void)text_argument(lua, 2);
@@ -226,6 +232,8 @@ inline void append_replacement(lua_State* lua, const Match& match, StringBuilder
   }
 }
 
+// Appends the replacement for one match of string.gsub(). The third Lua argument supplies it, and
+// may be a string, number, function or table.
 inline void append_value(lua_State* lua, const Match& match, StringBuilder& out) {
   const int type = lua_type(lua, 3);
   if (type == LUA_TSTRING || type == LUA_TNUMBER) return append_replacement(lua, match, out);
@@ -247,6 +255,7 @@ inline void append_value(lua_State* lua, const Match& match, StringBuilder& out)
   lua_pop(lua, 1);
 }
 
+// Implements string.gsub().
 inline int replace(lua_State* lua) {
   const std::string_view text = text_argument(lua, 1);
   std::string_view pattern = text_argument(lua, 2);
@@ -289,6 +298,7 @@ inline int replace(lua_State* lua) {
 // One conversion specification of string.format(), such as "%-5.2f".
 struct Conversion {
   std::array<char, 24> format{};  // printf() format, including the length modifier
+  // The conversion character: 'f' for "%.2f".
   char type = '\0';
   bool has_precision = false;
   unsigned digits = 0;  // the precision: 2 for "%.2f"
@@ -325,6 +335,7 @@ inline Conversion parse_conversion(lua_State* lua, std::string_view& rest) {
   return conversion;
 }
 
+// Appends `text` as a quoted Lua string literal, for the format "%q".
 inline void append_quoted(std::string_view text, StringBuilder& out) {
   out.append('"');
   for (const char c : text) {
@@ -348,8 +359,10 @@ void append_printed(const Conversion& conversion, Value value, StringBuilder& ou
   out.append(std::string_view(printed.data()));
 }
 
+// Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
 inline void append_conversion(lua_State* lua, const Conversion& conversion, int index,
                               StringBuilder& out) {
+  // "%s" without a precision copies a string of at least this size unchanged, bypassing printf().
   constexpr std::size_t kMinVerbatimBytes = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;

@@ -31,6 +31,7 @@ namespace seshat::script::string_table {
 void* reallocate(lua_State* lua, void* block, std::size_t old_size,
                  std::size_t size) asm("_Z13luaM_realloc_P9lua_StatePvmm");
 inline void resize(lua_State* lua, int buckets) asm("_Z11luaS_resizeP9lua_Statei");
+// Returns the interned Lua string with these bytes, and creates it if necessary.
 inline vm::String* intern(lua_State* lua, const char* bytes,
                           std::size_t size) asm("_Z12luaS_newlstrP9lua_StatePKcm");
 inline vm::UserData* new_user_data(
@@ -40,12 +41,13 @@ inline vm::UserData* new_user_data(
 // The two "white" mark bits. Lua's garbage collector uses them in turn for unreached objects.
 inline constexpr std::uint8_t kWhiteBits = 3;
 
+// Returns Lua's internal global_State, which contains the string table.
 [[nodiscard]] inline vm::Global& global_of(lua_State* lua) {
   return *reinterpret_cast<vm::Thread*>(lua)->global;
 }
 
-// Returns the hash of a string. The order of pairs() depends on it, so the algorithm may change
-// only with the cluster's version.
+// Returns the hash of a string. The hash decides the iteration order of Lua's pairs(), so the
+// algorithm may change only with the cluster version.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
   const std::size_t stride = text.size() / 32 + 1;  // Lua hashes one byte in every `stride`
   if (stride > 1 && version >= ClusterVersion::k1_1)
@@ -56,6 +58,7 @@ inline constexpr std::uint8_t kWhiteBits = 3;
   return hash;
 }
 
+// Returns the head of the bucket for `hash` in Lua's table of interned strings.
 [[nodiscard]] inline vm::String*& chain_of(vm::Global& global, std::uint32_t hash) {
   return global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)];
 }
@@ -127,8 +130,8 @@ template <class Object>
   return &data;
 }
 
-// Returns whether Lua calls this file's functions instead of its own. The interpreter's cluster
-// version must be above 1.0.
+// Returns whether this file's string table functions have replaced those of the Lua library. `lua`
+// must be an interpreter for a cluster version above 1.0.
 [[nodiscard]] inline bool is_linked(lua_State* lua) {
   constexpr std::string_view kText = "a text of which Lua would hash only a part";
   lua_pushlstring(lua, kText.data(), kText.size());

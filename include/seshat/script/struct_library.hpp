@@ -31,6 +31,7 @@ namespace seshat::script {
 
 namespace struct_library {
 
+// The characters that stand for integer types in a format string.
 inline constexpr std::string_view kIntegerOptions = "bBhHlLTiI";
 
 // A parser for the format strings of the `struct` library.
@@ -78,6 +79,7 @@ class Format {
   }
 
  private:
+  // Consumes a decimal number from the format string. Returns `fallback` if no digit follows.
   [[nodiscard]] std::size_t read_number(std::size_t fallback) {
     const auto is_digit = [&] {
       return !unread_format_.empty() && unread_format_[0] >= '0' && unread_format_[0] <= '9';
@@ -90,6 +92,8 @@ class Format {
     }
     return number;
   }
+  // Returns the size in bytes of the current format option. For 'c', 'i' and 'I', it parses the
+  // size from the format string.
   [[nodiscard]] std::size_t read_size() {
     constexpr std::size_t kMaxIntegerSize = 32;
     const auto is_one_of = [&](std::string_view options) {
@@ -109,7 +113,9 @@ class Format {
 
   lua_State* lua_;
   std::string_view unread_format_;
+  // The current character of the format string, such as 'i' or '<'.
   char option_ = '\0';
+  // The size in bytes of the value that `option_` describes.
   std::size_t size_ = 0;
   std::size_t padding_ = 0;
   bool is_little_endian_ = true;
@@ -130,6 +136,7 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
   return is_little_endian ? read_little_endian(bytes) : read_big_endian(bytes);
 }
 
+// Converts an integer of `size` bytes to a Lua number, with sign extension if `is_signed`.
 [[nodiscard]] inline double as_number(std::uint64_t number, std::size_t size, bool is_signed) {
   if (!is_signed) return static_cast<double>(number);
   const int unused_bits = static_cast<int>(size < 8 ? 64 - 8 * size : 0);
@@ -139,6 +146,7 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
 
 // ---- Functions ----------------------------------------------------------------------------------
 
+// Appends the string argument at `index` to the output of struct.pack().
 inline void pack_text(lua_State* lua, const Format& format, int index, StringBuilder& out) {
   const std::string_view text = text_argument(lua, index);
   const std::size_t size = format.size() == 0 ? text.size() : format.size();

@@ -27,12 +27,14 @@ inline int size(lua_State* lua) {
   return list_size(lua, 1);
 }
 
+// Returns an optional integer argument, clamped to half the range of int.
 inline int int_argument(lua_State* lua, int index, int fallback) {
   const std::int64_t number = integer_argument(lua, index, fallback);
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max() / 2;
   return static_cast<int>(std::clamp(number, -kMaxIndex, kMaxIndex));
 }
 
+// Implements table.concat().
 inline int concat(lua_State* lua) {
   const std::string_view separator =
       lua_isnoneornil(lua, 2) ? std::string_view() : text_argument(lua, 2);
@@ -95,6 +97,7 @@ inline int remove(lua_State* lua) {
   return 1;
 }
 
+// Implements table.maxn(): finds the largest positive numeric key of a table.
 inline int greatest_index(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   double greatest = 0;
@@ -124,6 +127,7 @@ inline int for_each(lua_State* lua) {
   return 0;
 }
 
+// Implements table.getn().
 inline int get_size(lua_State* lua) {
   lua_pushinteger(lua, size(lua));
   return 1;

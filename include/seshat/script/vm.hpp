@@ -24,10 +24,12 @@ namespace seshat::script::vm {
 struct Header {
   Header* next;
   std::uint8_t type;
+  // The mark bits of Lua's garbage collector.
   std::uint8_t marked;
   std::uint8_t flags;
   std::uint8_t log2_nodes;  // tables only: log2 of the number of hash nodes
 };
+// A Lua value with its type tag (Lua's TValue).
 struct Value {
   union {
     const Header* object;
@@ -41,10 +43,12 @@ struct String {
   String* next;
   std::uint8_t type;
   std::uint8_t marked;
+  // Nonzero if the string is a reserved word of Lua.
   std::uint8_t keyword;
   std::uint32_t hash;
   std::size_t size;
 };
+// One key-value pair in the hash part of a Lua table.
 struct Node {
   Value value;
   Value key;  // Lua's TKey, without its `next` pointer
@@ -57,6 +61,7 @@ struct Table {
   const Node* nodes;
   const void* last_free;
   const void* gray_list;
+  // The size of the table's array part (`sizearray` in Lua's source).
   int list_size;
 };
 struct UserData {
@@ -67,11 +72,13 @@ struct UserData {
   const Table* environment;
   std::size_t size;
 };
+// The first fields of Lua's Proto: the compiled code of a function.
 struct Prototype {
   Header header;
   const Value* constants;
   const std::uint32_t* code;
 };
+// The first fields of Lua's LClosure: a function written in Lua.
 struct Closure {
   Header header;
   void* gray_list;
@@ -89,7 +96,9 @@ struct Global {
   std::uint32_t string_count;
   int string_buckets;
   lua_Alloc allocate;
+  // The user data that Lua passes to `allocate`.
   void* allocator;
+  // The garbage collector's current "white" color, which marks objects that it has not reached.
   std::uint8_t current_white;
   std::uint8_t collector_state;
   std::uint64_t unused[17];
@@ -103,6 +112,7 @@ struct Thread {
   Header header;
   const Value* top;
   const Value* base;
+  // The interpreter state that all coroutines share.
   Global* global;
   const Call* call;
   const std::uint32_t* next_instruction;
@@ -138,9 +148,11 @@ enum Opcode : std::uint8_t {
 struct Instruction {
   std::uint32_t code;
   [[nodiscard]] unsigned opcode() const { return code & 0x3f; }
+  // These return the operand fields, under their names in Lua's lopcodes.h.
   [[nodiscard]] unsigned a() const { return code >> 6 & 0xff; }
   [[nodiscard]] unsigned b() const { return code >> 23; }
   [[nodiscard]] unsigned c() const { return code >> 14 & 0x1ff; }
+  // Returns the instruction's operand Bx, which spans the bits of B and C.
   [[nodiscard]] unsigned bx() const { return code >> 14; }
 };
 
@@ -156,6 +168,7 @@ class Frame {
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
+  // Returns the instruction that is being executed.
   [[nodiscard]] Instruction current() const { return {thread_.next_instruction[-1]}; }
   // Returns the preceding instruction in the code, which usually ran just before. At the start of a
   // function, returns a no-op.
@@ -163,6 +176,7 @@ class Frame {
     const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
     return {is_first ? 0 : thread_.next_instruction[-2]};
   }
+  // Returns the value in the running function's register `number`.
   [[nodiscard]] const Value& in_register(unsigned number) const { return thread_.base[number]; }
   [[nodiscard]] const Value& constant(unsigned number) const {
     return closure().prototype->constants[number];
@@ -178,6 +192,7 @@ class Frame {
   [[nodiscard]] std::uint64_t values_up_to_top(unsigned from) const {
     return distance(thread_.base + from, thread_.top);
   }
+  // Returns the number of stack slots that the running vararg function and its arguments occupy.
   [[nodiscard]] std::uint64_t arguments() const {
     return distance(thread_.call->function, thread_.base);
   }
@@ -253,6 +268,7 @@ template <class Link>
 // Statistics of the hash tables that Lua uses while it compiles source code.
 struct ChainStats {
   static constexpr std::size_t kMaxLength = 200;  // chain length at which counting stops
+  // The length of the longest hash chain.
   std::size_t longest = 0;
   std::size_t buckets = 0;  // total number of buckets in all tables
 };

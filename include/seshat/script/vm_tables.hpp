@@ -39,6 +39,7 @@ class LookupCostCounter {
   explicit LookupCostCounter(lua_State* lua)
       : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
 
+  // Returns the cost of the lookups so far, in steps (Lua instructions).
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
 
   // Returns whether table[index] is not nil.
@@ -46,7 +47,8 @@ class LookupCostCounter {
     if (index >= 1 && index <= table.list_size) return table.list[index - 1].type != LUA_TNIL;
     return find(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) != nullptr;
   }
-  // Adds the cost of `#table`, by searching for the end of the list as luaH_getn() does.
+  // Adds the cost of Lua's length operator (`#table`) to `steps_`. To measure the cost, repeats
+  // luaH_getn()'s search for the last element.
   void find_end(const Table& table) {
     std::int64_t last = table.list_size;
     // If the array part ends with nil, Lua searches only the array part, without any hash lookup.
@@ -90,6 +92,7 @@ class LookupCostCounter {
   }
 
  private:
+  // Charges the script for searching a hash chain of `keys` keys, unless the chain is short.
   void charge_chain(std::size_t keys) { steps_ += keys > kMaxUnchargedChainLength ? keys : 0; }
   // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
   const Value* find(const Table& table, const Value& key) {
@@ -110,6 +113,7 @@ class LookupCostCounter {
   }
 
   const Global& global_;
+  // The cost counted so far, in simple Lua instructions.
   std::uint64_t steps_ = 0;
 };
 
@@ -153,7 +157,7 @@ class LookupCostCounter {
   };
   const Frame frame(lua);
   if (!frame.has_instruction()) {
-    // A C function or Lua's compiler is running. Both keep the table near the top of the stack.
+    // Search the top of the stack, where C functions and Lua's compiler keep the table they fill.
     constexpr std::ptrdiff_t kSearchedSlots = 8;
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
     for (std::ptrdiff_t i = 1; i <= std::min(kSearchedSlots, thread.top - thread.base); ++i) {

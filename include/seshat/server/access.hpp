@@ -122,9 +122,11 @@ class AclLog {
   void reset_counts() { counts_.clear(); }
 
  private:
+  // Equal ACL LOG entries are merged into one if they are at most this far apart.
   static constexpr std::uint64_t kMergeWindowMs = 60'000;
   // add() looks for a duplicate only among this many recent entries, so that it stays fast.
   static constexpr std::size_t kMaxComparedEntries = 10;
+  // The texts of an entry are truncated to this length.
   static constexpr std::size_t kMaxTextBytes = 1024;
 
   std::deque<Entry> entries_;
@@ -132,6 +134,8 @@ class AclLog {
   std::map<std::string_view, std::uint64_t> counts_;  // number of denials for each reason
 };
 
+// Decides which clients and requests the node accepts or delays: protected mode, passwords, ACL
+// users and CLIENT PAUSE.
 class AccessControl {
  public:
   // The four fields below may be changed while the server runs.
@@ -183,6 +187,7 @@ class AccessControl {
   void unpause() { pause_ = Pause::kNone; }
   [[nodiscard]] bool is_paused() const { return pause_ != Pause::kNone; }
   [[nodiscard]] std::uint64_t paused_until_ms() const { return paused_until_ms_; }
+  // Returns whether the current CLIENT PAUSE holds back a command.
   [[nodiscard]] bool delays(bool is_write) const {
     return pause_ == Pause::kAll || (pause_ == Pause::kWrites && is_write);
   }

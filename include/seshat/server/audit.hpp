@@ -54,6 +54,7 @@ inline void audit(const ServerControl& server, const Session& session, std::uint
   constexpr auto kAuditedCommands = std::to_array<std::string_view>(
       {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
        "config|set", "seshat.sql", "seshat.backup", "sync"});
+  // Subcommands of SESHAT.SQL and SESHAT.BACKUP that are not logged.
   constexpr std::array kRoutineSubcommands = {"status", "users", "log", "backup",
                                               "read",   "done",  "end"};
   const std::string_view name = command.name;

@@ -44,6 +44,7 @@ enum class WaitEnd : std::uint8_t {
   kStopping,    // this node is stopping
 };
 
+// The interface through which BlockedClients retries or ends a blocking command such as BLPOP.
 class BlockedRequest {
  public:
   // Runs the blocked command again. The request reports the outcome by calling
@@ -66,12 +67,13 @@ struct AwaitedKeys {
   std::vector<std::string> keys;
   std::optional<std::uint64_t> until_ms = {};  // deadline; nullopt: wait forever
   bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
-  // A label that is equal for requests that compete for the same elements. Requests for different
-  // data types or different consumer groups have different labels.
+  // Requests that compete for the same elements have the same value here. The value differs between
+  // data types and between consumer groups.
   std::string shares_with = {};
   std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
 };
 
+// Tracks the requests that block on keys, such as BLPOP, and wakes them when a key gains elements.
 class BlockedClients {
  public:
   using Id = std::uint64_t;
@@ -144,33 +146,43 @@ class BlockedClients {
   // is the pair (`takes_elements`, `shares_with`) from AwaitedKeys.
   using IdleRequests = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
+  // Replaces the request's entry in deadlines_ with the time `ms`. If `ms` is 0, removes the entry.
   void set_due_time(Id id, RequestState& waiting, std::uint64_t ms) {
     if (waiting.due_ms != 0) deadlines_.erase({waiting.due_ms, id});
     waiting.due_ms = ms;
     if (ms != 0) deadlines_.emplace(ms, id);
   }
   void set_attempt_in_flight(Id id, RequestState& waiting, bool has_attempt_in_flight);
+  // Retries a blocked request, unless a retry is already in flight. `woken_for_key` is the key
+  // whose change caused the retry, if any.
   void start_attempt(Id id, const std::optional<Key>& woken_for_key);
-  // Runs a blocked request again, on behalf of the same key for which it was last woken.
+  // Retries a blocked request. The retry counts as caused by the key that last woke the request.
   void repeat_attempt(Id id) {
     const auto found = requests_.find(id);
     if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
   }
   void wake(const Key& key, std::uint64_t elements);
+  // Wakes the longest-waiting request for `key`, separately for each consumer group.
   void wake_one(const Key& key);
+  // Retries all blocked requests that wait for keys of `group`.
   void wake_all(GroupId group);
-  // Wakes the requests that wait for the destinations of BLMOVEs that were just proposed. The loop
-  // ends, because a request with an attempt in flight is not woken again.
+  // Wakes the requests that are blocked on the destination list of a newly proposed BLMOVE. A woken
+  // request may add another destination. The loop still ends, because a request with an attempt in
+  // flight is not woken again.
   void wake_destinations() {
     while (!destination_keys_.empty()) {
       for (const Key& key : std::exchange(destination_keys_, {})) wake_one(key);
     }
   }
+  // Redirects the blocked requests of `group` that only another node can serve now. Skips requests
+  // that are being retried.
   void redirect(GroupId group);
+  // Ends the requests that have timed out, and retries those whose retry is due.
   void expire(std::uint64_t now_ms);
 
   std::map<Id, RequestState> requests_;  // all requests, oldest first
   std::map<Key, IdleRequests> idle_by_key_;
+  // The blocking requests whose command is being executed right now.
   std::set<Id> ids_in_flight_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
   // For each Raft group, whether this node redirected its clients at the last serve(). Index 0 is
@@ -182,6 +194,7 @@ class BlockedClients {
   std::vector<Key> keys_to_wake_;
   std::vector<Key> destination_keys_;  // destination keys of BLMOVEs; see wake_destinations()
   Id last_id_ = 0;
+  // Whether a blocked request was woken since serve() last returned.
   bool has_started_attempt_ = false;
   bool is_stopping_ = false;
 };
@@ -306,7 +319,8 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
 }
 
 inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
-  // The number of requests that were already woken for `key`, by their `shares_with` label.
+  // Counts the requests that were already woken for `key`. Requests that compete for the same
+  // elements (equal AwaitedKeys::shares_with) share one counter.
   std::map<std::string, std::uint64_t> takers;
   for (const Id id : ids_in_flight_) {
     RequestState& waiting = requests_.at(id);

@@ -23,10 +23,11 @@
 
 namespace seshat {
 
-// One client's memory usage, which this class keeps included in a total for all clients.
+// Tracks one client's memory usage, and applies each change to the total for all clients.
 class CountedBytes {
  public:
-  // One thread at a time writes `total`; any thread may read it.
+  // Creates a counter that contributes to `total`. Only one thread at a time may change `total`;
+  // any thread may read it.
   explicit CountedBytes(std::atomic<std::uint64_t>& total) : total_(total) {}
   ~CountedBytes() { set(0); }
   CountedBytes(const CountedBytes&) = delete;
@@ -40,6 +41,7 @@ class CountedBytes {
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
  private:
+  // The shared byte counter, which includes `size_bytes_`.
   std::atomic<std::uint64_t>& total_;
   std::size_t size_bytes_ = 0;
 };
@@ -58,6 +60,7 @@ struct Client final : ClientSocket {
         memory(total_memory_bytes) {}
 
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
+  // Returns whether a write to the socket is in progress, or output is waiting for one.
   [[nodiscard]] bool is_sending() const { return is_writing || !connection.output().empty(); }
 
   // Returns whether the client is authenticated (or needs no password) and was not refused. A TLS
@@ -130,6 +133,7 @@ struct Client final : ClientSocket {
     is_reading = true;
     return true;
   }
+  // Moves the connection's next output into `send_buffer` or `shared_message`, for sending.
   void take_output(ServerStats& stats) {
     shared_message = tls ? nullptr : connection.take_shared_output();
     if (shared_message) {
@@ -147,6 +151,7 @@ struct Client final : ClientSocket {
     ++stats.writes;
     if (thread != nullptr) ++stats.threaded_writes;
   }
+  // Returns whether the input buffer or the socket has unprocessed bytes from the client.
   [[nodiscard]] bool has_input() const {
     asio::error_code ignored;
     return !unconsumed().empty() || socket.available(ignored) != 0;
@@ -198,8 +203,8 @@ using ClientPtr = std::shared_ptr<Client>;
 [[nodiscard]] inline kv::Limits client_limits(const Config& config, const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
-  // The value size limit may exceed the request size limit, if SIGHUP has changed one and CONFIG
-  // SET the other.
+  // Cap the value size limit at the request size limit. The two settings can conflict if SIGHUP has
+  // changed one and CONFIG SET the other.
   limits.max_value_size_bytes =
       std::min(config.limits.max_value_size_bytes, config.limits.max_request_size_bytes);
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;

@@ -50,6 +50,7 @@ struct ClientListener {
   // the address, for error messages.
   [[nodiscard]] Result<void> bind(const std::string& host, std::uint64_t port,
                                   const std::string& key);
+  // Starts listening on the bound socket. Does nothing if no socket is bound.
   [[nodiscard]] Result<void> open() {
     asio::error_code error;
     if (!acceptor.is_open()) return {};
@@ -91,6 +92,7 @@ struct ClientListener {
   std::string setting;
 
  private:
+  // Converts the error code of a listening operation to a Result with advice for the operator.
   [[nodiscard]] Result<void> result(const asio::error_code& error) const {
     if (!error) return {};
     return Error{"can't listen on " + setting + ": " + error.message() +
@@ -106,6 +108,7 @@ struct ClientListener {
 
 class IoThread;  // server/io_threads.hpp
 
+// A client's socket, with its input and output buffers.
 struct ClientSocket : WatchedSocket {
   explicit ClientSocket(asio::ip::tcp::socket accepted, IoThread* owner = nullptr)
       : WatchedSocket(std::move(accepted)), thread(owner) {}
@@ -117,6 +120,7 @@ struct ClientSocket : WatchedSocket {
 
   IoThread* thread;  // the thread that serves the socket; null: the event loop
   InputBuffer input;
+  // The unconsumed bytes of `input` are the range [input_begin, input_end).
   std::size_t input_begin = 0;
   std::size_t input_end = 0;
   std::string send_buffer;
@@ -154,6 +158,8 @@ struct SocketEvent {
   std::size_t size_bytes = 0;  // number of bytes read; only for read events
 };
 
+// Reads and writes the client sockets of one event loop, and reports each completed read or write
+// as a SocketEvent.
 class ClientSockets {
  public:
   // Attaches to the event loop's context `io`. The loop is woken whenever take() has I/O to do.
@@ -177,10 +183,12 @@ class ClientSockets {
   // Performs the reads and writes that are possible now, and appends the completed ones to
   // `events`.
   void take(std::vector<SocketEvent>& events);
-  // Returns whether reads or events are queued for take(). They might not wake the event loop.
+  // Returns whether take() has queued reads or events to process. Check it before blocking, because
+  // queued work might not wake the event loop.
   [[nodiscard]] bool has_pending_work() const {
     return !readable_sockets_.empty() || !completed_events_.empty();
   }
+  // Returns the object that polls the sockets for readiness.
   [[nodiscard]] const SocketWatch& watch() const { return watch_; }
   // Queues an event for the next take() to return.
   void add_event(SocketEvent event) { completed_events_.push_back(std::move(event)); }
@@ -189,18 +197,24 @@ class ClientSockets {
   // The maximum number of sockets in readable_sockets_ that one take() reads from.
   static constexpr std::size_t kMaxReadsPerTake = 256;
 
+  // Reads from the client's socket once, if a read is pending.
   void continue_read(ClientSocket& client);
   void handle_bytes(ClientSocket& client, std::size_t size);
   void continue_handshake(ClientSocket& client);
   void continue_write(ClientSocket& client);
+  // Registers the socket to be reported when it is ready. If that fails, ends the pending read or
+  // write with the error.
   void await(ClientSocket& client, SocketInterest what) {
     const asio::error_code error = watch_.await(client, what);
     if (!error) return;
     what == SocketInterest::kReadable ? end_read(client, error) : end_write(client, error);
   }
+  // Completes the client's pending read, and queues an event with the result for take().
   void end_read(ClientSocket& client, const asio::error_code& error, std::size_t size = 0);
+  // Completes a socket write: queues a kWritten event, or continues the TLS handshake.
   void end_write(ClientSocket& client, const asio::error_code& error);
 
+  // Reports which sockets are ready for reading or writing.
   SocketWatch watch_;
   std::vector<std::shared_ptr<ClientSocket>>
       readable_sockets_;  // sockets that can be read without waiting
@@ -285,7 +299,7 @@ inline bool send_some(ClientSocket& client, asio::error_code& error) {
 
 inline void ClientSockets::read(ClientSocket& client) {
   client.is_read_pending = true;
-  // The bytes of the last read may have ended the TLS session.
+  // Do not wait for the socket if the previous read has already ended the TLS session.
   const bool has_ended = client.tls && client.tls->has_ended();
   if (!client.is_readable && !has_ended) return await(client, SocketInterest::kReadable);
   readable_sockets_.push_back(client_sockets_detail::pointer_to(client));
@@ -374,8 +388,8 @@ inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) 
   was_established ? read(client) : continue_handshake(client);
 }
 
-// Sends the next message of the handshake. No reply can be waiting, because no request was read
-// yet.
+// Sends the next message of the TLS handshake. The send buffer is free for that, because no request
+// has been read or answered yet.
 inline void ClientSockets::continue_handshake(ClientSocket& client) {
   if (client.tls->output().empty()) return read(client);
   std::swap(client.send_buffer, client.tls->output());
@@ -439,7 +453,7 @@ struct Addresses {
 [[nodiscard]] inline std::optional<Addresses> addresses_of(const asio::ip::tcp::socket& socket) {
   const auto text = [](const asio::ip::tcp::endpoint& endpoint) {
     asio::ip::address address = endpoint.address();
-    // A port that serves IPv6 and IPv4 shows IPv4 addresses mapped into IPv6.
+    // Convert an IPv4-mapped address, which a dual-stack port reports, back to plain IPv4.
     if (address.is_v6() && address.to_v6().is_v4_mapped()) {
       address = asio::ip::make_address_v4(asio::ip::v4_mapped, address.to_v6());
     }

@@ -64,6 +64,7 @@
 
 namespace seshat {
 
+// Manages the connections of all Redis clients of a node, from accept() until they close.
 class Clients final : public ConnectionHost, private Invalidations::Host {
  public:
   struct Environment {
@@ -129,6 +130,8 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   bool unblock(std::uint64_t client_id, bool with_error) {
     return blocked_.unblock(client_id, with_error ? WaitEnd::kUnblocked : WaitEnd::kTimeout);
   }
+  // Handles a change of CLIENT PAUSE: retries paused requests, and sets the timer that ends the
+  // pause.
   void pause_changed();
   // Appends the "clients" section of INFO.
   void append_info(std::string& out) const {
@@ -194,17 +197,20 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     return max_memory_bytes_ == 0 || memory_bytes() <= max_memory_bytes_;
   }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
+  // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
   void renew_users() override;
   [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked_; }
 
  private:
   using Tcp = asio::ip::tcp;
 
-  static constexpr std::uint64_t kHandshakeTimeoutMs = 10'000;  // measured from accept()
+  static constexpr std::uint64_t kHandshakeTimeoutMs = 10'000;  // TLS time limit, from accept()
   // Refused clients use resources during their TLS handshake, so their number is limited.
   static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
+  // How long a closing connection waits for its client before it is closed by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
-  static constexpr std::uint64_t kShutdownIdleMs = 200;  // idle time before disconnecting
+  // Shutdown disconnects clients idle this long.
+  static constexpr std::uint64_t kShutdownIdleMs = 200;
   static constexpr std::string_view kMaxClientsText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   // How long requests wait for the cluster's ACL users to arrive, once a leader is elected.
@@ -213,6 +219,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Accepting connections
   void add(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
+  // Removes `client` from the set of unauthenticated connections, if it is in that set.
   void forget_unauthenticated(Client& client) {
     if (std::exchange(client.awaits_admission, false)) unauthenticated_.remove(client.id());
   }
@@ -228,6 +235,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     handshake_timer_.start(environment_.loop.time_until(handshakes_.front().first),
                            [this] { check_handshakes(); });
   }
+  // Disconnects clients whose TLS handshake has timed out, and schedules the next check.
   void check_handshakes();
 
   // Reading requests and sending replies
@@ -245,6 +253,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     if (error) return close_after_io_error(client);
     enqueue(client);
   }
+  // Parses and executes the client's buffered requests, unless it has too much unsent output.
   void consume(const ClientPtr& client) {
     client->is_delayed = client->has_too_much_output();
     if (!client->is_delayed) {
@@ -257,6 +266,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void serve(const ClientPtr& client);
   void write_output(const ClientPtr& client);
   void send_monitor_output();
+  // Queues `client` for the next serve(), unless it is queued already.
   void enqueue(const ClientPtr& client) {
     client->count_memory();  // count now: many large replies may pile up before serve()
     if (std::exchange(client->is_queued, true)) return;
@@ -276,6 +286,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] bool is_silent(const Client& client) const {
     return now_ms() >= client.last_io_ms + kShutdownIdleMs;
   }
+  // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
   void linger(const ClientPtr& client);
   // Closes a connection after a failed read or write, and logs the TLS error, if any.
   void close_after_io_error(const ClientPtr& client) {
@@ -310,10 +321,12 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   AccessControl& access_;
   kv::Limits limits_;
   resp::Limits resp_limits_;
+  // Whether a client is disconnected, instead of getting an error, if it is unknown whether its
+  // write has committed.
   bool closes_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
-  std::uint64_t users_awaited_until_ms_ = 0;  // when requests stop waiting for ACL users; 0: unset
+  std::uint64_t users_awaited_until_ms_ = 0;  // requests wait for ACL users until then; 0: unset
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
@@ -329,8 +342,9 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   UnauthenticatedConnections unauthenticated_;  // clients that have not logged in yet
   std::vector<ClientPtr> serve_queue_;          // clients to serve at the end of this iteration
   std::vector<ClientPtr> serve_batch_;          // clients that serve() is serving now
-  std::deque<ClientPtr> lingering_;             // half-closed, oldest first; not in clients_
-  std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // (deadline in ms, client id)
+  std::deque<ClientPtr> lingering_;  // half-closed clients, oldest first; not in clients_
+  // The deadline (in ms) and client id of each TLS handshake, oldest first.
+  std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;
 
   InProcessClients in_process_clients_{*this};
   RemoteReads remote_reads_{*this};
@@ -341,8 +355,10 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   LoopTimer handshake_timer_;
   LoopTimer pause_timer_;
   LoopTimer idle_timer_;
+  // Wakes the event loop at the next deadline of a blocked request, such as BLPOP.
   LoopTimer blocked_timer_;
   bool is_stopping_ = false;
+  // Whether the shutdown now closes each connection as soon as it has no more input.
   bool is_ending_connections_ = false;
   bool any_over_soft_limit_ = false;  // some client's output may be above its soft limit
 };
@@ -427,8 +443,9 @@ inline void Clients::renew_permissions() {
 
 // ---- Accepting ----------------------------------------------------------------------------------
 
-// Accepts the next client, or refuses it if no file descriptor is left. That can happen below the
-// client limit, if the process's file limit was lowered or an embedding program opened many files.
+// Accepts the next client, or refuses it if no file descriptor is left. Descriptors can run out
+// before the client limit is reached, if the process's file limit was lowered or an embedding
+// program has opened many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
   IoThread* thread = threads_.thread_for_new_client(clients_.size());
   Tcp::socket socket = listener.accept(threads_.context(thread), error);
@@ -462,7 +479,8 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  // Despite eviction, memory can exceed its limit while requests of disconnected clients hold it.
+  // Refuse the client if the limit on clients or memory is reached. Evicting clients may not free
+  // enough memory, because their unfinished requests still hold some.
   const bool too_many = clients_.size() >= max_clients_ || !has_free_memory();
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
@@ -533,7 +551,7 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
                                  std::size_t size) {
   client->is_reading = client->is_in_first_tls_read = false;
   if (client->is_closed) return;
-  // A client that only shuts down its sending side still waits for replies.
+  // Keep the connection open after EOF, because a half-closed client still waits for replies.
   const bool needs_handshake = client->tls && !client->tls->is_established();
   client->has_eof = error == asio::error::eof && !needs_handshake;
   if (client->has_eof) client->connection.input_ended();
@@ -552,7 +570,8 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 
 // ---- Replying -----------------------------------------------------------------------------------
 
-// Serves blocked requests and sets their timer. Returns whether any request was retried.
+// Retries blocked requests, such as BLPOP, and sets the timer for their next deadline. Returns
+// whether any request was retried.
 inline bool Clients::serve_blocked_clients() {
   const bool has_tried = blocked_.serve(environment_.store, now_ms());
   if (const auto due_ms = blocked_.due_ms(); due_ms != blocked_timer_deadline_ms_) {
@@ -725,7 +744,8 @@ inline void Clients::check_memory(const ClientPtr& client) {
 inline void Clients::evict() {
   std::vector<ClientPtr> clients = open_clients();
   for (const ClientPtr& client : clients) client->free_spare_memory();
-  // Count shared messages too: one is freed when its last recipient is disconnected.
+  // Sort the clients by memory use, largest first. Include messages that several clients share,
+  // because disconnecting a message's last recipient frees the message.
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
     return client->memory.size_bytes() + client->connection.shared_bytes();
   });

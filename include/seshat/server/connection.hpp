@@ -40,6 +40,8 @@
 
 namespace seshat {
 
+// The protocol side of one client connection: parses requests, executes them and queues the
+// replies.
 class Connection {
  public:
   Connection(ConnectionHost& host, const resp::Limits& limits, Session session)
@@ -84,11 +86,12 @@ class Connection {
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
+  // Returns whether consume() can process another request now.
   [[nodiscard]] bool may_consume() const {
     return !closing() && !must_wait() && replies_.has_room();
   }
-  // Returns whether every complete request was consumed. Otherwise consume() can continue without
-  // new input, as soon as may_consume() is true.
+  // Returns whether consume() needs more input, because it has consumed every complete request. If
+  // this returns false, call consume() again as soon as may_consume() is true.
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_syncing(); }
   // Returns whether a blocking command such as BLPOP is pending. The server can notice that such a
   // client has disconnected only by reading from its socket.
@@ -218,6 +221,7 @@ class Connection {
   // How long one client's pipeline may occupy the event loop before other clients are served.
   static constexpr std::uint64_t kTimeSliceUs = 5000;
 
+  // Returns whether the connection must wait before it starts its next request.
   [[nodiscard]] bool must_wait() const {
     return executor_.is_syncing() ? !replies_.empty() : admission_.must_wait();
   }
@@ -237,6 +241,7 @@ class Connection {
     }
     return true;
   }
+  // Returns whether the user's ACL rules allow the command in `words`.
   [[nodiscard]] bool may_run(std::initializer_list<std::string_view> words) const {
     const Args args(words.begin(), words.size());
     return session_.permissions->check(*named_command(args), args).is_allowed();
@@ -342,11 +347,13 @@ class Connection {
   Session session_;
   ReplyQueue<Request> replies_;
   Requests requests_;
+  // Decides whether each request runs now, waits, or is refused.
   Admission admission_{requests_};
   Executor executor_;
   // Pub/Sub and invalidation messages that the running command has caused for its own client.
   std::vector<SharedText> deferred_messages_;
   bool needs_input_ = true;
+  // Whether a request is executing. Messages for the client go to deferred_messages_ meanwhile.
   bool is_executing_ = false;
   bool closing_ = false;
 };

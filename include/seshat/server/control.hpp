@@ -43,6 +43,7 @@
 
 namespace seshat {
 
+// The state of one Redis client connection that commands can read and change.
 struct Session {
   std::uint64_t id = 0;
   std::string address;        // host:port of the client
@@ -85,7 +86,7 @@ struct Session {
   std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
   TraceHandle traced;               // trace of the request that is being executed
   bool by_tls = false;              // the client uses TLS, so redirections name TLS ports
-  bool wants_rdb_only = false;      // set by REPLCONF rdb-only 1
+  bool wants_rdb_only = false;      // REPLCONF rdb-only 1: SYNC sends only an RDB file
   Subscriber subscriber;            // the client's Pub/Sub subscriptions
   bool may_subscribe = true;        // false for in-process clients, which can't receive messages
   ClientTracking tracking;          // state of CLIENT TRACKING
@@ -94,6 +95,7 @@ struct Session {
   [[nodiscard]] bool queues(const Command& command) const {
     return transaction.active() && !command.has(kNotQueuedInMulti);
   }
+  // Returns whether CLIENT REPLY OFF or SKIP suppresses the reply to the current request.
   [[nodiscard]] bool is_muted() const { return replies_off || skips_reply; }
   // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
   // replies, so it may send only subscription commands, PING, QUIT and RESET.
@@ -102,6 +104,7 @@ struct Session {
   }
 };
 
+// The interface through which commands use the server and the state that all clients share.
 class ServerControl {
  public:
   virtual ~ServerControl() = default;
@@ -162,8 +165,8 @@ class ServerControl {
         settings.on_follower == Config::OnFollower::kAuto && settings.mode == Config::Mode::kAuto;
     for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
   }
-  // If `error` names the setting of a limit, counts and logs the refused request. The log helps
-  // because many client libraries hide such errors.
+  // Counts and logs a request that exceeded a configured limit, because many client libraries hide
+  // such errors. Does nothing unless the text of `error` contains the name of a limit setting.
   void record_limit_error(const Session& session, std::string_view command,
                           std::string_view error) {
     constexpr std::size_t kLongestErrorBytes = 256;
@@ -226,8 +229,8 @@ class ServerControl {
   // Records that a script has published Pub/Sub messages in the given log entry. Messages that are
   // published later are then delivered after the script's messages.
   virtual void note_script_published(GroupId /*group*/, Index /*entry*/) {}
-  // Returns whether PUBLISH may run now. It may not while earlier messages await delivery
-  // (server/message_backlog.hpp). The server retries delayed requests when that backlog is empty.
+  // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
+  // delivery (server/message_backlog.hpp). The server retries it when that queue is empty.
   [[nodiscard]] virtual bool may_publish() const { return true; }
   // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they already
   // do. Otherwise the server retries the waiting requests once the other nodes have confirmed.
@@ -245,7 +248,8 @@ class ServerControl {
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
-// Combinations of command flags that the command tables use often.
+// Common combinations of command flags. A command with kAnyStateFlags may run even while the node
+// is loading or stale, but not in a script.
 inline constexpr std::uint32_t kAnyStateFlags = kNoScript | kLoading | kStale;
 inline constexpr std::uint32_t kConnectionFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kOperatorFlags = kAdmin | kLoading | kStale;

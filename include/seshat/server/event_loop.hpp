@@ -43,6 +43,7 @@ inline void run_ready_handlers(asio::io_context& io) {
   }
 }
 
+// Handles sockets, timers and work from other threads, in iterations that never overlap.
 class EventLoop {
  public:
   using Clock = std::chrono::steady_clock;
@@ -55,7 +56,7 @@ class EventLoop {
     virtual void handle_pending_work() = 0;
     // Handles pending socket events. Only the loop's thread calls it.
     virtual void serve_sockets() = 0;
-    // Sends the log writes, messages and replies that an iteration has produced. Runs at its end.
+    // Sends the pending log writes, messages and replies. Runs at the end of each loop iteration.
     virtual void flush() = 0;
     virtual void iteration_ended(std::uint64_t duration_us) = 0;
     virtual void tick() = 0;
@@ -86,7 +87,8 @@ class EventLoop {
     while (!owner_.is_done()) {
       leave_iteration();
       io_.run_one();
-      // Run further ready handlers, unless socket events are waiting: polling costs a system call.
+      // Run the other ready asio handlers. That costs a system call, so skip it if socket events
+      // are already waiting.
       if (socket_watch_ == nullptr || !socket_watch_->has_results()) run_ready_handlers(io_);
       enter_iteration();
       owner_.serve_sockets();
@@ -156,7 +158,8 @@ class EventLoop {
     is_loop_thread_iterating_ = true;
     record_iteration_start();
   }
-  // Ends the iteration on the loop's thread, unlocks, and runs work that other threads have left.
+  // Ends the iteration on the loop's thread, releases the loop's lock, and runs the work that other
+  // threads have queued meanwhile.
   void leave_iteration() {
     report_iteration_end();
     is_loop_thread_iterating_ = false;
@@ -167,6 +170,7 @@ class EventLoop {
     iteration_began_at_ = Clock::now();
     now_ms_ = owner_.clock_ms();
   }
+  // Ends a loop iteration: calls Owner::flush(), and adjusts the tick schedule of an idle node.
   void flush() {
     // Heartbeats wake an idle node more often than its timer does. Tick now, while awake, to save a
     // separate wake-up by the timer.

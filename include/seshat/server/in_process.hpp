@@ -25,6 +25,7 @@
 
 namespace seshat {
 
+// Executes Redis requests from the program that embeds the server, without a socket.
 class InProcessClients final : private ConnectionHost {
  public:
   using Answer = std::function<void(std::string replies)>;
@@ -63,6 +64,7 @@ class InProcessClients final : private ConnectionHost {
   [[nodiscard]] bool idle() const { return clients_.empty(); }
 
  private:
+  // The connection and buffers for one call of execute().
   struct Client {
     Client(ConnectionHost& host, const resp::Limits& limits, Session session, std::string requests,
            Answer to)

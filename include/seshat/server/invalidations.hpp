@@ -31,8 +31,10 @@
 
 namespace seshat {
 
+// Tells clients with CLIENT TRACKING which of their cached keys have changed.
 class Invalidations {
  public:
+  // The server functions that Invalidations needs to send messages to clients.
   class Host {
    public:
     // Returns the client's connection, or null if the client has disconnected.
@@ -159,6 +161,7 @@ class Invalidations {
     receiver->send_message(text);
     host_.schedule_connection(receiver->session().id);
   }
+  // Sends the delayed invalidation messages that no longer have to wait for earlier replies.
   void send_held_messages() {
     std::erase_if(held_messages_, [this](const HeldMessage& held) {
       const Connection* const client = host_.connection_of(held.client);
@@ -173,6 +176,7 @@ class Invalidations {
       return true;
     });
   }
+  // Sends invalidations for the keys that clients have read but must not cache.
   void invalidate_uncacheable() {
     for (const auto& [id, key] : std::exchange(tracked_keys_.uncacheable_keys, {})) {
       Connection* const client = host_.connection_of(id);
@@ -195,7 +199,9 @@ class Invalidations {
 
   TrackedKeys& tracked_keys_;
   Host& host_;
+  // The last routing epoch that was seen. When the epoch changes, all cached keys are invalidated.
   std::uint64_t routing_epoch_ = 0;
+  // Invalidations for REDIRECT targets that wait until the caching client has its replies.
   std::vector<HeldMessage> held_messages_;
   // Pairs of client id and key that must be tracked again. The client changed the key itself under
   // NOLOOP, so it got no invalidation and still caches the key.

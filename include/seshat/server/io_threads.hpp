@@ -39,6 +39,7 @@
 
 namespace seshat {
 
+// A thread that reads from and writes to client sockets on behalf of the event loop.
 class IoThread {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
@@ -53,18 +54,21 @@ class IoThread {
   [[nodiscard]] asio::io_context& context() { return sockets_.context(); }
   // Increments this thread's client count. close() decrements the count.
   void add_client() { ++client_count_; }
+  // Returns the number of clients assigned to this thread.
   [[nodiscard]] std::size_t clients() const { return client_count_; }
 
   // read(), write() and finish() queue the ClientSockets operation of the same name for the I/O
   // thread. The operation starts at the next submit_tasks().
   void read(ClientPtr client) { add(Task::What::kRead, std::move(client)); }
   void write(ClientPtr client) { add(Task::What::kWrite, std::move(client)); }
+  // Queues a shutdown of the socket's sending side.
   void finish(ClientPtr client) { add(Task::What::kFinish, std::move(client)); }
   // Queues the closing of the socket. No other call for this client may follow.
   void close(ClientPtr client) {
     --client_count_;
     add(Task::What::kClose, std::move(client));
   }
+  // Hands the queued socket operations to the I/O thread.
   void submit_tasks() { tasks_.push_all(unsubmitted_tasks_); }
 
   // Stops the thread, after it has performed the queued tasks that can complete without waiting.
@@ -72,15 +76,18 @@ class IoThread {
   void stop();
 
  private:
+  // A socket operation that the event loop asks this thread to perform.
   struct Task {
     enum class What : std::uint8_t { kRead, kWrite, kFinish, kClose };
     What what = What::kRead;
     ClientPtr client;
   };
 
+  // Queues a socket task, which is submitted to the I/O thread later.
   void add(Task::What what, ClientPtr client) {
     unsubmitted_tasks_.push_back({what, std::move(client)});
   }
+  // Runs the I/O thread's loop until stop(). `name` becomes the thread's name.
   void run(const std::string& name);
   void perform_tasks() {
     tasks_.take(current_tasks_);

@@ -77,8 +77,10 @@ namespace seshat {
   return metrics;
 }
 
+// Supplies the node's HTTP endpoint with metrics, and with events as they happen.
 class LiveEvents final : private EventSink {
  public:
+  // The parts of the server that LiveEvents uses.
   struct Environment {
     HttpEndpoint& endpoint;
     LocalNode& node;
@@ -160,6 +162,7 @@ class LiveEvents final : private EventSink {
     environment_.endpoint.events().write(line);
   }
 
+  // Returns whether events of this kind are so frequent that they are rate-limited.
   [[nodiscard]] static bool is_frequent(EventKind kind) {
     switch (kind) {
       case EventKind::kSent:
@@ -189,8 +192,7 @@ class LiveEvents final : private EventSink {
   // Excludes a read by one of Seshat's own tools from the next statistics event.
   void exclude_tool_request(const ServerStats::RequestSummary& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
-    // baseline_totals_ is the baseline that the next statistics event subtracts, so adding to it hides the
-    // read.
+    // Hide the read by adding it to the baseline, which the next statistics event subtracts.
     if (request.error.empty()) ++baseline_totals_.reads;
     baseline_totals_.took.add(request.took_us);
   }
@@ -217,9 +219,11 @@ class LiveEvents final : private EventSink {
       line.add_time("took", request.took_us);
     });
   }
+  // Begins the JSON line of an event that happens now on this node.
   [[nodiscard]] EventLine line(EventKind kind) const {
     return {wall_clock_us(), {.node = environment_.id}, kind};
   }
+  // Tells the HTTP endpoint which addresses may serve web pages that read this node's events.
   void update_endpoint_members(const Topology& topology) {
     std::vector<std::string> members;
     for (const ClusterNode& node : topology.nodes) {
@@ -276,6 +280,7 @@ class LiveEvents final : private EventSink {
     }
     return json + "]";
   }
+  // Emits a statistics event with the request rates and latencies of the last `elapsed_ms`.
   void write_statistics(std::uint64_t elapsed_ms) {
     const Totals before = std::exchange(baseline_totals_, totals());
     // Converts two readings of a counter to a rate. The counter may have restarted at 0 in between,
@@ -305,11 +310,13 @@ class LiveEvents final : private EventSink {
     if (metrics.is_primary) return "primary";
     return metrics.has_copy ? "replica" : "no copy";
   }
+  // Writes an event that says how many events were dropped, if any, and resets that count.
   void write_dropped_count() {
     if (dropped_events_ == 0) return;
     const std::uint64_t count = std::exchange(dropped_events_, 0);
     write(EventKind::kLeftOut, line(EventKind::kLeftOut).add("count", count).finish());
   }
+  // Returns the read count, write count and latencies, summed over all commands that access keys.
   [[nodiscard]] Totals totals() const {
     Totals totals;
     for (const auto& [name, stats] : environment_.stats.commands()) {

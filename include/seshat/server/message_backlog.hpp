@@ -28,6 +28,7 @@
 
 namespace seshat {
 
+// Delivers Pub/Sub messages, and queues them when pattern matching would stall the event loop.
 class MessageBacklog {
  public:
   // The budget for pattern matching in one event loop iteration. A step compares about one byte.
@@ -97,9 +98,9 @@ class MessageBacklog {
   [[nodiscard]] std::size_t direct_subscribers(const PublishedMessage& message) const {
     return subscriptions_.subscribers(message.kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. Each message gets the
-  // pattern-matching budget of a full event loop iteration, so that the reply to PUBLISH nearly
-  // always counts all receivers.
+  // Sends the message to matching subscribers and returns their number. A single message may spend
+  // as much work on pattern matching as a whole event loop iteration may. So matching nearly always
+  // finishes here, and the reply to PUBLISH counts all receivers.
   [[nodiscard]] std::size_t send(const PublishedMessage& message,
                                  Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;

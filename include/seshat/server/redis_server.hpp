@@ -76,6 +76,7 @@
 
 namespace seshat {
 
+// The implementation of Server: a node that serves Redis clients from one event loop.
 class RedisServer final : public Server,
                           private EventLoop::Owner,
                           private ServerControl,
@@ -101,19 +102,26 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kLastRepliesMs = 500;     // shutdown time kept for final replies
+  static constexpr std::uint64_t kLastRepliesMs = 500;  // part of that timeout reserved for replies
   static constexpr std::uint64_t kWaitLogPeriodMs = 1000;  // minimum gap between "not ready" logs
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
+  // Binds the client ports.
   [[nodiscard]] Result<void> bind();
   [[nodiscard]] Result<void> open_http();
+  // Sets up tracing, client handling and ACL users, then opens the Redis and SQL ports.
   [[nodiscard]] Result<void> open();
+  // Opens the SQL service, if SQL is enabled.
   [[nodiscard]] Result<void> open_sql();
+  // Tells the SQL service whether access to Redis keys is restricted. Also retries a shutdown that
+  // waits for the handover of the SQL primary.
   void tick_sql();
 
+  // Starts an asynchronous loop that accepts connections on `listener`.
   void await_client(ClientListener& listener);
   void accept_clients();
+  // Logs that the node is ready for clients, or what it still waits for.
   void report_readiness();
   void await_signals() {
     signals_.async_wait([this](const asio::error_code& error, int signal) {
@@ -156,13 +164,14 @@ class RedisServer final : public Server,
   void handle_pending_work() override {
     node_->drain();
     refresh_cluster_state();
-    if (node_->publishing().has_messages()) loop_.run_again();  // deliver in serve_sockets()
+    if (node_->publishing().has_messages()) loop_.run_again();  // serve_sockets() delivers them
   }
   void serve_sockets() override {
     clients_->serve_sockets();
     node_->publishing().deliver();
     if (node_->was_removed()) begin_shutdown();
   }
+  // Ends an iteration of the event loop: submits the node's pending work and serves the clients.
   void flush() override;
   void iteration_ended(std::uint64_t duration_us) override {
     stats.longest_iteration_us = std::max(stats.longest_iteration_us, duration_us);
@@ -234,6 +243,7 @@ class RedisServer final : public Server,
   bool unblock(std::uint64_t client_id, bool with_error) override {
     return clients_->unblock(client_id, with_error);
   }
+  // Retries paused requests after a CLIENT PAUSE has begun, changed or ended.
   void pause_changed() override { clients_->pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
     const GroupId shard =
@@ -242,6 +252,7 @@ class RedisServer final : public Server,
         node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
     return is_next ? backlog_.deliver(message) : backlog_.count(message);
   }
+  // Records that the script in log entry `entry` has published Pub/Sub messages.
   void note_script_published(GroupId group, Index entry) override {
     node_->publishing().note_script_published(group, entry);
   }
@@ -259,6 +270,7 @@ class RedisServer final : public Server,
     (void)backlog_.deliver({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
+  // Returns this node's answer to the encoded PUBSUB request `rpc`.
   [[nodiscard]] std::string answer(std::string_view rpc) const override {
     return pubsub_commands::answer(subscriptions, rpc);
   }
@@ -276,6 +288,7 @@ class RedisServer final : public Server,
     return {};
   }
   void set_client_limit(std::size_t wanted);
+  // Reads the configuration again, and applies the settings that can change without a restart.
   void reload();
   // Switches to new certificates and secrets. Returns the number of changes.
   std::size_t use_credentials(Credentials reloaded) {
@@ -296,6 +309,7 @@ class RedisServer final : public Server,
 
   EventLoop loop_{*this, kTickIntervalMs};
   asio::signal_set signals_{loop_.context()};
+  // Wakes the event loop when writes that were delayed for batching must be sent.
   LoopTimer batch_timer_{loop_};
   bool batch_timer_is_set_ = false;
   ClientListener plain_listener_{loop_.context()};
@@ -307,6 +321,7 @@ class RedisServer final : public Server,
                           [this](const auto& message, const auto* pattern, const auto& ids) {
                             return clients_->send_message(message, pattern, ids);
                           }};
+  // Gives the SQL server access to Redis keys.
   std::optional<SqlKeys> sql_keys_;
   std::unique_ptr<SqlServer> sql_;         // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_;     // null if the node serves no HTTP
@@ -322,7 +337,9 @@ class RedisServer final : public Server,
   std::string logged_wait_reason_;          // last logged reason why the node is not ready
   std::uint64_t wait_logged_at_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
+  // Whether the shutdown waits for another node to take over as the PostgreSQL primary.
   bool awaits_sql_handover_ = false;
+  // Limits disconnect_passive_clients() to one call per second during a network partition.
   RateLimit disconnect_rate_limit_{1};
   std::optional<CertificateWatch> certificates_;  // reloads changed TLS files during run()
 };

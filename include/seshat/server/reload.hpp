@@ -120,7 +120,9 @@ class CertificateWatch {
   // The hash of the TLS files that were last loaded. It starts at 0 to force one reload, because
   // the files may have changed during startup.
   std::uint64_t loaded_files_hash_ = 0;
+  // The hash at the previous check. Files are reloaded only after two checks see the same hash.
   std::uint64_t last_seen_files_hash_ = 0;
+  // The hash of the files that last failed to load, so that the failure is logged only once.
   std::uint64_t invalid_files_hash_ = 0;
   PeriodicThread thread_;  // declared last, so that it is stopped first
 };

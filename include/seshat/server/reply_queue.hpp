@@ -27,6 +27,7 @@
 
 namespace seshat {
 
+// A reply that waits to be sent in request order. It may still be incomplete.
 struct QueuedReply {
   explicit QueuedReply(resp::Protocol request_protocol) : protocol(request_protocol) {}
   [[nodiscard]] resp::Writer writer() { return resp::Writer(reply, protocol); }
@@ -53,7 +54,8 @@ class ReplyQueue {
   static constexpr std::size_t kMaxReservedBytes = 4 << 20;
   // Output is sent in blocks of about this size.
   static constexpr std::size_t kBlockSizeBytes = 1 << 20;
-  // Messages and replies up to this size are copied together, so that one socket write sends many.
+  // Messages and replies up to this size are copied into one buffer, so that a single socket write
+  // sends many of them.
   static constexpr std::size_t kMaxCopiedBytes = 16 << 10;
 
   [[nodiscard]] bool empty() const { return replies_.empty(); }
@@ -181,6 +183,7 @@ class ReplyQueue {
   }
 
  private:
+  // A chunk of output that is ready to be sent to the client.
   struct Block {
     std::string text;   // output that this block owns; empty if `shared` is set
     SharedText shared;  // a Pub/Sub message, shared with other subscribers
@@ -188,6 +191,8 @@ class ReplyQueue {
     [[nodiscard]] const std::string& bytes() const { return shared ? *shared : text; }
   };
 
+  // Moves the complete replies at the front of the queue to the output, with their Pub/Sub
+  // messages.
   void move_to_output() {
     while (!replies_.empty() && replies_.front()->is_complete) {
       Reply& next = *replies_.front();
@@ -219,6 +224,7 @@ class ReplyQueue {
     shared_bytes_ += message->size();
     blocks_.push_back({{}, std::move(message)});
   }
+  // Moves the buffered output into a new block at the end of `blocks_`.
   void end_block() {
     if (output_.empty()) return;
     blocks_bytes_ += output_.capacity();
@@ -228,13 +234,16 @@ class ReplyQueue {
   std::deque<std::unique_ptr<Reply>> replies_;
   std::uint64_t added_count_ = 0;
   std::uint64_t answered_count_ = 0;
+  // The total size of the queued replies. An incomplete reply counts with its estimated size.
   std::size_t reserved_bytes_ = 0;
   std::size_t memory_bytes_ = 0;
   std::deque<Block> blocks_;  // finished blocks of output, which are sent before output_
   std::size_t blocks_bytes_ = 0;
+  // The total size of the queued Pub/Sub messages whose memory is shared with other clients.
   std::size_t shared_bytes_ = 0;
   std::string output_;
   Reply* message_barrier_ = nullptr;  // the reply that new messages must wait for, if any
+  // Whether further replies and messages are dropped instead of sent.
   bool is_discarding_ = false;
 };
 

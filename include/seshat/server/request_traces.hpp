@@ -32,6 +32,7 @@
 
 namespace seshat {
 
+// A record of where one request spent its time, on all nodes.
 struct RequestTrace {
   std::uint64_t id = 0;
   std::uint64_t at_us = 0;  // start of the request, in Unix time
@@ -42,6 +43,8 @@ struct RequestTrace {
   std::vector<TraceStep> steps = {};  // timed phases (spans); parents precede their children
 };
 
+// Chooses which requests to trace, and keeps the recent traces. A trace shows where a request spent
+// its time, on all nodes.
 class RequestTraces {
  public:
   static constexpr std::size_t kMaxRecentTraces = 128;
@@ -49,6 +52,7 @@ class RequestTraces {
   static constexpr std::uint64_t kMaxTracesPerSecond = 100;
   // How long a trace waits for the responses of slow peers after its request is complete.
   static constexpr std::uint64_t kPeerTimeoutUs = 10'000;
+  // Replaces kPeerTimeoutUs for a trace that a client has requested.
   static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
   // The initial delay between checks of whether a pending trace is complete. The delay doubles each
   // time, because a check is costly: it reads all recorded events.
@@ -70,6 +74,7 @@ class RequestTraces {
     if (records_all && slow_threshold_us_ == 0) recorder_->end();
   }
 
+  // Returns whether tracing is enabled, for sampled requests or for slow ones.
   [[nodiscard]] bool is_on() const { return sample_one_in_ != 0 || slow_threshold_us_ != 0; }
   // Returns a new trace id.
   [[nodiscard]] std::uint64_t new_id() { return recorder_->new_id(); }
@@ -92,7 +97,8 @@ class RequestTraces {
   void note(const TraceHandle& traced, RequestEvent::Kind kind) {
     recorder_->on_request({.kind = kind, .request = traced.id});
   }
-  // Ends the trace of an answered request: discards the trace, or keeps it pending for complete().
+  // Ends the trace of an answered request. The trace is either discarded, or queued for complete()
+  // to finish later.
   void end(const TraceHandle& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_us - request.began_us;
     if (traced.min_us != kAnyDuration) {
@@ -145,6 +151,7 @@ class RequestTraces {
   [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_traces_; }
 
  private:
+  // The trace of an answered request, while it waits for the timings of other nodes.
   struct PendingTrace {
     RequestTrace trace;
     AnsweredRequest request;
@@ -152,11 +159,12 @@ class RequestTraces {
     std::uint64_t next_check_us = 0;
   };
 
-  // The minimum duration (TraceHandle::min_us) that means "keep the trace however fast the request was".
-  // Sampled traces and traces that a client has requested use this value.
+  // The value of TraceHandle::min_us that keeps a trace however fast its request was. Sampled
+  // traces and traces requested by a client use it.
   static constexpr std::uint32_t kAnyDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;
+  // One in this many requests is traced; 0: no sampling.
   std::uint64_t sample_one_in_ = 0;
   std::uint64_t slow_threshold_us_ = 0;
   std::uint64_t request_count_ = 0;

@@ -121,6 +121,7 @@ class CommandTimer {
 
   // Restarts the measurement, so that time spent blocked on a key does not count.
   void restart(std::uint64_t now_us) { began_us_ = now_us; }
+  // Ends the measurement, and adds the command to the server's statistics.
   void stop(ServerControl& server, const Session& session, std::string_view reply) const {
     --server.stats.in_flight;
     count_command(server, session, *command_, server.now_us() - began_us_, reply,
@@ -156,6 +157,7 @@ class RequestPart {
   // Returns whether the sub-request may wait in the connection's retry queue. If not, the
   // sub-request is refused, and its parent request waits instead.
   [[nodiscard]] virtual bool may_be_queued() const { return false; }
+  // Receives the sub-request's reply. `refusal` is set if the sub-request was refused.
   virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
 
  protected:
@@ -172,9 +174,11 @@ enum class WaitReason : std::uint8_t {
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
 class Request : public Waiter, public QueuedReply {
  public:
+  // A request runs, awaits a retry, is blocked on keys, or was replaced by a MultiShardRequest.
   enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
 
-  // Creates a request. `its_command` is null if the request only holds an already known reply.
+  // Creates a request. `its_command` is null if the request executes nothing, and only carries a
+  // reply that is already known.
   Request(Requests& owner, const Command* its_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
@@ -187,6 +191,7 @@ class Request : public Waiter, public QueuedReply {
   void readable() override {}
   void failed(Refusal /*refusal*/) override {}
   [[nodiscard]] bool wants_reply() const override;
+  // Returns whether the client is assumed to follow MOVED redirects.
   [[nodiscard]] bool follows_moved() const override;
   [[nodiscard]] bool is_forwarded() const override { return route.is_forwarded; }
   [[nodiscard]] TraceHandle traced() const override;
@@ -208,8 +213,10 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] virtual bool has_waited() const { return false; }
   // Blocks a command such as BLPOP after it has found no data. The call may delete the request.
   virtual void begin_waiting() {}
-  // Handles a blocking command's refused attempt to run. Returns whether the command stays blocked.
+  // Called when an attempt to run a blocking command was refused. Returns whether the command stays
+  // blocked.
   virtual bool keep_waiting(Refusal /*refusal*/) { return false; }
+  // Unblocks a blocking command, as if it had timed out.
   virtual void stop_waiting() {}
 
   Requests& requests;
@@ -220,6 +227,7 @@ class Request : public Waiter, public QueuedReply {
   WriteMark mark;                     // identifies the request's log entry, if any
   std::optional<CommandTimer> timer;  // measures the command until its reply is complete
   std::vector<std::string> args;      // arguments, kept for reads and blocking commands
+  // State for CLIENT TRACKING of the keys that the request's scripts read.
   ScriptTracking script_tracking;
 
   // Finishes the request with the error for `refusal`. The error tells the client either that the
@@ -232,6 +240,7 @@ class Request : public Waiter, public QueuedReply {
   // Updates `route` during restart(). If routing fails, finishes the request with an error and
   // returns false.
   [[nodiscard]] bool reroute(const Router& router);
+  // Called after reroute() has given the request a new route.
   virtual void on_rerouted() {}
   // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
   void wait_for(WaitReason reason);
@@ -246,6 +255,7 @@ class Request : public Waiter, public QueuedReply {
  private:
   friend class Requests;
 
+  // Why and how long a request waits in the retry queue.
   struct Wait {
     WaitReason reason;
     std::uint64_t since_ms;     // when the request was first queued
@@ -253,6 +263,7 @@ class Request : public Waiter, public QueuedReply {
   };
 
   State state_ = State::kRunning;
+  // Whether the request was restarted while its connection had nothing else in flight.
   bool runs_alone_ = false;
   bool delays_later_requests_ = false;  // later requests can't start until this one is answered
   std::optional<Wait> wait_;            // the current or most recent wait in the retry queue
@@ -269,7 +280,9 @@ class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t largest_bytes)
       : largest_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
+  // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
+  // Updates the estimated size of one value from a reply that contained `values` values.
   void learn(std::size_t reply_bytes, std::size_t values) {
     const std::size_t least_bytes =
         std::min(largest_bytes_, std::max(kMinEstimateBytes, largest_bytes_ / 32));
@@ -279,6 +292,7 @@ class ValueSizeEstimate {
 
  private:
   static constexpr std::size_t kMinEstimateBytes = 65'536;
+  // The upper bound of the estimate, which is also its initial value.
   std::size_t largest_bytes_;
   std::size_t estimate_bytes_;
 };
@@ -292,14 +306,17 @@ class SlowWriteLimiter {
     const bool is_simple = command.has(kFast) || command.plain_operation != OperationType::kCommand;
     return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
   }
+  // Returns whether `command` may start without exceeding the limit on slow writes in flight.
   [[nodiscard]] bool has_room(const Command& command) const {
     if (last_was_slow_) return writes_in_flight_ == 0;
     return maybe_slow_in_flight_ < slow_write_limit_ || !may_be_slow(command);
   }
+  // Counts a new write as in flight.
   void begin(bool may_be_slow) {
     ++writes_in_flight_;
     if (may_be_slow) ++maybe_slow_in_flight_;
   }
+  // Records that a write is no longer in flight.
   void end(bool may_be_slow) {
     --writes_in_flight_;
     if (may_be_slow) --maybe_slow_in_flight_;
@@ -316,6 +333,7 @@ class SlowWriteLimiter {
   static constexpr std::size_t kMaxSlowWrites = 32;
   std::size_t writes_in_flight_ = 0;      // all writes in flight
   std::size_t maybe_slow_in_flight_ = 0;  // writes in flight that may be slow
+  // The current limit for `maybe_slow_in_flight_`.
   std::size_t slow_write_limit_ = 1;
   bool last_was_slow_ = false;
 };
@@ -342,7 +360,7 @@ class Requests {
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
   // Calls `write(std::string&)` to produce a complete reply, which is sent after all earlier
-  // replies. `is_push_reply` marks a reply like that of SUBSCRIBE, which CLIENT REPLY can't suppress.
+  // replies. Set `is_push_reply` for replies that CLIENT REPLY can't suppress, such as SUBSCRIBE's.
   template <class Write>
   void reply_at_once(Write write, bool is_push_reply = false);
   void reply_error(std::string_view text) {
@@ -358,6 +376,7 @@ class Requests {
   }
   // Makes the next added request a sub-request, whose reply goes to `part`.
   void begin_sub_request(RequestPart& part) { next_part_ = &part; }
+  // Returns the expected size of a stored value in a reply.
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
   // ---- Routing
@@ -379,14 +398,18 @@ class Requests {
     return host.store().refusal_text(route.group, slot, refusal, session.by_tls);
   }
 
-  // Returns true unless `type` runs scripts and a member lacks Lua; then replies with an error.
+  // Checks that all members have Lua, if operations of this `type` run scripts. If a member lacks
+  // Lua, replies with an error and returns false.
   [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
   // ---- What later reads must see
+  // Returns the id of this connection's last write to `group`, or an empty WriteMark if there is
+  // none.
   [[nodiscard]] WriteMark last_write(GroupId group) const {
     const auto found = last_writes_.find(group);
     return found == last_writes_.end() ? WriteMark{} : found->second;
   }
+  // Records the connection's latest write to `group`, which its later reads must see.
   void note_write(GroupId group, WriteMark mark) {
     last_writes_[group] = mark;
     session.written_groups |= std::uint64_t{1} << group.value;
@@ -398,12 +421,14 @@ class Requests {
 
   // ---- The queue
 
-  // Queues a request that has had no effect, for a retry. Returns false if it may not wait longer.
+  // Queues `request` for a retry. The request must not have had any effect yet. Returns false if
+  // the request may not wait any longer.
   [[nodiscard]] bool enqueue(Request& request, WaitReason reason);
   // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
   void retry_queued_soon() {
     if (!queue_.empty()) schedule_retry(std::nullopt);
   }
+  // Returns whether the retry queue holds a request that the client sent before `request`.
   [[nodiscard]] bool has_queued_before(const Request& request) const {
     return !queue_.empty() && queue_.begin()->first < request.sequence_number();
   }
@@ -411,9 +436,9 @@ class Requests {
   void delay_later_requests(Request& request) {
     if (!std::exchange(request.delays_later_requests_, true)) ++delaying_requests_;
   }
-  // Returns whether the next request must wait until all earlier requests are answered. It must
-  // after delay_later_requests(). It also must after the shard map has changed, because a request
-  // with a new route could overtake earlier requests.
+  // Returns whether the next request must wait until all earlier requests are answered. This is the
+  // case after delay_later_requests(), and after a change of the shard map, because a request with
+  // a new route could overtake earlier requests.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
     return delaying_requests_ != 0 || routing_epoch_ != routing.routing_epoch();
@@ -422,8 +447,8 @@ class Requests {
   [[nodiscard]] bool is_first(const Request& request) const {
     return request.runs_alone() || request.sequence_number() == replies.front().sequence_number_;
   }
-  // For each shard, the log index of this connection's last write that the shard refused, as it
-  // does when a key is locked or has moved (kv/shards/guard.hpp).
+  // For each shard, the log index of this connection's last refused write. A shard refuses a write
+  // when a key is locked or has moved (kv/shards/guard.hpp).
   std::map<GroupId, Index> last_refused_index;
   // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
   std::function<void(Request&, Args)> rerun_as_multi_shard;
@@ -439,13 +464,16 @@ class Requests {
   // ---- Clients that cache values (server/tracking.hpp)
   // Records the command's keys for CLIENT TRACKING. Call it before the read, to miss no change.
   void remember_keys(const Command& command, Args args);
-  // Returns the timestamp that remember_script_keys() needs later. Call it before the script runs.
+  // Returns the current logical time of CLIENT TRACKING, or nullopt unless `command` is a script
+  // whose reads are tracked. Call it before the script runs, and pass the result to
+  // remember_script_keys().
   [[nodiscard]] ScriptTracking track_script(const Command& command) const {
     const bool is_script = command.has(kScripting) && command.keys.numkeys_at != 0;
     if (!is_script || !session.tracking.remembers_reads()) return std::nullopt;
     return host.control().tracked_keys.reports();
   }
-  // Records a script's reads for CLIENT TRACKING. `report`, from CalledCommands, lists the keys.
+  // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
+  // CalledCommands::report() returned for the script.
   void remember_script_keys(ScriptTracking tracking, std::string_view report) {
     if (tracking)
       host.control().tracked_keys.remember_script_reads(
@@ -483,14 +511,14 @@ class Requests {
   Session& session;
   Replies& replies;
   const RoutingTable& routing;
-  // The number of running reads. Admission delays some requests until this count is 0.
+  // The number of running reads. Some requests may not start until it is 0 (see admission.hpp).
   std::size_t reads_in_flight = 0;
   std::size_t watches_in_flight = 0;  // running WATCH commands; also counted in reads_in_flight
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
   std::size_t session_changes_in_flight = 0;
   SlowWriteLimiter slow_write_limiter;
-  std::string_view remote_permissions;  // ACL rules of another node's client whose read runs here
+  std::string_view remote_permissions;  // the client's ACL rules, for a forwarded read
   Request* blocked = nullptr;           // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
@@ -498,12 +526,13 @@ class Requests {
  private:
   using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
-  // A request waits kLeaderWaitMs for a leader, not counting the duration of elections. Each retry
-  // uses up kRetryCostMs of that time, however long the retry really takes.
+  // How long a request may wait for a leader, excluding the duration of elections. Each retry
+  // counts as kRetryCostMs of waiting, regardless of its real duration.
   static constexpr std::uint64_t kLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kRetryCostMs = 12;
 
   [[nodiscard]] std::optional<Route> route(const Router& router);
+  // Removes the request at `place` from the retry queue, marks it as running, and returns it.
   [[nodiscard]] Request& dequeue(Queue::iterator place) {
     Request& request = *queue_.extract(place).mapped();
     request.set_state(Request::State::kRunning);
@@ -515,23 +544,30 @@ class Requests {
   void retry_queued_requests();
   [[nodiscard]] bool has_running_request();
   [[nodiscard]] bool wait_for_election();
+  // Refuses the writes that wait for a leader, if a later request of the connection has already
+  // been executed in the same group.
   void refuse_overtaken_writes();
+  // Records that `request` was executed, to detect whether it has overtaken an earlier request for
+  // the same shard.
   void record_execution(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
     std::uint64_t& last = last_executed_sequence_[request.route.group];
     last = std::max(last, request.sequence_number());
   }
 
+  // The receiver of the next request's reply, if begin_sub_request() has announced a sub-request.
   RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
   // For each group, the highest sequence_number() of an executed request; see refuse_overtaken_writes().
   std::map<GroupId, std::uint64_t> last_executed_sequence_;
   ValueSizeEstimate value_size_estimate_;
+  // The requests that wait to be retried, in request order.
   Queue queue_;
+  // The number of unanswered requests that keep later requests from starting.
   std::size_t delaying_requests_ = 0;
   std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
   std::uint64_t last_retry_ms_ = 0;
-  bool has_newly_queued_request_ = false;  // if set, only the first request is retried next
+  bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
   std::shared_ptr<Requests*> self_;  // lets callbacks detect that this object was destroyed
 };
@@ -604,7 +640,8 @@ inline void Requests::finish(Request& request) {
     value_size_estimate_.learn(request.reply.size(), request.reserved_values_);
   }
   if (RequestPart* const part = request.part) {
-    // The parent precedes this sub-request in the reply queue, so complete() deletes neither.
+    // Pass the sub-request's reply to its parent. Both stay alive after replies.complete(), because
+    // the unfinished parent comes first in the reply queue.
     part->parent_request().ends_output = part->parent_request().ends_output || request.ends_output;
     std::string reply = std::exchange(request.reply, {});
     const std::optional<Refusal> refusal = request.refused;
@@ -620,7 +657,7 @@ void Requests::reply_at_once(Write write, bool is_push_reply) {
   if (replies.empty()) return write(replies.direct_output());
   Request& request = add(nullptr, 0);
   write(request.reply);
-  // Check for muting again, because `write` may have executed CLIENT REPLY.
+  // Check again whether replies are turned off, because `write` may have executed CLIENT REPLY.
   request.is_muted = session.is_muted() && !is_push_reply;
   if (is_push_reply) replies.order_before_messages(request);
   finish(request);

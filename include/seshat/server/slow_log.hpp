@@ -89,12 +89,14 @@ class SlowLog {
   std::int64_t next_id_ = 0;
 };
 
+// Records latency spikes for the LATENCY command, by kind of event.
 class LatencyMonitor {
  public:
   struct Sample {
     std::uint64_t at_secs = 0;  // Unix time
     std::uint64_t took_ms = 0;
   };
+  // The latency history of one kind of event.
   struct Event {
     std::deque<Sample> samples;  // the highest latency of each second, oldest first
     std::uint64_t max_ms = 0;
@@ -151,6 +153,7 @@ class Monitor {
   std::vector<std::uint64_t> watchers;
 
   [[nodiscard]] bool is_on() const { return !watchers.empty(); }
+  // Queues a line that shows the request to MONITOR clients. Drops it if the buffer is full.
   void show(std::uint64_t wall_us, std::string_view address, std::span<const std::string_view> args,
             std::uint32_t database = 0) {
     last_request_at_us_ = wall_us;
@@ -185,6 +188,7 @@ class Monitor {
   }
 
  private:
+  // The MONITOR output that take_lines() has not returned yet.
   std::string lines_;
   std::uint64_t last_request_at_us_ = 0;
   std::uint64_t dropped_lines_ = 0;

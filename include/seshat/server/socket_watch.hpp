@@ -35,6 +35,7 @@
 
 namespace seshat {
 
+// A socket that a SocketWatch can poll for readiness.
 struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
   explicit WatchedSocket(asio::ip::tcp::socket accepted) : socket(std::move(accepted)) {}
   WatchedSocket(const WatchedSocket&) = delete;
@@ -48,7 +49,7 @@ struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
 enum class SocketInterest : std::uint8_t { kReadable, kWritable };
 
 struct Readiness {
-  bool is_readable = false;  // also set at the end of the stream or after an error
+  bool is_readable = false;  // data, the end of the stream, or an error can be read
   bool is_writable = false;  // the socket's send buffer has room
   // Whether the caller must read again even after a short read. The socket may still hold an EOF,
   // an error, or bytes that follow TCP urgent data, and epoll reports these only once.
@@ -94,7 +95,8 @@ class EpollWatch {
   explicit EpollWatch(asio::io_context& loop);
   [[nodiscard]] asio::io_context& context() { return idle_context_; }
 
-  // Registers the socket on first use. Returns an error if the system can watch no more sockets.
+  // Adds the socket to epoll, unless it was added before. Returns an error if the system can watch
+  // no more sockets.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, SocketInterest interest);
   void forget(WatchedSocket& socket);
   [[nodiscard]] bool has_results() const { return has_epoll_events_; }

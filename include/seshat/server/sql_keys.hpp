@@ -34,6 +34,7 @@
 
 namespace seshat {
 
+// Executes Redis commands on behalf of SQL queries and seshat.at_commit().
 class SqlKeys final : public sql::Keys {
  public:
   SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits, const Config& config)
@@ -46,6 +47,8 @@ class SqlKeys final : public sql::Keys {
     limits_.max_request_size_bytes = config.common_request_bytes();
   }
 
+  // Refreshes this object's copies of the routing table, the access rules and the cluster's version
+  // and features.
   void tick(Access access) {
     const std::lock_guard lock(mutex_);
     if (routing_.map().epoch != store_.routing().map().epoch) {
@@ -57,6 +60,7 @@ class SqlKeys final : public sql::Keys {
     cluster_version_ = store_.cluster_version();
     all_nodes_have_lua_ = store_.all_have_lua();
   }
+  // Returns whether Redis clients are subject to access control.
   [[nodiscard]] Access access() const override { return access_; }
   [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& key_command) const override {
     return !all_nodes_have_lua_ && is_script(key_command);
@@ -146,7 +150,7 @@ class SqlKeys final : public sql::Keys {
                                                  row.command.words.end());
         const Result<GroupId> allowed = routing_.routing_epoch() == 0
                                             ? batch.shard
-                                            : check(row.command);  // a reshard may invalidate it
+                                            : check(row.command);  // recheck after a reshard
         if (allowed)
           rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_row(args))]
               .push_back(row);
@@ -166,6 +170,7 @@ class SqlKeys final : public sql::Keys {
   [[nodiscard]] static RoutingTable outbox_routing_of(const RoutingTable& routing) {
     return RoutingTable(founding_map(founding_shards(routing.map())));
   }
+  // Proposes a batch of outbox commands to its shard, and passes the result to `done`.
   void propose(const Batch& batch, const std::function<void(BatchResult)>& done) {
     const std::vector<std::string> arguments = arguments_of(batch);
     Operation operation;
@@ -191,6 +196,8 @@ class SqlKeys final : public sql::Keys {
     const Command* command = kv::find(args);
     return command != nullptr && command->has(kScripting);
   }
+  // Looks up the Redis command in `args`. Returns an error if the call is invalid, or if SQL may
+  // not run that command.
   [[nodiscard]] Result<const Command*> find(std::uint32_t database, Args args) const {
     if (database >= limits_.databases) {
       return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
@@ -212,14 +219,15 @@ class SqlKeys final : public sql::Keys {
     return command;
   }
 
-  // Returns whether the row's command needs a newer cluster version than this node has seen. The
-  // caller can retry: an earlier SQL primary accepted the command, so the version has already
-  // risen.
+  // Returns whether the row's command needs a newer cluster version than this node has seen. If so,
+  // the caller can retry later. An earlier SQL primary accepted the command, so the cluster already
+  // has that version, and this node will learn of it.
   [[nodiscard]] bool needs_newer_cluster_version(const Row& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);
     return command != nullptr && command->first_version > cluster_version_;
   }
+  // Encodes a batch of outbox commands as the arguments of a log entry.
   [[nodiscard]] static std::vector<std::string> arguments_of(const Batch& batch) {
     std::vector<std::string> arguments = {batch.source, std::to_string(batch.number)};
     for (const auto& [id, command] : batch.rows) {
@@ -243,10 +251,12 @@ class SqlKeys final : public sql::Keys {
   // Guards routing_, outbox_routing_ and limits_, which tick() changes and other threads read.
   mutable std::mutex mutex_;
   RoutingTable routing_ = store_.routing();
+  // Maps each key to the queue for its Redis commands from SQL; see outbox_routing_of().
   RoutingTable outbox_routing_ = outbox_routing_of(routing_);
   const std::uint32_t database_count_;
   kv::Limits limits_;
   CallbackWaiters waiters_;
+  // Whether Redis clients are subject to access control.
   std::atomic<Access> access_{Access::kUnknown};
   std::atomic<bool> all_nodes_have_lua_{false};
   std::atomic<ClusterVersion> cluster_version_{ClusterVersion::k1_0};

@@ -63,6 +63,7 @@ struct MemoryUse {
   std::uint64_t startup_bytes = 0;  // memory usage after startup, excluding data_bytes
   std::uint64_t data_bytes = 0;     // caches, write buffers and Raft logs
   std::uint64_t clients_bytes = 0;
+  // The memory limit, which INFO shows as maxmemory.
   std::uint64_t limit_bytes = 0;
 };
 
@@ -131,8 +132,8 @@ inline void append_cpu(std::string& out) {
 #endif
 }
 
-// Measures events per second, over the last one or two seconds, or since the last sample if samples
-// are rare.
+// Measures events per second over the last one or two seconds. If samples are further apart, it
+// measures since the last sample.
 class Rate {
  public:
   // Records `count`, the total number of events so far. Calls need not be evenly spaced.
@@ -141,6 +142,7 @@ class Rate {
     samples_.push_back({now_ms, count});
     while (samples_.size() > 1 && now_ms - samples_.front().at_ms > kWindowMs) samples_.pop_front();
   }
+  // Returns the events per second. `count` is the total number of events so far.
   [[nodiscard]] std::uint64_t per_sec(std::uint64_t now_ms, std::uint64_t count) const {
     if (samples_.empty() || now_ms <= samples_.front().at_ms) return 0;
     return (count - samples_.front().count) * 1000 / (now_ms - samples_.front().at_ms);
@@ -149,6 +151,7 @@ class Rate {
  private:
   static constexpr std::uint64_t kSampleIntervalMs = 100;
   static constexpr std::uint64_t kWindowMs = 1600;
+  // The counter's value at one point in time.
   struct Sample {
     std::uint64_t at_ms;
     std::uint64_t count;
@@ -160,6 +163,7 @@ class Rate {
 
 namespace seshat {
 
+// The node's counters and measurements for INFO, SLOWLOG and LATENCY.
 class ServerStats {
  public:
   struct CommandStats {
@@ -194,9 +198,11 @@ class ServerStats {
   std::uint64_t threaded_writes = 0;
   std::uint64_t keyspace_hits = 0;  // keys that reads have found
   std::uint64_t keyspace_misses = 0;
-  // Requests that fail, or would fail, if database 0 is sharded.
+  // The number of requests that a cluster with a sharded database 0 refuses. They are counted even
+  // if database 0 is not sharded.
   std::uint64_t cross_slot_commands = 0;
-  // Requests that fail, or would fail, in any cluster with more than one shard.
+  // The number of requests that use several databases. Such requests fail if the cluster has more
+  // than one shard.
   std::uint64_t cross_database_commands = 0;
   process_info::Rate command_rate;
   process_info::Rate input_rate;  // bytes per second
@@ -277,6 +283,7 @@ class ServerStats {
     ++refused_request_count_;
     if (!command.empty()) ++commands_[command].rejected;
   }
+  // Returns how many requests were refused before their command ran.
   [[nodiscard]] std::uint64_t refused() const { return refused_request_count_; }
   // Counts errors by their first word, such as "ERR". The number of different words is bounded.
   void count_error(std::string_view text) {
@@ -290,6 +297,7 @@ class ServerStats {
       error_counts_by_prefix_.emplace(word, 1);
     }
   }
+  // Returns the total number of error replies.
   [[nodiscard]] std::uint64_t errors() const { return error_count_; }
 
   // ---- Sections of INFO
@@ -331,7 +339,8 @@ class ServerStats {
   static constexpr std::size_t kMaxErrorKinds = 128;
 
   std::map<std::string_view, CommandStats> commands_;
-  std::string_view last_command_;  // the command counted last; last_stats_ caches its entry
+  // The name of the command that was counted last. `last_stats_` points to its statistics.
+  std::string_view last_command_;
   CommandStats* last_stats_ = nullptr;
   std::map<std::string, std::uint64_t, std::less<>> error_counts_by_prefix_;
   std::uint64_t error_count_ = 0;

@@ -84,7 +84,9 @@ struct PublishedMessage {
 // The subscriptions of one client, owned by the client's session.
 class Subscriber {
  public:
+  // Returns whether the client has any subscription.
   [[nodiscard]] bool has_any() const { return !names_.empty(); }
+  // Returns how many subscriptions of this kind the client has.
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const {
     return counts_[static_cast<std::size_t>(kind)];
   }
@@ -254,6 +256,7 @@ inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 // Bounds: kMaxNames names of up to kMaxNameSizeBytes.
 class SwitchMasterAnnouncer {
  public:
+  // The limits for the Sentinel master names that are remembered.
   static constexpr std::size_t kMaxNames = 256;
   static constexpr std::size_t kMaxNameSizeBytes = 256;
 

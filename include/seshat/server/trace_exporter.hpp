@@ -53,14 +53,17 @@ class TraceExporter {
   TraceExporter(const TraceExporter&) = delete;
   TraceExporter& operator=(const TraceExporter&) = delete;
 
+  // Queues `trace` for export, or drops it if the queue is full.
   void add(RequestTrace trace);
 
  private:
+  // The time limit for a request to the collector, and for the wait until queued traces are sent.
   static constexpr std::chrono::seconds kTimeout{2};
   // The interval between two requests to the collector, during which traces are batched.
   static constexpr std::chrono::seconds kExportInterval{1};
   static constexpr std::chrono::seconds kPauseAfterFailure{10};
 
+  // The state that the exporter shares with its sending thread.
   struct State {
     HostPort collector;
     std::uint64_t trace_id_prefix = 0;
@@ -105,6 +108,7 @@ inline std::size_t parent_of(const std::vector<TraceStep>& steps, std::size_t nu
   return parent;
 }
 
+// Appends step `number` of `trace` as an OpenTelemetry span in JSON.
 inline void append_span(std::string& out, const RequestTrace& trace, std::size_t number,
                         std::uint64_t trace_id_prefix) {
   const TraceStep& step = trace.steps[number];

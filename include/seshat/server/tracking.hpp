@@ -71,6 +71,7 @@ struct ClientTracking {
   bool follows_client_caching = false;  // the last request was CLIENT CACHING
   std::uint64_t redirect = 0;       // id of the client that gets the invalidations; 0: no redirect
   bool is_redirect_broken = false;  // the redirect target has disconnected
+  // The key prefixes that the client tracks in BCAST mode.
   std::set<std::string, std::less<>> prefixes;
   std::size_t memory_bytes = 0;  // estimated memory of `prefixes`
 };
@@ -86,6 +87,7 @@ struct StaleKeys {
   bool is_prefix_match = false;  // whether the keys matched a BCAST prefix instead of being read
 };
 
+// Records which clients cache which keys, for CLIENT TRACKING.
 class TrackedKeys {
  public:
   using ClientIds = std::vector<std::uint64_t>;
@@ -107,6 +109,8 @@ class TrackedKeys {
   bool awaits_key_change_reports = false;
 
   // ---- Keys
+  // Records that `client` may have cached `key`, so that it gets an invalidation when the key
+  // changes.
   void remember(std::uint64_t client, std::string_view key);
   // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
   // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
@@ -114,6 +118,7 @@ class TrackedKeys {
   // caches of all tracking clients.
   template <class Visit>
   void forget(const ChangedKeys& changed, Visit visit);
+  // Stops tracking all keys, and records that any key may have changed.
   void forget_all() {
     all_keys_changed_at_ = ++change_clock_;
     keys_.clear();
@@ -154,6 +159,7 @@ class TrackedKeys {
   void note_write(GroupId group, Index index, std::uint64_t client) {
     writer_by_log_entry_[{group, index}] = client;
   }
+  // Returns whether `client` made the write in the log entry `index` of `group`.
   [[nodiscard]] bool has_written(GroupId group, Index index, std::uint64_t client) const {
     const auto writer = writer_by_log_entry_.find({group, index});
     return writer != writer_by_log_entry_.end() && writer->second == client;
@@ -172,6 +178,7 @@ class TrackedKeys {
   // could choose names that collide.
   using ClientsByName = std::map<std::string, ClientIds, std::less<>>;
 
+  // The default memory limit for the tracked keys.
   static constexpr std::size_t kMaxBytes = 32 << 20;
   static constexpr std::size_t kOverheadBytes = 120;  // estimated memory overhead per key
 
@@ -198,6 +205,7 @@ class TrackedKeys {
     if (--size->second == 0) prefix_count_by_length_.erase(size);
     prefixes_.erase(known);
   }
+  // Calls `visit` to invalidate `key` for its clients, and stops tracking it. Returns the next key.
   template <class Visit>
   ClientsByName::iterator forget_key(ClientsByName::iterator key, Index index, Visit& visit);
   template <class Visit>
@@ -211,9 +219,13 @@ class TrackedKeys {
   std::string next_key_to_evict_;  // the key at which make_room() continues
   ClientsByName prefixes_;
   std::map<std::size_t, std::size_t> prefix_count_by_length_;  // number of prefixes of each length
+  // The id of the client that wrote each log entry, for the NOLOOP option of CLIENT TRACKING.
   std::map<std::pair<GroupId, Index>, std::uint64_t> writer_by_log_entry_;
+  // A logical clock that advances with each batch of changed keys.
   std::uint64_t change_clock_ = 0;
+  // The value of `change_clock_` when all keys were last invalidated at once.
   std::uint64_t all_keys_changed_at_ = 0;
+  // For each bucket of key hashes, the logical time of the last change to one of its keys.
   std::vector<std::uint64_t> last_change_by_key_hash_;
 };
 

@@ -39,6 +39,7 @@
 
 namespace seshat {
 
+// An ACL user, together with the permissions derived from the user's rules.
 struct Account {
   acl::User user;
   std::shared_ptr<const Permissions> permissions;  // null: the user may do everything
@@ -49,6 +50,8 @@ struct Account {
 using Accounts = std::map<std::string, Account, std::less<>>;
 using AclFileUsers = std::map<std::string, acl::User, std::less<>>;  // users of client.acl_file
 
+// The ACL users that this node's clients can log in as: the cluster's users, and those in
+// client.acl_file.
 class Users {
  public:
   // Starts with only the user "default", who needs no password and may do everything.
@@ -84,7 +87,9 @@ class Users {
         Account{acl::default_user(),
                 std::make_shared<const Permissions>(*Permissions::from_text(kRules, commands))};
   }
+  // Lifts the access restriction that applies while a new node waits for the cluster's ACL users.
   void end_waiting() { restricted_default_account_.reset(); }
+  // Returns whether access is restricted because this new node still waits for its cluster's users.
   [[nodiscard]] bool is_waiting() const { return restricted_default_account_.has_value(); }
 
   // Returns the account of a user, or null if there is none. The default user always exists.
@@ -141,6 +146,8 @@ class Users {
 
   Accounts accounts_;           // users of the cluster
   Accounts acl_file_accounts_;  // users of client.acl_file
+  // The only account until the cluster's users are loaded: the default user, limited to a few
+  // commands such as PING and INFO.
   std::optional<Account> restricted_default_account_;
   std::uint64_t last_account_id_ = 0;
 };
@@ -163,7 +170,7 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   const std::vector<std::string_view> views(rules->begin(), rules->end());
   acl::User user;
   if (const auto error = acl::change_user(user, views, acl_name_check(commands))) {
-    // A password must not get into logs.
+    // Hide a rule that contains a password, because the error may be logged.
     const bool is_secret = error->rule.starts_with('>') || error->rule.starts_with('<');
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +
                  "': " + std::string(error->why)};
@@ -198,7 +205,7 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   std::ifstream stream(path, std::ios::binary);
   std::ostringstream text;
   stream >> std::noskipws >> text.rdbuf();
-  // An error while reading must not look like a file with fewer users.
+  // Fail unless the whole file was read, because a partial read would silently drop users.
   if (!stream.eof()) return Error{"can't be read: " + std::string(std::strerror(errno))};
   return parse_acl_file(text.str(), commands);
 }

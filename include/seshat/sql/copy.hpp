@@ -39,15 +39,16 @@ enum class CopyRole : std::uint8_t {
   kPrimary,  // PostgreSQL may run as the primary and continue its WAL timeline
 };
 
+// Returns the role that a node's copy of the SQL database can take, given the WAL in the Raft log.
 [[nodiscard]] inline CopyRole role_of(const Copy& copy, const WalLog& log) {
   if (copy.kind == Copy::Kind::kNone) return CopyRole::kNone;
   if (log.next < copy.next_piece) return CopyRole::kUnknown;
   const bool is_primary = copy.kind == Copy::Kind::kPrimary;
   const bool is_same_database = copy.database == log.database.token;
   if (is_primary && !log.has(copy.timeline)) {
-    // This primary's timeline is not in the Raft log yet, and may begin only if the log has not
-    // grown. Otherwise another server may have used the same timeline number, which pg_rewind would
-    // not notice.
+    // This primary's timeline is not in the Raft log yet. The timeline may begin only if no WAL was
+    // appended in the meantime. Otherwise another server may have used the same timeline number,
+    // and pg_rewind could not tell the two timelines apart.
     const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
     return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
   }

@@ -36,11 +36,12 @@ struct View {
   bool disk_low = false;
   bool is_stopping = false;
   std::optional<NodeId> transfer_to;  // target of a requested leadership transfer; 0: any node
+  // The metadata of PostgreSQL's replicated WAL.
   WalLog log;
   bool may_create_database =
       false;  // whether this node, as leader, may create the initial SQL database
   std::optional<std::uint64_t>
-      history;  // 0, or a random id set by `seshat recover`; nullopt: not known yet
+      history;  // random id of the last `seshat recover`; 0: none; nullopt: not known yet
 
   // Returns a name for the database's history, which changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.
@@ -52,6 +53,7 @@ struct View {
   friend bool operator==(const View&, const View&) = default;
 };
 
+// The interface through which the threads that manage PostgreSQL use the Raft group for SQL.
 class Group {
  public:
   // Receives the group's events on threads of the node, one call at a time. Its functions must not
@@ -80,9 +82,9 @@ class Group {
   // committed and took effect, and false if it did not or the outcome is unknown. Callbacks may run
   // inside this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
-  // Calls `done` once a majority of the voters both has a copy of the SQL database and has stored
-  // all currently committed entries. `done` is dropped when `term` ends, and a later call may
-  // replace it.
+  // Calls `done` once all currently committed entries are stored on a majority of the voters. Only
+  // voters with a copy of the SQL database count towards that majority. `done` is dropped when
+  // `term` ends, and a later call may replace it.
   virtual void await_copies(Term term, std::function<void()> done) = 0;
   // Tells await_copies() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
@@ -90,7 +92,8 @@ class Group {
   // `first`. The batch is empty if the log lacks that piece. Blocks on the disk.
   [[nodiscard]] virtual Result<std::vector<Piece>> read(std::uint64_t first) = 0;
 
-  // Returns whether this node leads in `term`, and no other node can lead before this call returns.
+  // Returns whether this node leads in `term` and holds a lease. The lease guarantees that no other
+  // node can become leader before this call returns.
   [[nodiscard]] virtual bool has_lease(Term term) = 0;
   // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
   // if no other node had taken over before this call.

@@ -47,6 +47,7 @@
 
 namespace seshat::sql {
 
+// Keeps this node's PostgreSQL server in the role that the Raft group requires: primary or standby.
 class Keeper {
  public:
   struct Options {
@@ -73,7 +74,9 @@ class Keeper {
   [[nodiscard]] Reports& reports() { return reports_; }
   // Returns this node's status report, to be sent to the other nodes.
   [[nodiscard]] Report report() const;
+  // Returns the last known state of the Raft group for SQL.
   [[nodiscard]] const View& view() const { return view_; }
+  // Returns how often this node's PostgreSQL has failed in total.
   [[nodiscard]] std::uint64_t failures() const { return total_failures_; }
   // Requests that this node's PostgreSQL standby be cloned afresh as soon as a primary serves.
   void request_clone() { wants_clone_ = true; }
@@ -89,10 +92,13 @@ class Keeper {
   using Activity = Postgres::Activity;
   using CopyMethod = Postgres::CopyMethod;
 
+  // How often the keeper saves its progress, checks the WAL replay, and maintains the log.
   static constexpr std::uint64_t kSaveIntervalMs = 500;
+  // The minimum time between two attempts to transfer leadership.
   static constexpr std::uint64_t kTransferIntervalMs = 250;
   // How long this node declines to lead after a failure.
   static constexpr std::uint64_t kDeclineLeadershipMs = 5'000;
+  // How long to wait for a primary to start serving, or for a standby's replay to progress.
   static constexpr std::uint64_t kStallTimeoutMs = 30'000;
   static constexpr std::uint64_t kFailuresUntilClone = 5;
   static constexpr std::uint64_t kFailuresUntilFailover = 3;
@@ -106,6 +112,7 @@ class Keeper {
     std::uint64_t deadline_ms = 0;  // deadline of the current phase
   };
 
+  // Returns whether this node has a copy of the SQL database.
   [[nodiscard]] bool has_copy() const {
     return role_ == CopyRole::kReplica || role_ == CopyRole::kPrimary;
   }
@@ -121,22 +128,36 @@ class Keeper {
   }
   [[nodiscard]] Token new_random_token() const { return options_.random() | 1; }
 
+  // Reacts to PostgreSQL's latest status: a shutdown, a failure, or a finished database copy.
   void handle_status(const Postgres::Status& status);
   void step_as_leader();
   void await_replicas();
+  // Starts a leadership transfer if one was requested or disk space is low, once a target is ready.
   void plan_transfer();
+  // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
   [[nodiscard]] bool continue_transfer();
+  // Describes this node's current SQL problem for its status report, or returns "" if there is
+  // none.
   [[nodiscard]] std::string problem() const;
   void step_as_follower();
+  // Writes new WAL to pg_wal, and runs PostgreSQL as a standby.
   void run_replica();
+  // Promotes the local standby to primary, if it has replayed all WAL. Only the leader may call it.
   void promote();
   void run_primary();
+  // Starts to stream the WAL of the PostgreSQL primary into the Raft log.
   void start_wal_feed();
+  // Does the primary's periodic work: sets read-only mode if disk space is low, records that a
+  // majority has the database, and trims old WAL from the Raft log.
   void maintain_log();
+  // Measures the standby's replay lag. If WAL replay has stalled, marks the database files as
+  // damaged.
   void check_replay();
+  // Starts to create, clone or rewind the local PostgreSQL database, as `plan` says.
   void make_copy(const Postgres::CopyPlan& plan);
   void install_database_copy(Lsn copied_to_lsn);
   [[nodiscard]] bool write_wal();
+  // Syncs the WAL files, and stores `copy` as the data directory's metadata.
   [[nodiscard]] bool save(const Copy& copy);
   void save_progress();
 
@@ -152,6 +173,7 @@ class Keeper {
   bool transfer_leadership() {
     return transfer_leadership(reports_.successor(view_, false, now_ms_));
   }
+  // Ends the streaming of WAL, and stops PostgreSQL.
   void stop() {
     if (wal_feed_) wal_feed_->break_off();
     wal_feed_.reset();
@@ -161,6 +183,8 @@ class Keeper {
     postgres_.stop();
     activity_ = Activity::kStopping;
   }
+  // Stops PostgreSQL after `error`, and schedules a retry with exponential backoff. Depending on
+  // the cause, also marks the data as damaged or makes this node decline leadership for a while.
   void fail(const Error& error) {
     const Postgres::FailureCause cause = postgres_.cause();
     stop();
@@ -184,12 +208,15 @@ class Keeper {
   Group& group_;
   Postgres& postgres_;
   const Options options_;
+  // The latest PostgreSQL status report of each node, including this one.
   Reports reports_;
 
   // State that each step() refreshes.
   std::uint64_t now_ms_ = 0;
+  // The SQL group's state, as this node knows it.
   View view_;
   Result<Database> postgres_build_ = Database{};  // version and platform of the local PostgreSQL
+  // What the local PostgreSQL server is currently doing.
   Activity activity_ = Activity::kStopped;
   CopyRole role_ = CopyRole::kUnknown;
   bool has_wal_to_write_ = false;
@@ -197,18 +224,22 @@ class Keeper {
   Copy copy_;                 // metadata of the local database, as stored on disk
   std::uint64_t next_piece_;  // number of the next WAL chunk to write to pg_wal
   std::uint64_t next_progress_save_ms_ = 0;
+  // The number of the first WAL chunk that this node still has to archive.
   std::uint64_t first_unarchived_piece_ = Report::kNeedsNothing;
 
   // State while the local database is being created, cloned or rewound.
   CopyMethod copy_method_ = CopyMethod::kClone;
   Copy pending_copy_;
+  // The Raft term in which this node began to create a new database.
   Term creation_term_;
+  // Whether request_clone() has asked for a fresh copy of the database.
   bool wants_clone_ = false;
   bool is_data_damaged_ = false;
 
   // State while PostgreSQL runs as a standby.
   Lsn replayed_lsn_ = 0;
   bool has_caught_up_ = false;
+  // The Raft term in which this leader lets other nodes clone its PostgreSQL replica; 0: none.
   Term clone_source_term_;
   std::uint64_t lag_bytes_ = 0;
   std::uint64_t next_replay_check_ms_ = 0;
@@ -218,19 +249,22 @@ class Keeper {
   Term primary_term_;  // Raft term in which PostgreSQL became the primary; 0 if it is not
   std::shared_ptr<WalFeed> wal_feed_;
   std::uint64_t next_feed_attempt_ms_ = 0;
+  // The WAL position that the Raft log must reach before a new primary serves clients.
   Lsn min_lsn_to_serve_ = 0;
   bool is_serving_ = false;
   bool is_read_only_ = false;
   std::uint64_t next_log_maintenance_ms_ = 0;
-  // This leader has proposed to delete the WAL pieces before this number from the Raft log.
+  // The number of the first WAL chunk (piece) to keep. This leader has proposed to delete all
+  // earlier ones from the Raft log.
   std::uint64_t proposed_trim_point_ = 0;
   std::optional<Transfer> transfer_;
   std::uint64_t next_transfer_attempt_ms_ = 0;
   std::uint64_t primary_wait_start_ms_ =
       0;  // when this leader began to wait for PostgreSQL to serve
 
+  // The last problem with the local PostgreSQL server, or empty if there is none.
   std::string problem_;
-  std::uint64_t consecutive_failures_ = 0;  // consecutive failures
+  std::uint64_t consecutive_failures_ = 0;  // sets the backoff before the next retry
   std::uint64_t total_failures_ = 0;
   std::uint64_t retry_at_ms_ = 0;
   std::uint64_t no_leadership_until_ms_ = 0;
@@ -371,10 +405,10 @@ inline void Keeper::step_as_leader() {
   if (activity_ == Activity::kReplica && next_piece_ == view_.log.next) promote();
 }
 
-// Handles the case that too few nodes have a PostgreSQL standby for this leader to promote its own.
-// First waits briefly, because the nodes' status reports are usually just in flight. Then transfers
-// leadership to the old primary, unless the transfer would abort a clone. Otherwise lets the other
-// nodes clone this node's standby.
+// Waits for more nodes to have a PostgreSQL standby, which this leader needs before it promotes its
+// own standby. At first it only waits, because the nodes' status reports are usually in flight.
+// Then it tries to transfer leadership to the old primary, unless that would abort a clone. If
+// there is no transfer, it lets the other nodes clone this node's standby.
 inline void Keeper::await_replicas() {
   if (clone_source_term_ != view_.term &&
       now_ms_ - primary_wait_start_ms_ < 2 * Reports::kIntervalMs)
@@ -406,6 +440,7 @@ inline void Keeper::plan_transfer() {
 // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
 inline bool Keeper::continue_transfer() {
   constexpr std::uint64_t kShutdownTimeoutMs = 8'000;
+  // How long to wait for the transfer's target to be elected.
   constexpr std::uint64_t kElectionWaitMs = 2'000;
   auto& [to, term, phase, deadline_ms] = *transfer_;
   const bool is_late = now_ms_ >= deadline_ms;
@@ -445,9 +480,9 @@ inline void Keeper::promote() {
   primary_term_ = view_.term;
 }
 
-// Starts PostgreSQL as the primary, streams its WAL to the Raft log, and then admits clients. A
-// primary normally has all its WAL on disk, so write_wal() has work to do only if the disk was
-// reverted to an older state.
+// Starts PostgreSQL as the primary, streams its WAL to the Raft log, and then admits clients.
+// Before the start, write_wal() restores any missing WAL from the Raft log. WAL is missing only if
+// the disk was reverted to an older state.
 inline void Keeper::run_primary() {
   const WalLog& log = view_.log;
   if (may_start_postgres() && write_wal()) {

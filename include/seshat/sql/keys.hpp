@@ -19,11 +19,14 @@
 
 namespace seshat::sql {
 
+// A Redis command issued from SQL, and the Redis database in which it runs.
 struct KeyCommand {
   std::uint32_t database = 0;
+  // The command's name and arguments.
   std::vector<std::string> words;
 };
 
+// The interface through which SQL queries and seshat.at_commit() access the Redis keys.
 class Keys {
  public:
   // A row of the table seshat.outbox.
@@ -57,6 +60,7 @@ class Keys {
   [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;
   // Executes the Redis commands in `batch`, skipping those that were already executed.
   virtual void execute(Batch batch, std::function<void(BatchResult)> done) = 0;
+  // Returns whether Redis clients are subject to access control.
   [[nodiscard]] virtual Access access() const = 0;
 
  protected:

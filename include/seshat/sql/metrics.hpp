@@ -10,6 +10,7 @@
 
 namespace seshat::sql {
 
+// The state and counters of this node's SQL service, for monitoring.
 struct Metrics {
   std::string not_serving;  // why SQL clients can't reach a primary; empty if they can
   bool is_primary = false;
@@ -18,10 +19,12 @@ struct Metrics {
   bool are_commits_blocked = false;  // true while no majority has a copy of the SQL database
   bool is_archiving_failing = false;
   std::uint64_t archive_lag_secs = 0;
+  // The number of gaps that this node has left in its WAL archive.
   std::uint64_t archive_gaps = 0;
   bool has_copy = false;     // whether this node has a copy of the SQL database
   std::uint64_t copies = 0;  // nodes known to have a copy of the database
   std::uint64_t wal_end_bytes = 0;
+  // The size of the WAL that is retained because some node still needs it.
   std::uint64_t kept_wal_bytes = 0;
   std::uint64_t replay_lag_bytes = 0;
   std::uint64_t connections = 0;

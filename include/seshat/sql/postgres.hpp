@@ -20,8 +20,10 @@
 
 namespace seshat::sql {
 
+// The interface through which sql::Keeper controls this node's PostgreSQL server and its files.
 class Postgres {
  public:
+  // The lifecycle state of the PostgreSQL server.
   enum class Activity : std::uint8_t {
     kStopped,
     kCopying,   // make_copy() is in progress
@@ -44,6 +46,7 @@ class Postgres {
     kBackend,  // one process has crashed, and the server can recover
     kData,     // the server's files are damaged
   };
+  // The state of the PostgreSQL server, as poll() reports it.
   struct Status {
     Activity activity = Activity::kStopped;
     // Why the server or make_copy() has failed. poll() reports it once, with Activity::kStopped.
@@ -74,6 +77,7 @@ class Postgres {
   // Returns the version and platform of the local PostgreSQL that would run `database`, or an error
   // if this node can't run it.
   [[nodiscard]] virtual Result<Database> check(const Database& database) = 0;
+  // Checks on the PostgreSQL server and its background work, and returns the current status.
   [[nodiscard]] virtual Status poll() = 0;
   // Returns why the server has failed since its last start.
   [[nodiscard]] virtual FailureCause cause() = 0;
@@ -98,6 +102,7 @@ class Postgres {
   [[nodiscard]] virtual Result<void> install_copy(const Copy& copy) = 0;
   // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
   virtual void demote(const WalLog& log) = 0;
+  // Starts the PostgreSQL server in the role `as`: primary or replica.
   virtual void start(Copy::Kind as) = 0;
 
   // ---- while the server is a replica
@@ -107,6 +112,7 @@ class Postgres {
   virtual void promote() = 0;
 
   // ---- while the server is the primary
+  // Returns the primary's timeline and WAL positions.
   [[nodiscard]] virtual Result<PrimaryWalState> origin() = 0;
   // Streams the primary's WAL to `feed` until the feed breaks.
   virtual void stream(std::shared_ptr<WalFeed> feed) = 0;

@@ -48,6 +48,7 @@ struct Report {
   static constexpr std::uint64_t kNeedsNothing = ~std::uint64_t{0};
 
   State state = State::kWaiting;
+  // What is wrong with SQL on the node; empty if nothing is.
   std::string problem = {};
   // Identifies the database in the node's data directory. It is 0 if the node has no data directory
   // that could become the primary.
@@ -60,8 +61,8 @@ struct Report {
   Term primary_in = {};  // the Raft term in which the node runs the primary; 0: none
   Token timeline = 0;    // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
-  // The Raft term in which the node has a PostgreSQL replica that can follow the timeline of any
-  // new primary; 0: none.
+  // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
+  // otherwise 0.
   Term replica_in = {};
   // The Raft term in which the node leads and lets other nodes clone its PostgreSQL replica; 0:
   // none.
@@ -70,7 +71,7 @@ struct Report {
   bool can_resume = false;
   // Whether the node's PostgreSQL runs, and has caught up with the replicated WAL.
   bool is_current = false;
-  // The number of the first WAL piece that the node has not archived yet.
+  // The sequence number of the first WAL chunk (Piece) that the node has not archived yet.
   std::uint64_t archives_from = 0;
   // The fields below are mainly for operators.
   Lsn position = 0;             // WAL position replayed; on the primary, the end of the WAL
@@ -82,14 +83,17 @@ struct Report {
   friend bool operator==(const Report&, const Report&) = default;
 };
 
+// Keeps each node's latest Report about its PostgreSQL server, and answers queries from them.
 class Reports {
  public:
+  // The interval at which a node sends its status report.
   static constexpr std::uint64_t kIntervalMs = 500;
   static constexpr std::uint64_t kReportLifetimeMs = 4 * kIntervalMs;
 
   void record_report(NodeId from, Report report, std::uint64_t now_ms) {
     latest_reports_[from] = {std::move(report), now_ms + kReportLifetimeMs};
   }
+  // Marks the last report of `node` as stale, because the node has disconnected.
   void disconnected(NodeId node) {
     if (const auto found = latest_reports_.find(node); found != latest_reports_.end())
       found->second.fresh_until_ms = 0;
@@ -173,8 +177,8 @@ class Reports {
     return std::min(needed, synced_by_majority(view, now_ms).value_or(0));
   }
 
-  // Returns the best other voter to take over leadership, or 0 if none can. Voters with a low
-  // disk come last, and are excluded if `needs_disk_space` is true.
+  // Returns the best other voter to take over leadership, or 0 if none can. Voters that are short
+  // of disk space rank last, and are excluded if `needs_disk_space` is true.
   [[nodiscard]] NodeId successor(const View& view, bool needs_disk_space,
                                  std::uint64_t now_ms) const {
     NodeId best;

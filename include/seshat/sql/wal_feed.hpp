@@ -23,6 +23,8 @@
 
 namespace seshat::sql {
 
+// Proposes the primary's WAL to the Raft log, and acknowledges replicated WAL to PostgreSQL as a
+// synchronous standby does.
 class WalFeed : public std::enable_shared_from_this<WalFeed> {
  public:
   // The limit on WAL bytes that are proposed but not yet committed. With a higher limit, an SQL
@@ -40,12 +42,12 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
   // first add().
   [[nodiscard]] const Piece& first() const { return next_piece_; }
-  // Sets the callback that receives the position up to which the WAL is safely replicated. Call
-  // it before add(). `acknowledge` must not block.
+  // Sets the callback that is told how far the WAL is safely replicated. The callback must not
+  // block. Call this function before add().
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_ = std::move(acknowledge);
-    await_copies();  // commits may be waiting for WAL that is already in the Raft log
+    await_copies();  // acknowledge WAL that is already in the Raft log: commits may wait for it
   }
 
   // Proposes the next `bytes` of the WAL to Raft, as one log entry.
@@ -84,6 +86,8 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   }
 
  private:
+  // Handles the result of proposing the WAL up to `end`. `counts` is true if the entry was
+  // committed and took effect; otherwise the feed is marked as broken.
   void on_proposal_done(bool counts, Lsn end) {
     const std::lock_guard lock(mutex_);
     is_broken_ = is_broken_ || !counts;
@@ -106,7 +110,9 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   const Term term_;
   mutable std::mutex mutex_;
   std::condition_variable proposal_done_;
+  // The number, timeline and WAL position of the next WAL chunk to propose.
   Piece next_piece_;
+  // The position up to which the WAL is in the Raft log.
   Lsn logged_wal_end_;
   Lsn acknowledged_wal_end_ = 0;
   bool is_broken_ = false;

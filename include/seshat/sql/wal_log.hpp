@@ -42,7 +42,7 @@ inline constexpr Lsn kSegmentBytes = 16 << 20;  // size of one WAL file
 
 // The identity of a PostgreSQL database cluster, as initdb or a restore has created it.
 struct Database {
-  Token token = 0;            // 0: there is no database yet
+  Token token = 0;            // random id of the database; 0: there is no database yet
   std::uint32_t major = 0;    // major version of PostgreSQL
   std::string platform = {};  // the processor architecture
 
@@ -52,6 +52,7 @@ struct Database {
 // A PostgreSQL timeline: the WAL that one primary has written since its promotion.
 struct Timeline {
   Token token = 0;
+  // PostgreSQL's timeline id. Unlike the random `token`, it may be the same for two timelines.
   std::uint32_t number = 0;
   Lsn begins_at = 0;  // the WAL position at which the timeline begins
 
@@ -70,6 +71,7 @@ struct Piece {
   std::uint64_t number = 0;  // sequence number of the piece
   Token token = 0;           // random id of the piece's timeline
   std::uint32_t timeline = 0;
+  // The WAL position at which `bytes` begins.
   Lsn offset = 0;
   std::string bytes = {};
   std::optional<TimelineStart> beginning = {};  // set only in the first piece of a timeline
@@ -82,7 +84,7 @@ struct Entry {
   using Message = proto::SqlEntry;
   std::optional<Piece> piece = {};
   std::uint64_t trim_before = 0;  // deletes the WAL pieces with a lower number than this
-  // Records that a majority of the nodes has a copy of the database with this token.
+  // The id of a database that a majority of the nodes now has a copy of; 0: none.
   Token establishes = 0;
   std::uint32_t version = kFormatVersion;
 };
@@ -90,6 +92,7 @@ struct Entry {
 // The metadata of the replicated WAL. The WAL bytes are stored separately, as Piece records.
 struct WalLog {
   using Message = proto::SqlWalLog;
+  // How many PostgreSQL timelines are remembered. Beyond that, the oldest is dropped.
   static constexpr std::size_t kMaxTimelines = 64;
 
   Database database;
@@ -103,12 +106,15 @@ struct WalLog {
   Lsn end = 0;                      // the WAL position just after the newest piece
   std::uint32_t version = kFormatVersion;
 
+  // Returns the current WAL timeline, or an empty Timeline if there is none yet.
   [[nodiscard]] Timeline current() const {
     return timelines.empty() ? Timeline{} : timelines.back();
   }
+  // Returns whether `timelines` contains the timeline with this id.
   [[nodiscard]] bool has(Token timeline) const {
     return std::ranges::count(timelines, timeline, &Timeline::token) != 0;
   }
+  // Returns the size of the WAL that this log still stores.
   [[nodiscard]] std::uint64_t kept_bytes() const { return end - std::min(start, end); }
 
   // Returns whether `piece` may be appended: it must continue the WAL, or begin a valid timeline.

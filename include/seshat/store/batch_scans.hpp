@@ -24,10 +24,11 @@
 
 namespace seshat {
 
+// Scans the rows in RocksDB merged with a batch's uncommitted changes.
 class BatchScans final : private OrderedMap {
  public:
-  // Prepares scans of `disk` with a batch's `changes` laid over it. While this object exists,
-  // `disk` must not change, and `changes` must not be cleared.
+  // Prepares scans that see `disk` as if a batch's `changes` were applied to it. While this object
+  // exists, `disk` must not change, and `changes` must not be cleared.
   BatchScans(const OrderedMap& disk, const RowTable& changes) : disk_(disk), changes_(changes) {
     for (const RowTable::Row& row : changes) note_put(row);
   }

@@ -19,6 +19,8 @@
 
 namespace seshat {
 
+// Shrinks the row cache and the block cache when the process needs their memory, and lets them grow
+// back afterwards.
 class CacheLimits {
  public:
   CacheLimits(const StoreDatabase& database, const StoreGroups& groups)
@@ -41,7 +43,8 @@ class CacheLimits {
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    // Assume that large writes have by now allocated half of the memory that they announced.
+    // Halve the memory set aside by make_room_for_write(), assuming that large writes have
+    // allocated half of it by now.
     expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));

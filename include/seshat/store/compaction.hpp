@@ -63,6 +63,7 @@ class LogFloor {
     const std::lock_guard lock(mutex_);
     return key_;
   }
+  // Makes `key` the lowest needed key, unless the current one is higher.
   void raise(std::string key) {
     const std::lock_guard lock(mutex_);
     if (key > key_) key_ = std::move(key);
@@ -70,7 +71,7 @@ class LogFloor {
 
  private:
   mutable std::mutex mutex_;
-  std::string key_;  // empty: all rows are needed
+  std::string key_;  // the lowest key that is still needed; empty: all rows are needed
 };
 
 namespace store_detail {
@@ -111,9 +112,11 @@ class BelowFloorFilter final : public rocksdb::CompactionFilter {
   }
 
  private:
+  // The lowest key to keep. The filter drops all rows below it.
   std::string floor_;
 };
 
+// Returns a factory for compaction filters that drop the Raft log rows below the key `floor`.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> below_floor_filter_factory(
     std::shared_ptr<const LogFloor> floor) {
   return std::make_shared<FilterFactory>(
@@ -139,6 +142,7 @@ inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log
                                const std::string& floor) {
   rocksdb::ColumnFamilyMetaData family;
   db.GetColumnFamilyMetaData(&log, &family);
+  // The names of the table files that hold only compacted log entries.
   std::vector<std::string> dead;
   for (const rocksdb::SstFileMetaData& table : family.levels.front().files) {
     if (table.largestkey < floor) dead.push_back(table.name);
@@ -175,10 +179,10 @@ class DeadDatabases {
   // The internal numbers that identify the Redis databases in row keys, as of a durable state.
   // FLUSHDB gives a database a new number; its old number is then dead.
   struct Numbers {
-    std::uint32_t next = 0;  // the number that the next emptied database will get
+    std::uint32_t next = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
-    // The initial numbers of those Redis databases 16 and up that were emptied. They need their own
-    // list because, unlike other dead numbers, they exceed `next`.
+    // The initial numbers of emptied Redis databases with an index of 16 or more. These numbers are
+    // listed explicitly because they exceed `next`, unlike all other dead numbers.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
@@ -193,8 +197,8 @@ class DeadDatabases {
     }
   };
 
-  // Records the database numbers of `state`, which must be durable. Does nothing while a token from
-  // hold() exists.
+  // Records which database ids are in use in `state`, so that compactions can drop the rows of
+  // flushed databases. `state` must be durable. Does nothing while a token from hold() exists.
   void note_durable(const MachineState& state) {
     const std::lock_guard lock(mutex_);
     if (is_held()) return;  // a later note_durable() records the numbers
@@ -208,20 +212,23 @@ class DeadDatabases {
         numbers_.dead_initial_numbers.push_back(first);
     });
   }
-  // Returns a token. While it exists, compactions keep the rows of databases emptied from now on.
+  // Returns a handle that delays garbage collection. While the handle exists, compactions keep the
+  // rows of databases that are flushed after this call.
   [[nodiscard]] std::shared_ptr<const void> hold() const {
     const std::lock_guard lock(mutex_);
     return hold_token_;
   }
+  // Returns the internal database numbers that note_durable() last recorded.
   [[nodiscard]] Numbers numbers() const {
     const std::lock_guard lock(mutex_);
     return numbers_;
   }
-  // Returns whether a token from hold() exists.
+  // Returns whether compactions must keep the rows of newly emptied databases; see hold().
   [[nodiscard]] bool is_held() const { return hold_token_.use_count() > 1; }
 
  private:
   mutable std::mutex mutex_;
+  // The token that hold() returns. Only its reference count matters.
   std::shared_ptr<const int> hold_token_ = std::make_shared<const int>(0);
   Numbers numbers_;
 };
@@ -231,6 +238,7 @@ namespace store_detail {
 // Returns the database number in the row key `row`. Returns nullopt if the row belongs to no
 // database; the compaction filter keeps such rows.
 [[nodiscard]] inline std::optional<std::uint32_t> database_number_of_row(std::string_view row) {
+  // The size of the row key's slot (2 bytes) and of its reserved "copy" field (4 bytes).
   constexpr std::size_t kSlotAndCopyBytes = 6;
   const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
     if (row.size() < at + sizeof(std::uint32_t)) return std::nullopt;
@@ -253,6 +261,7 @@ namespace store_detail {
   }
 }
 
+// A compaction filter that drops the rows of databases that FLUSHDB or FLUSHALL has emptied.
 class DeadRowsFilter final : public rocksdb::CompactionFilter {
  public:
   explicit DeadRowsFilter(DeadDatabases::Numbers numbers) : numbers_(std::move(numbers)) {}
@@ -296,6 +305,7 @@ class SplitKeys final : public rocksdb::SstPartitionerFactory {
   }
 
  private:
+  // Makes a compaction start a new SST file at each of the given keys.
   class Partitioner final : public rocksdb::SstPartitioner {
    public:
     explicit Partitioner(const std::vector<std::string>& keys) : keys_(keys) {}
@@ -313,6 +323,7 @@ class SplitKeys final : public rocksdb::SstPartitionerFactory {
     const std::vector<std::string>& keys_;
   };
 
+  // The sorted keys at which a compaction starts a new SST file.
   std::vector<std::string> keys_;
 };
 

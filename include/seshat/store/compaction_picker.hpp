@@ -38,6 +38,7 @@ struct CompactionStep {
   int output_level = 0;
   std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
+  // Adds tables to the input of this compaction step.
   void add(std::span<const rocksdb::SstFileMetaData> inputs) {
     for (const rocksdb::SstFileMetaData& table : inputs) {
       tables.push_back(table.name);
@@ -49,9 +50,11 @@ struct CompactionStep {
 // A compaction of all rows that existed when it began. It runs as a series of CompactionSteps.
 struct FullCompaction {
   std::uint64_t last_sequence = 0;  // highest RocksDB sequence number when the compaction began
+  // The highest number of a table file when the compaction began.
   std::uint64_t last_file_number = 0;
 };
 
+// Chooses RocksDB compactions that fit into the free disk space.
 class CompactionPicker {
  public:
   // Level 0 is merged into a lower level when it has this many tables. The value is four times
@@ -138,6 +141,7 @@ class CompactionPicker {
   using Table = rocksdb::SstFileMetaData;
   using Tables = std::span<const Table>;
 
+  // Merging level-0 tables into a level of at most this size always counts as cheap.
   static constexpr std::uint64_t kSmallLevelBytes = 8 << 20;
 
   [[nodiscard]] int bottom_level() const { return static_cast<int>(family_.levels.size()) - 1; }

@@ -45,6 +45,7 @@
 
 namespace seshat {
 
+// Runs the RocksDB compactions of the state machines' data, one step at a time.
 class StoreCompactor {
  public:
   using Done = std::function<void(Result<void>)>;
@@ -134,6 +135,7 @@ class StoreCompactor {
   static constexpr std::uint64_t kBytesPerFilterMiss = 128;
   static constexpr std::uint64_t kBytesPerSkippedRow = 20;
 
+  // The compaction state of one Raft group.
   struct GroupProgress {
     std::optional<FullCompaction> full_compaction;
     Clock::time_point full_compaction_started_at;
@@ -144,7 +146,8 @@ class StoreCompactor {
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool was_flushed = true;
-    // Earlier values of RocksDB's counters. Only growth since then can trigger a compaction.
+    // Baselines for two RocksDB counters. Only a counter's growth above its baseline can trigger a
+    // compaction.
     std::uint64_t baseline_filter_misses = 0;
     std::uint64_t baseline_skipped_rows = 0;
   };
@@ -195,6 +198,8 @@ class StoreCompactor {
     progress_of(group).full_compaction = picker_for(*generation).begin_full_compaction();
     progress_of(group).full_compaction_started_at = Clock::now();
   }
+  // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
+  // returns false.
   bool continue_full_compaction(StoreGroup& group) {
     GroupProgress& progress = progress_of(group);
     if (!progress.full_compaction) return false;
@@ -237,6 +242,7 @@ class StoreCompactor {
 
   // ---- Dead bytes
 
+  // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void estimate(StoreGroup& group) {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     const DeadBytes found = estimate_dead_bytes(
@@ -313,6 +319,8 @@ class StoreCompactor {
       if (group.id != kSystemGroup) begin_full_compaction(group);
     }
   }
+  // Answers the running compact_all() requests: with success if `is_complete`, else with the last
+  // error.
   void end_requested_compactions(bool is_complete) {
     const std::lock_guard lock(mutex_);
     complete_requests(std::exchange(running_request_count_, 0),
@@ -333,6 +341,7 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupProgress, kMaxGroups> progress_;
   std::string last_error_;
+  // The number of compact_all() requests, at the front of `requests_`, that are being served.
   std::size_t running_request_count_ = 0;
   std::uint64_t last_seen_sequence_ =
       0;  // latest RocksDB sequence number that estimate_all_groups() has seen

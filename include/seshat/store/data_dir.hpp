@@ -53,6 +53,7 @@ inline void restrict_to_owner(const rocksdb::Env& env, const std::string& path) 
 
 }  // namespace store_detail
 
+// Creates, checks and locks the directory that contains all data of a node.
 class DataDir {
  public:
   // Creates `path` durably if it is absent, and locks it while this object exists.
@@ -113,6 +114,7 @@ class DataDir {
     rocksdb::WriteStringToFile(env_, "this node was removed from its cluster\n", path_ + "/removed")
         .PermitUncheckedError();
   }
+  // Deletes the marker file that mark_removed() has created.
   void unmark_removed() const { env_->DeleteFile(path_ + "/removed").PermitUncheckedError(); }
   // Returns whether the directory contains a RocksDB database, even a partly initialized one.
   [[nodiscard]] bool has_database() const { return env_->FileExists(database() + "/CURRENT").ok(); }
@@ -151,6 +153,8 @@ class DataDir {
     if (status.ok()) return {};
     return Error{"the data directory " + path_ + " can't be created: " + status.ToString()};
   }
+  // Returns an error if the directory is unreadable, was marked by reject(), or has unknown files
+  // instead of a node's data.
   [[nodiscard]] Result<void> check_contents() {
     bool is_directory = false;
     if (env_->IsDirectory(path_, &is_directory).ok() && !is_directory) {
@@ -181,11 +185,14 @@ class DataDir {
     }
     return {};
   }
+  // Returns the error for a data directory that was marked as unusable. The reason is read from the
+  // file "rejected".
   [[nodiscard]] Error rejection_error() const {
     std::string why;
     const rocksdb::Status status = rocksdb::ReadFileToString(env_, path_ + "/rejected", &why);
     return Error{path_ + " can't be used: " + (status.ok() ? why : status.ToString())};
   }
+  // Locks the data directory, so that no other process can use it.
   [[nodiscard]] Result<void> lock() {
     const std::string file = path_ + "/LOCK";
     const rocksdb::Status status = env_->LockFile(file, &lock_);

@@ -56,6 +56,7 @@
 
 namespace seshat {
 
+// Opens and owns a node's RocksDB instance and its column families.
 class StoreDatabase {
  public:
   static constexpr const char* kIdentityKey = "identity";
@@ -70,7 +71,8 @@ class StoreDatabase {
     rocksdb::ColumnFamilyHandle* rows = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
     rocksdb::ColumnFamilyOptions rows_options;
-    // These tell the compaction filters which rows to drop. Any thread may use them.
+    // The next two members tell the compaction filters which log rows and data rows to drop. Any
+    // thread may use these members.
     std::shared_ptr<LogFloor> floor = std::make_shared<LogFloor>();
     std::shared_ptr<DeadDatabases> dead_databases = std::make_shared<DeadDatabases>();
   };
@@ -87,6 +89,7 @@ class StoreDatabase {
   StoreDatabase& operator=(const StoreDatabase&) = delete;
   ~StoreDatabase() { close(); }
 
+  // Opens the data directory and RocksDB, and loads or creates the node's identity.
   [[nodiscard]] Result<void> open(OnFailure on_failure);
   // Closes RocksDB and stops its threads. Nothing from this object may be used afterwards.
   void close();
@@ -119,6 +122,7 @@ class StoreDatabase {
   // Returns the number of shards among which the memory budgets are divided.
   [[nodiscard]] std::size_t shard_count() const { return shard_count_; }
   void set_shard_count(std::size_t shard_count) { shard_count_ = shard_count; }
+  // Returns whether the database has the column families of `group`.
   [[nodiscard]] bool has(GroupId group) const {
     return (present_groups_mask_ >> group.value & 1) != 0;
   }
@@ -193,6 +197,7 @@ class StoreDatabase {
     db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
     return true;
   }
+  // Drops a column family, and ignores any error.
   void drop(rocksdb::ColumnFamilyHandle& family) {
     const std::unique_lock lock(families_mutex_);
     db_->DropColumnFamily(&family).PermitUncheckedError();
@@ -211,6 +216,7 @@ class StoreDatabase {
     const Result<void> rejected = dir().reject(text);
     return rejected ? text : text + ". Do not start it before: " + rejected.error().text;
   }
+  // Returns instructions for the operator on how to replace the unusable data directory `path`.
   [[nodiscard]] static std::string rebuild_advice(const std::string& path) {
     return "Move " + path +
            " away, remove the node from its cluster (seshat leave and its id), start it with an "
@@ -219,6 +225,7 @@ class StoreDatabase {
   }
 
  private:
+  // Handles RocksDB's background events: reports errors and tracks compactions.
   class Listener final : public rocksdb::EventListener {
    public:
     Listener(OnFailure on_failure, DiskSpace& space)
@@ -260,7 +267,9 @@ class StoreDatabase {
     }
     return groups;
   }
+  // Opens the data directory, and creates it if needed, unless the store is read-only.
   [[nodiscard]] Result<void> open_dir();
+  // Returns the column families to open, each with its options.
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> find_families();
   // Checks that no synced data is missing, without changing anything.
   [[nodiscard]] Result<void> check_synced_data() {
@@ -277,7 +286,10 @@ class StoreDatabase {
     return {};
   }
   [[nodiscard]] Result<void> open_rocksdb();
+  // Assigns the opened column families to their Raft groups and to `shared_families_`, and drops
+  // orphaned data column families.
   [[nodiscard]] Result<void> assign_family_handles();
+  // Removes the column family `name` from `unassigned_handles_`, and returns its handle or null.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_handle(const std::string& name) {
     const auto found = std::find_if(unassigned_handles_.begin(), unassigned_handles_.end(),
                                     [&](const auto* handle) { return handle->GetName() == name; });
@@ -321,6 +333,8 @@ class StoreDatabase {
     if (status.ok()) return {};
     return unusable_error("it can't be written: " + status.ToString());
   }
+  // Returns the error for a disk that has lost synced data. `found` is the last sequence number
+  // that is still there.
   [[nodiscard]] Error missing_data_error(std::uint64_t found, const std::string& file) const {
     const std::string where = file.empty() ? dir_->database() : file;
     return Error{"synced data is missing or damaged: " + dir_->durable_mark() +
@@ -333,8 +347,10 @@ class StoreDatabase {
   std::unique_ptr<rocksdb::Env> real_env_;  // null if a test supplies its own Env
   StoreOptions options_;
   std::optional<DataDir> dir_;
+  // A file that records how far RocksDB was synced, so that the next start can detect lost data.
   std::optional<DurableMark> durable_mark_;
   std::unique_ptr<DiskSpace> disk_space_;
+  // The keys at which a compaction starts a new output table.
   std::shared_ptr<store_detail::SplitKeys> split_keys_ =
       std::make_shared<store_detail::SplitKeys>();
   std::atomic<std::uint64_t> compaction_steps_{0};
@@ -345,6 +361,7 @@ class StoreDatabase {
   std::shared_ptr<Listener> listener_;
   rocksdb::DBOptions db_options_;
   std::unique_ptr<rocksdb::DB> db_;
+  // Writes hold this mutex shared. Creating or dropping a column family holds it exclusively.
   std::shared_mutex families_mutex_;
   // Handles of the column families in kSharedFamilies, indexed by Family.
   std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> shared_families_{};
@@ -352,6 +369,7 @@ class StoreDatabase {
   std::atomic<std::uint64_t> present_groups_mask_{
       0};  // bit i is set once any thread may use groups_[i]
   std::atomic<std::size_t> shard_count_{1};
+  // The handles of opened column families that nothing has taken ownership of yet.
   std::vector<rocksdb::ColumnFamilyHandle*> unassigned_handles_;
   // The number in the name of the next data column family. All groups share this counter.
   std::atomic<std::uint64_t> next_generation_{1};
@@ -486,6 +504,7 @@ inline StoreDatabase::GroupFamilies& StoreDatabase::add_group(GroupId id) {
 
 inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing) {
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
+  // This batch records the name of each new group's data column family.
   rocksdb::WriteBatch created;
   for (const GroupId id : missing) {
     const std::string key = store_detail::generation_key(id);

@@ -41,15 +41,16 @@ namespace store_detail {
 // Name of the table property with the sampled rows, encoded as in format/snapshot_rows.hpp.
 inline constexpr const char* kSamplesProperty = "seshat.samples";
 
+// Returns a 4-byte hash of the value of a sampled row.
 [[nodiscard]] inline std::string sample_hash(const rocksdb::Slice& value) {
   std::string hash;
   append_big_endian(hash, fold_hash(value.ToStringView()), 4);
   return hash;
 }
 
-// Samples the rows of one table at equal distances in its file, and doubles the distance when there
-// are too many samples. File offsets are known only for blocks, so one random row represents each
-// block; larger rows are more likely to be chosen.
+// Samples the rows of an SST file at evenly spaced byte offsets, and doubles the spacing when there
+// are too many samples. RocksDB reveals offsets only for blocks, so one random row represents each
+// block. Larger rows are more likely to be chosen.
 class RowSampler final : public rocksdb::TablePropertiesCollector {
  public:
   const char* Name() const override { return "seshat.RowSampler"; }
@@ -79,6 +80,9 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  private:
   static constexpr std::size_t kMaxSamples = 64;
 
+  // Ends a table block at the offset `file_bytes`, and samples its chosen row once for each
+  // multiple of sample_distance_bytes_ in the block. At kMaxSamples, drops every second sample and
+  // doubles the distance.
   void end_block(std::uint64_t file_bytes) {
     block_offset_ = file_bytes;
     block_bytes_ = 0;
@@ -95,10 +99,13 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   std::uint64_t block_bytes_ = 0;  // total size of the current block's rows so far
   std::string candidate_row_;      // the row chosen to represent the current block
   std::uint64_t random_state_ = 0;
+  // The number of table file bytes that each sampled row represents.
   std::uint64_t sample_distance_bytes_ = 1024;
+  // The encoded sample rows: one for every sample_distance_bytes_ of the table file.
   std::vector<std::string> samples_;
 };
 
+// Creates the collector that samples the rows of each new table, to estimate dead bytes later.
 class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory {
  public:
   const char* Name() const override { return "seshat.RowSamplerFactory"; }

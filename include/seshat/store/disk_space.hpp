@@ -23,6 +23,7 @@
 
 namespace seshat {
 
+// Measures the free disk space, and divides it between client writes and compactions.
 class DiskSpace {
  public:
   DiskSpace(rocksdb::Env& env, std::string path, std::uint64_t reserve_bytes)

@@ -42,6 +42,7 @@ class OnlyFileCache {
   OnlyFileCache(const OnlyFileCache&) = delete;
   OnlyFileCache& operator=(const OnlyFileCache&) = delete;
 
+  // Returns whether this thread's reads are currently restricted to the OS file cache.
   [[nodiscard]] static bool is_active() { return is_active_; }
 
  private:
@@ -98,6 +99,8 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
   // The size limit of a non-blocking read. A larger block could take too long to decompress.
   static constexpr std::size_t kMaxNonblockingReadBytes = 32 << 10;
 
+  // Reads from the kernel's page cache, without waiting for the disk. Returns whether all bytes
+  // were read.
   [[nodiscard]] bool read_cached([[maybe_unused]] std::uint64_t offset, std::size_t size_bytes,
                                  char* to) const {
     [[maybe_unused]] const iovec buffer{to, size_bytes};
@@ -114,6 +117,7 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
   const std::string path_;
 };
 
+// A RocksDB file system whose table reads can fail instead of waiting for the disk (OnlyFileCache).
 class TableFileSystem final : public rocksdb::FileSystemWrapper {
  public:
   TableFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}

@@ -65,6 +65,7 @@ class StoreGeneration {
   // and the row cache.
   [[nodiscard]] const BufferedMap& in_memory() const { return memory_view_; }
   [[nodiscard]] const BufferedMap& cached() const { return file_cache_view_; }
+  // Returns a view of the rows whose lookups may wait for the disk.
   [[nodiscard]] const BufferedMap& on_disk() const { return disk_view_; }
 
  private:
@@ -72,6 +73,8 @@ class StoreGeneration {
   rocksdb::ColumnFamilyHandle& family_;
   mutable StoreBuffer buffer_;
   mutable RowCache cache_;
+  // Three views of the same data. They differ in where they may read: only memory, also the OS file
+  // cache, or also the disk.
   BufferedMap memory_view_;
   BufferedMap file_cache_view_;
   BufferedMap disk_view_;
@@ -114,6 +117,7 @@ class GenerationMap final : public OrderedMap {
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> frozen_map(
     rocksdb::DB& db, std::shared_ptr<const StoreGeneration> generation,
     std::shared_ptr<const void> hold) {
+  // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
   struct FrozenView {
     std::shared_ptr<const void> hold;
     std::shared_ptr<const StoreGeneration> generation;
@@ -129,13 +133,17 @@ class GenerationMap final : public OrderedMap {
 
 namespace store_detail {
 
+// Returns the key of the row that stores the group's MachineState.
 [[nodiscard]] inline std::string_view state_key(GroupId group) {
   return group == kSystemGroup ? kSystemStateKey : kDataStateKey;
 }
+// Returns the key of the row that names the group's current data column family.
 [[nodiscard]] inline std::string generation_key(GroupId group) {
   return "generation:" + std::to_string(group.value);
 }
 
+// Returns the name of the column family that holds one generation of the group's data. Installing a
+// snapshot begins a new generation.
 [[nodiscard]] inline std::string generation_name(GroupId group, std::uint64_t generation) {
   const std::string first = rows_family_name(group);
   return generation == 0 ? first : first + "." + std::to_string(generation);

@@ -36,16 +36,19 @@
 
 namespace seshat {
 
+// The stored log, data and apply progress of one Raft group.
 class StoreGroup {
  public:
   // Creates the group, which takes ownership of its data column family from `database`. `on_damage`
   // is called when a read finds corrupt data.
   StoreGroup(const GroupInfo& group, StoreDatabase& database, StoreMap::OnDamage on_damage);
 
+  // Loads the state of the group's Raft log from disk.
   [[nodiscard]] Result<void> load() {
     if (Result<void> loaded = log.load(); !loaded) return inconsistency_error(loaded.error().text);
     return {};
   }
+  // Restores `state_machine` from disk, and returns the state and log with which Raft starts.
   [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
                                                std::size_t tail_size_bytes) {
     const Result<MachineState> state = state_machine.restore(data.now()->on_disk());
@@ -53,9 +56,10 @@ class StoreGroup {
     machine = &state_machine;
     machine->committed();
     applied = written = durable_applied_index =
-        state->applied_index.value;  // this state came from disk
+        state->applied_index.value;  // already durable, because it was read from disk
     return restore_log(*state, tail_size_bytes);
   }
+  // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
   [[nodiscard]] Result<raft::Restored> restore_log(const MachineState& state,
                                                    std::size_t tail_size_bytes);
   [[nodiscard]] LogStats log_stats() const {
@@ -109,10 +113,11 @@ class StoreGroup {
   const GroupId id;
   const GroupKind kind;
   StoreLog log;
+  // The state machine's rows: the data that the group's applied entries have written.
   GenerationMap data;
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
-  RowTable changes;                 // changes of the batch being applied; otherwise empty
+  RowTable changes;                 // changes of the batch being applied; empty between batches
   std::uint64_t changed_bytes = 0;  // bytes that the last apply_from_disk() changed
 
   std::atomic<std::uint64_t> applied{0};  // index of the last applied entry
@@ -122,13 +127,15 @@ class StoreGroup {
   std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log() is queued
   // The latest measurements of the group's state machine data.
   std::atomic<std::uint64_t> size_bytes{0};
+  // The estimated size of the deleted or overwritten data that is still on disk.
   std::atomic<std::uint64_t> dead_bytes{0};
   std::atomic<std::uint64_t> level_0_tables{0};
 
-  // StoreWriter uses the next five members. The first is the steady-clock time of the oldest
-  // applied change that waits to be written to RocksDB, or 0 if there is none.
+  // The steady-clock time of the oldest applied change that is not written to RocksDB yet, or 0 if
+  // there is none. StoreWriter uses this member and the next four.
   std::atomic<std::int64_t> oldest_unwritten_change_ns{0};
   std::atomic<bool> is_write_requested{false};
+  // Whether StoreWriter is writing a batch of this group's changes to RocksDB.
   bool is_writing_batch = false;
   bool is_sweeping = false;  // whether `sweeper` is removing pages of deleted collections
   // Removes the pages of deleted collections. Only StoreWriter's thread uses it.
@@ -138,9 +145,11 @@ class StoreGroup {
   WorkPool applier;
 
  private:
+  // Returns the shared column family that holds the group's Raft state.
   [[nodiscard]] static store_detail::Family state_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemState : store_detail::kDataState;
   }
+  // Creates a StoreGeneration (the group's data with its caches) for the column family `family`.
   [[nodiscard]] std::shared_ptr<const StoreGeneration> wrap_generation(
       rocksdb::ColumnFamilyHandle& family) const {
     return std::make_shared<const StoreGeneration>(database_.db(), family, row_cache_limit_bytes(),
@@ -154,6 +163,7 @@ class StoreGroup {
         database_.options().row_cache_size_bytes / database_.shard_count();
     return kind == GroupKind::kSql || !has_keys_ ? std::min(kSmallBytes, share_bytes) : share_bytes;
   }
+  // The state shared by the threads that prefetch rows for a batch of log entries.
   struct RowPrefetch {
     std::vector<std::string> keys;
     std::atomic<std::size_t> next_key_index{0};
@@ -178,6 +188,7 @@ class StoreGroup {
 
   StoreDatabase& database_;
   StoreMap::OnDamage on_damage_;
+  // Whether the group owns Redis keys. If not, it gets only a small row cache.
   std::atomic<bool> has_keys_{true};
 };
 
@@ -222,9 +233,10 @@ inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
 inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
   constexpr std::size_t kMaxEntriesInMemory = 512;
+  // The limit on the total size of `entries`.
   constexpr std::size_t kMaxBytesInMemory = 256 << 10;
   constexpr std::size_t kMaxProducedBytesInMemory = 1 << 20;  // total size of replies and rows
-  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;      // takes a few milliseconds to read
+  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;      // reading this much takes a few ms
   if (entries.size() > kMaxEntriesInMemory) return std::nullopt;
   std::size_t size_bytes = 0;
   for (const raft::Entry& entry : entries) size_bytes += entry.size_bytes();

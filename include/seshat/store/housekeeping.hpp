@@ -27,6 +27,8 @@
 
 namespace seshat {
 
+// The store's periodic cleanup: records flushed databases, and frees memory and disk space when
+// idle.
 class StoreHousekeeping {
  public:
   // A function that queues slow background work. The work is dropped if the store stops or fails.
@@ -52,7 +54,7 @@ class StoreHousekeeping {
   // Flushes all memtables, which frees their memory and the WAL, and removes deleted log entries
   // from the disk. It blocks. Any thread may call it.
   void flush_all() {
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
+    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps column families alive
     database_.flush_if_room(all_families(database_, groups_, generations));
     for (StoreGroup& group : groups_) group.reclaim_log();
     release_free_memory();

@@ -80,6 +80,7 @@ struct LogKey {
 // Returns the index of the last entry in the last row of `log`, or 0 if there are no rows.
 [[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
 
+// Returns "log entry N", for error messages.
 [[nodiscard]] inline std::string name_of(Index entry) {
   return "log entry " + std::to_string(entry.value);
 }
@@ -96,9 +97,11 @@ class LogReader {
   [[nodiscard]] Result<raft::Entry> next();
 
  private:
+  // Decodes the iterator's current row into `row_entries_`. Fails if the row lacks entry
+  // next_index_.
   [[nodiscard]] Result<void> read_row();
-  // Moves the iterator to the next row. If that row starts inside `row_entries_`, it has overwritten the
-  // later entries of `row_entries_`, so those entries are dropped.
+  // Moves the iterator to the next row, and drops the log entries in `row_entries_` that the next
+  // row has overwritten: those from its first index on.
   [[nodiscard]] Result<void> trim_row() {
     row_iterator_->Next();
     if (!row_iterator_->status().ok()) return read_error();
@@ -118,6 +121,7 @@ class LogReader {
   Index next_index_;
   std::vector<raft::Entry> row_entries_;
   std::size_t position_ = 0;  // position of the next entry in `row_entries_`
+  // Whether trim_row() has already dropped the overwritten entries from `row_entries_`.
   bool is_row_trimmed_ = true;
 };
 
@@ -273,13 +277,16 @@ class LogSize {
   }
 
  private:
+  // The log's size is tracked in runs of entries (segments) of about this many bytes.
   static constexpr std::uint64_t kSegmentSizeBytes = 256 << 10;
 
+  // A run of consecutive log entries, and the byte offset at which it ends.
   struct Segment {
     Index last;  // last entry of the segment
     std::uint64_t end_bytes;
   };
 
+  // Returns the byte offset at which the last log entry ends.
   [[nodiscard]] std::uint64_t end_bytes() const {
     return segments_.empty() ? start_bytes_ : segments_.back().end_bytes;
   }
@@ -287,6 +294,7 @@ class LogSize {
   [[nodiscard]] Segment segment_before(std::size_t i) const {
     return i == 0 ? Segment{base_, start_bytes_} : segments_[i - 1];
   }
+  // Estimates the byte offset at which entry `index` ends, by interpolating within its segment.
   [[nodiscard]] std::uint64_t end_offset_of(Index index) const {
     const auto found =
         std::partition_point(segments_.begin(), segments_.end(),
@@ -300,11 +308,14 @@ class LogSize {
                                 part * static_cast<double>(found->end_bytes - from.end_bytes));
   }
 
+  // The index before the first entry of the log.
   Index base_;
+  // The byte offset at which the log begins. It grows when the log is compacted.
   std::uint64_t start_bytes_ = 0;
   std::deque<Segment> segments_;
 };
 
+// Stores the Raft log and hard state of one group in RocksDB.
 class StoreLog {
  public:
   struct FetchedEntries {
@@ -358,18 +369,19 @@ class StoreLog {
   // first_index() changes at once; disk space is freed after on_cut_durable(). Returns false if
   // there is nothing to delete.
   [[nodiscard]] Result<bool> cut(Index to, rocksdb::WriteBatch& batch);
-  // Adds writes to `batch` that empty the log and make it continue after `base`.
+  // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
   [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
   // Allows reclaim() to remove the entries below `first` from disk. Call it once cut() is durable.
   void on_cut_durable(Index first) { durable_base_index_ = first.value - 1; }
-  // Allows the rows below `first` to be removed from disk. Call it once restart() is durable.
+  // Allows the log rows before index `first` to be removed from disk. Call it once the writes of
+  // restart() are durable.
   void on_restart_durable(Index first) {
     floor_->raise(store_detail::log_key(first).slice().ToString());
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim(std::uint64_t min_compaction_bytes) {
-    // Keep the row that contains the last deleted entry. The row with the first live entry is not a
-    // safe boundary, because it may come from a write that is not durable yet.
+    // Drop only the RocksDB rows before the row with the last deleted entry. Dropping everything
+    // before the first live entry would be unsafe, because that entry's row may not be durable yet.
     raise_floor_to_row_of(Index{durable_base_index_});
     store_detail::reclaim(db_, log_family_, floor_->key(), min_compaction_bytes);
   }
@@ -392,10 +404,12 @@ class StoreLog {
   static constexpr std::size_t kSizeEstimateRanges =
       64;  // number of key ranges that load_size() measures
 
+  // Returns the index and term of the last entry that log compaction has deleted.
   [[nodiscard]] Base base() const {
     const std::lock_guard lock(mutex_);
     return base_;
   }
+  // Loads the log's base: the index and term of the entry that precedes the log.
   [[nodiscard]] Result<void> load_base() {
     std::string bytes;
     const rocksdb::Status status =
@@ -407,8 +421,11 @@ class StoreLog {
     base_ = {base->index, base->term};
     return {};
   }
+  // Initializes `size_` with an estimate of the log's size on disk.
   void load_size();
   void raise_floor_to_row_of(Index index);
+  // Records the first index of each new term in `entries`, and forgets the terms that they
+  // overwrite.
   void record_term_starts(std::span<const raft::Entry> entries) {
     std::erase_if(term_starts_, [&](Base start) { return start.index >= entries.front().index; });
     for (const raft::Entry& entry : entries) {
@@ -425,9 +442,9 @@ class StoreLog {
   }
   [[nodiscard]] rocksdb::Status add(std::span<const raft::Entry> entries,
                                     rocksdb::WriteBatch& batch);
-  // Adds the record of `base`, the last deleted entry, to `batch`. The record has a format version
-  // that older releases refuse: `base` may be in the middle of a row, and they would report that as
-  // missing entries.
+  // Adds the record of `base`, the last deleted entry, to `batch`. `base` may be in the middle of a
+  // row, which older releases would misreport as missing entries. So the record has a format
+  // version that those releases refuse.
   [[nodiscard]] rocksdb::Status put_base(Base base, rocksdb::WriteBatch& batch) {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
@@ -443,6 +460,8 @@ class StoreLog {
     if (!entry) return entry.error();
     return entry->term;
   }
+  // Reads the entries that `fetch` asks for. Stops at its size limit, but not before the first
+  // entry.
   [[nodiscard]] Result<FetchedEntries> read_from(const raft::Fetch& fetch) const;
   [[nodiscard]] Result<Index> tail_start_index(Index applied, std::size_t size_bytes) const;
 
@@ -451,7 +470,9 @@ class StoreLog {
   rocksdb::ColumnFamilyHandle& state_family_;
   const std::string state_key_;
   const std::string base_key_;
+  // The lowest RocksDB key of this log that is still needed.
   std::shared_ptr<LogFloor> floor_;
+  // The index of the last entry that a durable log compaction has removed.
   std::atomic<std::uint64_t> durable_base_index_{0};
   // The first entry of each term that add() has seen. Only the writing thread uses it.
   std::deque<Base> term_starts_;
@@ -459,6 +480,7 @@ class StoreLog {
   Base base_;
   Index last_index_;
   LogSize size_;
+  // A reusable buffer for encoding log entries.
   std::string scratch_;
 };
 
@@ -513,8 +535,9 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
   const Index from = entries.front().index;
   raft::require(from > base_.index && from <= last_index_ + 1,
                 "a write would leave a gap in the log");
-  // Delete each row that may hold conflicting entries individually. Conflicts are rare and short,
-  // and a range tombstone would slow down all later reads of the log.
+  // Delete the rows that may hold conflicting entries with single-key deletes, because a range
+  // tombstone would slow down all later reads of the log. Conflicts are rare and involve few
+  // entries.
   for (Index old = from + 1; old <= last_index_; ++old) {
     rocksdb::Status status = batch.Delete(&log_family_, store_detail::log_key(old).slice());
     if (!status.ok()) return status;
@@ -592,8 +615,8 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   return std::optional<raft::HardState>{*state};
 }
 
-// Returns the first index of a range of entries that ends at `applied` and takes about
-// `size_bytes`.
+// Walks back from the entry `applied` over about `size_bytes` of entries, and returns the index
+// reached.
 inline Result<Index> StoreLog::tail_start_index(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;

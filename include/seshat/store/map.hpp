@@ -43,6 +43,7 @@ enum class ReadFrom : std::uint8_t {
   kDisk,
 };
 
+// An OrderedMap that reads from one RocksDB column family.
 class StoreMap final : public OrderedMap {
  public:
   StoreMap() = default;
@@ -145,6 +146,7 @@ class StoreMap final : public OrderedMap {
   [[nodiscard]] static rocksdb::Slice slice(std::string_view text) {
     return {text.data(), text.size()};
   }
+  // Converts a RocksDB status to the result of a lookup.
   [[nodiscard]] static Lookup lookup_of(const rocksdb::Status& status) {
     if (status.ok()) return Lookup::kFound;
     if (status.IsNotFound()) return Lookup::kAbsent;
@@ -156,6 +158,7 @@ class StoreMap final : public OrderedMap {
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
   ReadFrom read_from_ = ReadFrom::kDisk;
   rocksdb::ReadOptions options_;
+  // An optional callback for when RocksDB reports corruption.
   OnDamage on_damage_;
 };
 
@@ -354,6 +357,7 @@ class StoreBatch final : public Batch {
   }
 
  private:
+  // Looks up `key` in this batch's changes, and then in the stored data.
   [[nodiscard]] Lookup look_up(std::string_view key, std::string& value) const {
     const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
@@ -374,8 +378,10 @@ class StoreBatch final : public Batch {
   RowTable& changes_;
   std::function<bool()> wait_for_earlier_batches_;
   mutable std::unique_ptr<BatchScans> scans_;  // created by the first scan
+  // How many more bytes may be read. At 0, lookups return kNotInMemory.
   mutable std::uint64_t read_budget_bytes_;
   mutable rocksdb::Status failure_;
+  // Whether any read has returned Lookup::kNotInMemory.
   mutable bool has_incomplete_read_ = false;
 };
 

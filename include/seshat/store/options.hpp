@@ -56,7 +56,7 @@ struct StoreOptions {
   std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
   Origin origin;                // how the node entered its cluster; stored in a new directory
   std::uint32_t shards = 0;     // initial number of shards; stored in a new directory
-  // The caches shrink when the whole process uses more memory than this. 0: no limit.
+  // The memory limit of the whole process, above which the caches shrink. 0: no limit.
   std::size_t memory_size_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // total size of the row caches of all shards
   std::size_t block_cache_size_bytes = 256u << 20;
@@ -78,8 +78,8 @@ struct StoreOptions {
   // is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
-  // While the data is at most this large, level-0 tables are merged early. With more data, they are
-  // merged early only if they slow down reads.
+  // The data size up to which level-0 tables are always compacted early. Above this size, they are
+  // compacted early only if they slow down reads.
   std::uint64_t small_data_size_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
@@ -112,8 +112,8 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_log";
   return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
-// Returns the name of the column family that holds the data of `group` until a snapshot replaces
-// it.
+// Returns the name of the group's initial data column family. Installing a snapshot replaces that
+// family with a new one.
 [[nodiscard]] inline std::string rows_family_name(GroupId group) {
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_rows";
   return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
@@ -168,7 +168,8 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
     rocksdb::Env& env) {
   constexpr std::uint64_t kDeleteChunkBytes = 1 << 20;
-  constexpr double kNoTrashLimit = 1e9;  // allowed ratio of trash to database size
+  // Allowed ratio of bytes awaiting deletion to database size.
+  constexpr double kNoTrashLimit = 1e9;
   return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
       &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
       kNoTrashLimit, kDeleteChunkBytes));
@@ -213,8 +214,9 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   db.compaction_readahead_size = 256 << 10;
   // Write table files to disk gradually, so that their final fsync does not delay WAL syncs.
   db.bytes_per_sync = 1 << 20;
-  // Limit the open tables, because running out of file descriptors would make writes fail. The
-  // default suffices for 32 GB of data. Each shard of the table cache keeps at least one file open.
+  // Limit the open table files, because writes fail without free file descriptors. The default
+  // suffices for 32 GB of data. With a low limit, do not shard the table cache, because each of its
+  // shards keeps a file open.
   db.max_open_files = static_cast<int>(options.max_open_files / 2);
   db.table_cache_numshardbits = db.max_open_files >= 256 ? 4 : 0;
   // Obsolete files are deleted in the background, not by a reading thread.
@@ -234,8 +236,9 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   return db;
 }
 
-// Creates the block cache. Filters and indexes may displace nearly all data blocks: a lookup needs
-// several filters but only one data block, and the row cache already has the hot rows.
+// Creates the block cache. Filters and indexes get priority, and may fill most of it. They matter
+// more than data blocks, because a lookup needs several filters but only one data block, and hot
+// rows are in the row cache.
 [[nodiscard]] inline std::shared_ptr<rocksdb::Cache> block_cache(const StoreOptions& options) {
   rocksdb::LRUCacheOptions cache;
   cache.capacity = options.block_cache_size_bytes;
@@ -273,8 +276,8 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
     table.partition_filters = true;
     // Use prefix compression in the index, so that more of the index fits into the block cache.
     table.index_block_restart_interval = 8;
-    // The memtable's Bloom filter gets about 8 bits for each row of 100 bytes. A larger filter
-    // would take longer to clear whenever a WAL is full, and writes wait for that.
+    // Keep the memtable's Bloom filter small: about 8 bits per 100-byte row. A full WAL forces a
+    // new memtable, and writes wait while its filter is zeroed.
     cf.memtable_prefix_bloom_size_ratio = 0.01;
     cf.memtable_whole_key_filtering = true;
   }
@@ -315,6 +318,7 @@ inline StoreOptions store_options(const Config& config) {
   return options;
 }
 
+// A file system wrapper that refuses to create RocksDB's OPTIONS files; see omit_options_file().
 class NoOptionsFile final : public rocksdb::FileSystemWrapper {
  public:
   using FileSystemWrapper::FileSystemWrapper;

@@ -33,6 +33,7 @@ namespace seshat {
 // One call of PageSweeper::sweep() removes at most this many rows.
 inline constexpr std::size_t kMaxRowsPerSweep = 2000;
 
+// Removes the pages of deleted collections from RocksDB, a batch at a time.
 class PageSweeper {
  public:
   // Remembers the garbage rows (markers of deleted collections) among `rows`. The caller must write
@@ -76,8 +77,12 @@ class PageSweeper {
   }
 
  private:
+  // The maximum number of deletion markers in `garbage_rows_`. Beyond it, the sweeper forgets them
+  // and searches the store for them instead.
   static constexpr std::size_t kMaxGarbageRows = 20'000;
 
+  // Continues the scan for rows that mark collection pages as garbage, and adds these rows to
+  // `garbage_rows_`. Returns false on a read error.
   [[nodiscard]] bool find_garbage_rows(const StoreMap& map) {
     if (search_resume_key_.empty()) return true;
     const std::string end(1, collections::kGarbagePrefix + 1);
@@ -88,6 +93,8 @@ class PageSweeper {
     };
     return map.scan(std::exchange(search_resume_key_, {}), end, visit) == Lookup::kFound;
   }
+  // Finds up to `max_rows` rows to delete for the first collection in `garbage_rows_`, and stores
+  // them in `found`. Returns false on a read error.
   [[nodiscard]] bool sweep_first_collection(const StoreMap& map, std::size_t max_rows,
                                             collections::SweepResult& found) {
     auto& [row, swept_until] = *garbage_rows_.begin();
@@ -102,6 +109,7 @@ class PageSweeper {
     return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
   }
 
+  // The id of the column family that `garbage_rows_` belongs to.
   std::optional<std::uint32_t> family_id_;
   // Maps each garbage row (the marker of a deleted collection) to the last page removed so far.
   std::map<std::string, std::string> garbage_rows_;

@@ -31,6 +31,7 @@
 
 namespace seshat {
 
+// The work queue of the storage thread. It holds log writes, log compactions and snapshots.
 class StoreQueue {
  public:
   using Clock = std::chrono::steady_clock;
@@ -99,7 +100,7 @@ class StoreQueue {
   void add(NodeIdentity identity) {
     update([&] { identity_ = std::move(identity); });
   }
-  // Makes take() return, even if nothing was added.
+  // Wakes the storage thread from its wait in take(), even if the queue has no work.
   void wake_storage() {
     update([&] { is_wake_requested_ = true; });
   }
@@ -154,6 +155,7 @@ class StoreQueue {
     }
     wakeup_.wake();
   }
+  // Releases `lock` and wakes the storage thread, if log writes are queued and not held back.
   void wake_for_writes(std::unique_lock<std::mutex>& lock) {
     if (holds_writes_ || writes_.empty()) return;
     lock.unlock();
@@ -163,6 +165,7 @@ class StoreQueue {
   [[nodiscard]] bool is_empty() const {
     return writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() && !identity_;
   }
+  // Moves queued log writes into `round` until their size reaches kMaxRoundWriteBytes.
   void take_writes(Round& round) {
     std::size_t taken_bytes = 0;
     while (!writes_.empty() && taken_bytes < kMaxRoundWriteBytes) {
@@ -177,8 +180,10 @@ class StoreQueue {
   std::deque<LogWrite> writes_;
   std::deque<Install> snapshot_installs_;
   std::vector<Cut> log_compactions_;
+  // The changed node identity that waits to be written, if any.
   std::optional<NodeIdentity> identity_;
   bool is_wake_requested_ = false;
+  // Whether queued log writes are being delayed, so that several groups can share one sync.
   bool holds_writes_ = false;
   bool is_stopping_ = false;
 };

@@ -36,15 +36,19 @@
 
 namespace seshat {
 
+// Inspects a stopped node's data directory, and prepares it to run again after a lost majority.
 class Recovery {
  public:
-  // Describes a stopped node's data directory without changing it. `options` needs only `data_dir`,
-  // and `env` in tests.
+  // Describes a stopped node's data directory without changing it. Only `options.data_dir` must be
+  // set; tests also set `options.env`.
   [[nodiscard]] static Result<StoppedNode> examine(StoreOptions options);
   // Describes a stopped node's data directory, including what a recovery would lose
   // (StoppedNode::losses). With several shards, it applies their logs in memory to find that out.
   [[nodiscard]] static Result<StoppedNode> plan(StoreOptions options);
+  // Makes the stopped node its cluster's only voter, and returns the node's new state.
   [[nodiscard]] static Result<StoppedNode> recover(const StoreOptions& options);
+  // Implements `seshat recover --shards`: records that this node may take over the shards of lost
+  // nodes.
   [[nodiscard]] static Result<StoppedNode> recover_shards(StoreOptions options);
 
  private:
@@ -104,15 +108,21 @@ class Recovery {
     return last_ms;
   }
 
+  // Returns whether this node is a voter and all other `members`, including at least one voter,
+  // were asked to leave.
   [[nodiscard]] bool is_sole_survivor(const raft::Configuration& members) const;
 
   [[nodiscard]] Result<void> bootstrap_cluster();
+  // Writes `batch` durably. `status` is the result of building the batch; if it is an error,
+  // nothing is written.
   [[nodiscard]] Result<void> write(rocksdb::WriteBatch& batch, rocksdb::Status status);
+  // Adds to `batch` the log and data changes that `plan` specifies for `group`.
   [[nodiscard]] static rocksdb::Status add(const RecoveryPlan& plan, StoreGroup& group,
                                            rocksdb::WriteBatch& batch);
 
   StoreDatabase database_;
-  std::deque<StoreGroup> groups_;  // destroyed before the database
+  std::deque<StoreGroup> groups_;  // must be destroyed before database_
+  // The data that was found on this node's disk.
   Survivor survivor_;
   NodeIdentity& identity_ = survivor_.identity;
   std::optional<ClusterMembership> membership_;

@@ -43,8 +43,8 @@ class StoreReports {
     const std::lock_guard lock(mutex_);
     if (!failed()) event(*events_);
   }
-  // Tells the owner that a batch of events is complete. It does not take the lock, because the
-  // owner may process the events during this call.
+  // Calls StoreEvents::on_batch_end() after a series of events. The lock is not taken, because the
+  // receiver may process the events during this call.
   void end_batch(bool has_time) { events_->on_batch_end(has_time); }
 
   // Marks the store as failed and reports `what`. Returns false, and does nothing, if the store has
@@ -75,9 +75,11 @@ class StoreCounters {
     const std::lock_guard lock(mutex_);
     change(stats_);
   }
+  // Increments one counter of the store's statistics.
   void count(std::uint64_t StoreStats::* counter) {
     update([=](StoreStats& stats) { ++(stats.*counter); });
   }
+  // Returns a copy of the counters.
   [[nodiscard]] StoreStats read() const {
     const std::lock_guard lock(mutex_);
     return stats_;
@@ -88,7 +90,7 @@ class StoreCounters {
   StoreStats stats_;
 };
 
-// Measures disk and memory once a second.
+// Measures the store's disk and memory use once a second.
 class StoreMeter {
  public:
   // Creates a meter for `database`, which must be open.
@@ -101,7 +103,7 @@ class StoreMeter {
     StoreMeasurements measured = counters_.read();
     database_.space().measure();
     measured.free_disk_bytes = database_.space().free_bytes();
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps the families alive
+    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps column families alive
     database_.measure(all_families(database_, groups_, generations), measured);
     measured.row_cache_bytes = measured.write_behind_bytes = 0;
     for (const auto& generation : generations) {

@@ -82,6 +82,7 @@ class CachedRows {
 
  private:
   using Row = std::unique_ptr<char[]>;
+  // The header of a cached row: the sizes of its key and value, in bytes.
   struct Sizes {
     std::uint32_t key;
     std::uint32_t value;
@@ -103,6 +104,7 @@ class CachedRows {
   [[nodiscard]] static std::string_view value_of(const char* row) {
     return {row + sizeof(Sizes) + sizes_of(row).key, sizes_of(row).value};
   }
+  // Returns the top byte of `hash`, which `hash_tags_` stores for each cached row.
   [[nodiscard]] static std::uint8_t tag_of(std::uint64_t hash) {
     return static_cast<std::uint8_t>(hash >> 56);
   }
@@ -124,11 +126,13 @@ class CachedRows {
     rows_[slot] = std::move(row);
     hash_tags_[slot] = tag_of(hash);
   }
+  // Frees `row`, and subtracts it from the row count and the memory use.
   void release(Row& row) {
     --count_;
     size_bytes_ -= kOverheadBytes + allocated_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
   }
+  // Doubles the size of the hash table, and reinserts all rows.
   void grow() {
     const std::size_t slots = std::max<std::size_t>(16, 2 * rows_.size());
     hash_tags_.assign(slots, 0);
@@ -137,12 +141,14 @@ class CachedRows {
     }
   }
 
-  std::vector<Row> rows_;  // open addressing; the size is a power of two
+  std::vector<Row> rows_;  // a hash table with open addressing; its size is a power of two
+  // One byte of the key's hash for each slot of `rows_`, which avoids most key comparisons.
   std::vector<std::uint8_t> hash_tags_;
   std::size_t count_ = 0;
   std::size_t size_bytes_ = 0;
 };
 
+// A cache of the key-value pairs (rows) that were recently read from or written to RocksDB.
 class RowCache {
  public:
   // Creates a cache of about `limit_bytes`; 0 disables it. Other rows never evict the row
@@ -234,6 +240,7 @@ class RowCache {
   // Rows above this size are cached when read, but not when written, because they evict many rows.
   static constexpr std::size_t kMaxCachedOnWriteBytes = 16 << 10;
 
+  // A partition of the cache with its own lock. It is unrelated to the cluster's shards.
   struct Shard {
     mutable std::mutex mutex;  // guards the members below
     CachedRows young_rows;     // recently added or used rows
@@ -266,7 +273,8 @@ class RowCache {
   // Evicts rows, a whole hash table at a time, until no cache shard exceeds `shard_limit_bytes`.
   void shrink(std::size_t shard_limit_bytes) {
     for (Shard& shard : shards_) {
-      CachedRows young_rows, old_rows;  // freed after unlocking
+      // Declared before the lock, so that the evicted rows are freed after unlocking.
+      CachedRows young_rows, old_rows;
       const std::lock_guard lock(shard.mutex);
       if (shard.young_rows.size_bytes() + shard.old_rows.size_bytes() <= shard_limit_bytes)
         continue;
@@ -286,6 +294,8 @@ class RowCache {
   const std::string skipped_prefixes_;
   std::mutex resize_mutex_;
   std::atomic<std::size_t> shard_limit_bytes_;  // memory limit of one cache shard
+  // A counter of writes. It reveals that a row read from RocksDB may be stale and must not be
+  // cached.
   std::atomic<std::uint64_t> version_{0};
   std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
   std::array<Shard, kShards> shards_;

@@ -27,6 +27,7 @@
 
 namespace seshat {
 
+// A hash table of key-value rows that keeps their insertion order and reuses its memory.
 class RowTable {
  public:
   class Row {

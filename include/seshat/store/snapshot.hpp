@@ -72,6 +72,7 @@ class RowChecksum {
     size_bytes_ += row_.size();
     checksum_ = fnv1a(row_, checksum_);
   }
+  // Stores the row count, total size and checksum in `metadata`.
   void fill(SnapshotMetadata& metadata) const {
     metadata.row_count = row_count_;
     metadata.size_bytes = size_bytes_;
@@ -79,6 +80,7 @@ class RowChecksum {
   }
   [[nodiscard]] std::uint64_t row_count() const { return row_count_; }
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
+  // Returns whether the rows seen so far have the count, size and checksum that `metadata` states.
   [[nodiscard]] bool matches(const SnapshotMetadata& metadata) const {
     return metadata.row_count == row_count_ && metadata.size_bytes == size_bytes_ &&
            metadata.checksum == checksum_;
@@ -88,6 +90,7 @@ class RowChecksum {
   std::uint64_t row_count_ = 0;
   std::uint64_t size_bytes_ = 0;
   std::uint64_t checksum_ = kFnv1aOffsetBasis;
+  // A reusable buffer for one encoded row.
   std::string row_;
 };
 
@@ -115,6 +118,7 @@ class OpenCheckpoint {
 
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family() const { return *handles_.back(); }
+  // Returns an iterator over the checkpoint's rows. It does not fill the block cache.
   [[nodiscard]] std::unique_ptr<rocksdb::Iterator> iterate() const {
     rocksdb::ReadOptions options;
     options.fill_cache = false;
@@ -148,6 +152,7 @@ struct SnapshotOnDisk {
     if (env.RenameFile(path, out).ok()) remove_tree(env, out).PermitUncheckedError();
   }
 
+  // Returns the path of the snapshot's RocksDB checkpoint.
   [[nodiscard]] std::string checkpoint() const { return path + "/checkpoint"; }
 
   rocksdb::Env& env;
@@ -157,6 +162,7 @@ struct SnapshotOnDisk {
   std::atomic<bool> should_delete_files{false};  // whether the destructor deletes the snapshot
 };
 
+// Reads the rows of a snapshot from its RocksDB checkpoint.
 class CheckpointReader final : public SnapshotReader {
  public:
   CheckpointReader(std::shared_ptr<const SnapshotOnDisk> stored,
@@ -191,6 +197,7 @@ class CheckpointReader final : public SnapshotReader {
 
 }  // namespace store_detail
 
+// Manages the directory in which a node keeps its snapshots.
 class SnapshotDirectory {
  public:
   SnapshotDirectory(rocksdb::Env& env, std::string path) : env_(env), path_(std::move(path)) {}
@@ -206,6 +213,7 @@ class SnapshotDirectory {
                                                const StoreGeneration& generation,
                                                const ClusterMembership& membership,
                                                const Sync& sync, const std::atomic<bool>& stop);
+  // Returns the metadata of the group's newest snapshot, or nullopt if it has none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest(GroupId group) const {
     const std::lock_guard lock(mutex_);
     const auto next_group = snapshots_.lower_bound({group + 1, Index{}});
@@ -252,6 +260,7 @@ class SnapshotDirectory {
     return name.size() > 1 && name.front() == '-' &&
            name.find_first_not_of("0123456789", 1) == std::string_view::npos;
   }
+  // Returns a directory path for snapshot `id` that does not exist yet.
   [[nodiscard]] std::string unused_path(Id id) const {
     const std::string plain = path_ + "/" + name_of(id);
     std::string path = plain;
@@ -388,6 +397,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   }
 
   rocksdb::Env& env_;
+  // A callback that returns an error if the disk has no space for more rows.
   CheckRoom check_room_;
   std::uint64_t finished_table_bytes_ = 0;  // total size of the finished table files
   std::string directory_;

@@ -15,13 +15,15 @@ namespace seshat {
 struct StoreMeasurements {
   std::uint64_t size_bytes = 0;       // total size of RocksDB's tables and memtables
   std::uint64_t free_disk_bytes = 0;  // free space of the file system
-  // The state machines' estimated bytes of live data, and of deleted or overwritten data on disk.
+  // Estimated sizes of the state machines' data on disk. `live_bytes` is current data, and
+  // `dead_bytes` is deleted or overwritten data.
   std::uint64_t live_bytes = 0;
   std::uint64_t dead_bytes = 0;
   // The memory that each cache and buffer uses.
   std::uint64_t row_cache_bytes = 0;
   std::uint64_t block_cache_bytes = 0;
   std::uint64_t write_buffers_bytes = 0;
+  // The memory used by applied changes that are not in RocksDB yet.
   std::uint64_t write_behind_bytes = 0;
   // Counters of RocksDB
   std::uint64_t compactions = 0;
@@ -31,6 +33,7 @@ struct StoreMeasurements {
   std::uint64_t block_cache_misses = 0;
 };
 
+// All statistics of a store: the periodic measurements, plus counters and timings.
 struct StoreStats : StoreMeasurements {
   std::uint64_t unsynced_age_ms = 0;     // age of the oldest write that is not durable
   std::uint64_t batches = 0;             // number of RocksDB batches with Raft log writes

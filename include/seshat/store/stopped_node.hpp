@@ -27,6 +27,7 @@
 
 namespace seshat {
 
+// A summary of the data directory of a node that is not running.
 struct StoppedNode {
   std::string data_dir;  // an absolute path
   NodeIdentity identity;

@@ -55,6 +55,7 @@ class StoreEvents {
   virtual void on_batch_end(bool /*has_time*/) {}
 };
 
+// The interface to a node's disk. Store implements it with RocksDB.
 class Storage : public LogStore, public Applier, public SnapshotStore {
  public:
   // ---- identity
@@ -69,6 +70,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
   virtual void set_removed() = 0;
+  // Records the shards that this node may take over after `seshat recover --shards`.
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
   // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
   // Stopping is useful if other nodes have a replica of the data.
@@ -85,7 +87,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // raft::Raft. Call it once for each open group.
   [[nodiscard]] virtual Result<raft::Restored> restore(GroupId group, StateMachine& machine) = 0;
   virtual void start(StoreEvents& events) = 0;
-  // Completes and reports all queued work. No callback follows.
+  // Completes all queued work and reports its results. No callback runs after stop() has returned.
   virtual void stop() = 0;
 
   // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.

@@ -52,6 +52,7 @@ namespace seshat {
 // A WAL filter that stops RocksDB's recovery at the first gap in the sequence numbers.
 class WalContinuity final : public rocksdb::WalFilter {
  public:
+  // Whether RocksDB replays the WAL records that pass the check, or ignores them.
   enum class Mode : std::uint8_t { kReplay, kCheckOnly };
 
   explicit WalContinuity(Mode mode) : mode_(mode) {}
@@ -72,13 +73,16 @@ class WalContinuity final : public rocksdb::WalFilter {
   [[nodiscard]] std::uint64_t next_sequence() const { return next_sequence_; }
   // Returns the WAL file that contains the last good record.
   [[nodiscard]] const std::string& file() const { return file_; }
+  // Returns whether the WAL's sequence numbers have a gap, which means that records are missing.
   [[nodiscard]] bool has_gap() const { return has_gap_; }
 
  private:
   Mode mode_;
+  // The highest sequence number at which the WAL can start without leaving a gap.
   std::uint64_t max_first_sequence_ = std::numeric_limits<std::uint64_t>::max();
   std::uint64_t first_sequence_ = 0;
   std::uint64_t next_sequence_ = 0;
+  // The WAL file that contains the last good record.
   std::string file_;
   bool has_gap_ = false;
 };
@@ -112,8 +116,8 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
                                    : WalProcessingOption::kContinueProcessing;
 }
 
-// Returns the sequence number up to which the database at `path` and its WAL lack no change. It
-// modifies no file.
+// Checks the WAL of the database at `path` for gaps, without modifying any file. Returns the
+// sequence number up to which all changes are present.
 [[nodiscard]] inline Result<WalCheckResult> examine_wal(
     const rocksdb::DBOptions& options, const std::string& path,
     const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
@@ -163,13 +167,16 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
-// How many bytes of zeros are written ahead of the WAL's end. A WAL record that combines hundreds
-// of Raft log writes must fit into them.
+// The size of the zero-filled area ahead of the WAL's end. The area must be large enough for one
+// WAL record that combines hundreds of Raft log writes.
 inline constexpr std::size_t kZeroFillBytes = 256 * 1024;
+// A WAL append larger than this does not write zeros ahead.
 inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
+// The file is not pre-filled with zeros while the mean size of recent appends exceeds this.
 inline constexpr std::size_t kBulkAppendMeanBytes = 48 * 1024;
 inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
 
+// A RocksDB WAL file that is filled with zeros ahead of its appends.
 class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
  public:
   using Status = rocksdb::IOStatus;
@@ -197,7 +204,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(
         std::min(size_bytes, kMaxPreallocationBytes));
   }
-  // Truncates the unused zeros and closes the file.
+  // Cuts off the zero-filled space after the written data, and closes the file.
   Status Close(const Options& options, Debug* debug) override {
     if (zero_fill_end_offset_ > appended_bytes_) {
       Status cut = Truncate(appended_bytes_, options, debug);
@@ -207,6 +214,8 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   }
 
  private:
+  // Extends the file with zeros before an append of `size_bytes`, so that the next appends need not
+  // grow it. Writes no zeros for bulk appends, or if the disk is full.
   Status zero_fill_ahead(std::size_t size_bytes, const Options& options, Debug* debug) {
     std::uint64_t from = std::max(appended_bytes_, zero_fill_end_offset_);
     appended_bytes_ += size_bytes;
@@ -229,7 +238,8 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     }
     return Status::OK();
   }
-  // Returns `written` unchanged. If it is an error, Close() will not truncate the file.
+  // Records whether a write has failed, and returns its status `written`. After a failure, Close()
+  // does not truncate the file.
   Status track_failure(Status written) {
     if (!written.ok()) zero_fill_end_offset_ = 0;
     return written;
@@ -243,6 +253,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   bool is_disk_full_ = false;          // the disk was full, so no more zeros are written
 };
 
+// A RocksDB file system that fills WAL files with zeros in advance, which makes their syncs faster.
 class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
  public:
   using FileSystemWrapper::FileSystemWrapper;
@@ -337,12 +348,13 @@ class DurableMark {
   }
 
  private:
+  // The distance between the file's slots, each of which holds one copy of the record.
   static constexpr std::size_t kSlotDistanceBytes = 4096;
   static constexpr std::size_t kSlotSizeBytes = 28;
   static constexpr std::string_view kMagic = "SESHMARK";
   static constexpr std::uint32_t kVersion = 2;
 
-  // One of the two copies of the mark in the file.
+  // A record of the last durable sequence number. The file holds two such records.
   struct Slot {
     bool is_valid = false;
     std::uint32_t version = 0;
@@ -352,6 +364,7 @@ class DurableMark {
   DurableMark(std::string path, std::unique_ptr<rocksdb::RandomRWFile> file)
       : path_(std::move(path)), file_(std::move(file)) {}
 
+  // Writes `sequence` to the next of the file's two records, without syncing.
   [[nodiscard]] Result<void> write(std::uint64_t sequence) {
     const rocksdb::Status status =
         file_->Write(next_slot_ * kSlotDistanceBytes, encode(sequence, version_));
@@ -360,6 +373,7 @@ class DurableMark {
     needs_sync_ = true;
     return {};
   }
+  // Encodes one record of the file: magic, version, sequence number and checksum.
   [[nodiscard]] static std::string encode(std::uint64_t sequence, std::uint32_t version = 1) {
     std::string bytes(kMagic);
     append_little_endian(bytes, version, 4);
@@ -380,6 +394,7 @@ class DurableMark {
     const std::string parent = std::filesystem::path(path).parent_path().string();
     return status.ok() ? store_detail::sync_directory(env, parent) : status;
   }
+  // Reads the file's two records, and takes the sequence number from the newest valid one.
   [[nodiscard]] Result<void> load() {
     std::array<Slot, 2> slots;
     for (std::size_t number = 0; number < slots.size(); ++number) {
@@ -406,6 +421,7 @@ class DurableMark {
     if (const rocksdb::Status status = file_->Sync(); !status.ok()) return io_error("sync", status);
     return {};
   }
+  // Reads one of the file's two records. A missing or damaged record is returned as not valid.
   [[nodiscard]] Result<Slot> read_slot(std::size_t number) {
     std::array<char, kSlotSizeBytes> buffer{};
     rocksdb::Slice bytes;
@@ -426,7 +442,9 @@ class DurableMark {
 
   std::string path_;
   std::unique_ptr<rocksdb::RandomRWFile> file_;
+  // The RocksDB sequence number up to which all changes are durable.
   std::uint64_t sequence_ = 0;
+  // The format version that is written to the file.
   std::uint32_t version_ = 1;
   // Which of the file's two records is written next. A power failure can damage only that record.
   std::size_t next_slot_ = 0;

@@ -31,6 +31,7 @@
 
 namespace seshat {
 
+// The write-behind buffer: holds the changes that are applied but not yet in RocksDB.
 class StoreBuffer {
  public:
   // Looks up `key` among the buffered changes. Returns nullopt if there is no change for it; the
@@ -55,9 +56,9 @@ class StoreBuffer {
     for (std::size_t i = 0; i < keys.size(); ++i) found[i].lookup = find(keys[i], found[i].value);
     return true;
   }
-  // write_count() returns how many batches have left the buffer for RocksDB. merge_count() returns
-  // how many batches of applied changes have entered the buffer.
+  // Returns how many batches were written from the buffer to RocksDB.
   [[nodiscard]] std::uint64_t write_count() const { return write_count_; }
+  // Returns how many batches of applied changes were added to the buffer.
   [[nodiscard]] std::uint64_t merge_count() const { return merge_count_; }
 
   // The changes that freeze() has set aside to be written to RocksDB.
@@ -102,7 +103,7 @@ class StoreBuffer {
   // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. The
   // memory is freed when the write rate drops.
   void release_frozen() {
-    RowTable done, spare;  // freed after unlocking
+    RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
     {
       const std::lock_guard lock(mutex_);
       ++write_count_;
@@ -132,6 +133,7 @@ class StoreBuffer {
   RowTable frozen_rows_;
   bool is_writing_frozen_rows_ = false;  // frozen_rows_ is not in RocksDB yet
   std::atomic<std::size_t> active_bytes_{0};
+  // The size of `frozen_rows_`, the rows that are being written to RocksDB.
   std::atomic<std::size_t> frozen_bytes_{0};
   // These counters are incremented under the lock, so a reader that sees changed rows also sees the
   // new count.

@@ -44,6 +44,7 @@
 
 namespace seshat {
 
+// Writes applied changes from the groups' buffers to RocksDB in the background (write-behind).
 class StoreWriter {
  public:
   using Clock = std::chrono::steady_clock;
@@ -56,6 +57,7 @@ class StoreWriter {
     std::function<void(std::size_t rows)> on_written;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
+  // The time until the next wake-up if no write is due.
   static constexpr std::chrono::hours kIdleWakeInterval{24};
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
@@ -93,8 +95,9 @@ class StoreWriter {
   [[nodiscard]] bool is_full(const StoreGroup& group) const {
     return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * limit_bytes_;
   }
-  // Waits until the buffer of `group` is no longer full; note_applied() has already requested a
-  // write. If large writes arrive faster than RocksDB flushes them, it also waits for a flush.
+  // Waits until the write-behind buffer of `group` has room. It relies on note_applied() to have
+  // requested the write that empties the buffer. If large writes arrive faster than RocksDB flushes
+  // them, it also waits for a flush.
   void wait_for_room(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_memtables(group.changed_bytes) && write_out(group)) {
       database.flush_if_room({&group.data.now()->family()});
@@ -138,9 +141,9 @@ class StoreWriter {
   // Writes all applied changes of `group` to RocksDB on the calling thread.
   [[nodiscard]] rocksdb::Status write_now(StoreDatabase& database, StoreGroup& group);
 
-  // Returns the time until changes of age `waited` must be written; negative if they are overdue.
-  // Each node writes once every interval, at its own offset on the `wall` clock. So while one node
-  // is busy writing, the others can still form a majority.
+  // Returns the time left until buffered changes must be written; negative if they are overdue.
+  // `waited` is their age, and `wall` is the wall-clock time. Each node writes once per `interval`,
+  // staggered by node id, so that the others can form a majority while one is busy writing.
   [[nodiscard]] static std::chrono::nanoseconds time_until_write(std::chrono::nanoseconds waited,
                                                                  std::chrono::nanoseconds interval,
                                                                  std::chrono::nanoseconds wall,
@@ -153,15 +156,17 @@ class StoreWriter {
   }
 
  private:
-  // The buffer may grow to this many times limit_bytes while the previous batch is written.
+  // While the previous batch is written, the buffer may grow to kMaxFillFactor * limit_bytes.
   static constexpr std::size_t kMaxFillFactor = 4;
-  // The most bytes that a WriteBatch needs for a row besides its key and value.
+  // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
   static constexpr std::size_t kRowOverheadBytes = 16;
 
   [[nodiscard]] static std::int64_t now_ns() {
     return std::chrono::nanoseconds(Clock::now().time_since_epoch()).count();
   }
+  // Starts writing the group's buffered changes to RocksDB.
   void begin(StoreDatabase& database, StoreGroup& group);
+  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::written on success.
   void write(StoreDatabase& database, StoreGroup& group,
              const std::shared_ptr<const StoreGeneration>& generation,
              const StoreBuffer::FrozenChanges& frozen);
@@ -179,14 +184,15 @@ class StoreWriter {
       const StoreBuffer::FrozenChanges& frozen);
 
   Options options_;
+  // The buffer size at which a group's changes are written without further delay.
   std::atomic<std::size_t> limit_bytes_{0};
   Callbacks callbacks_;
   std::mutex
       mutex_;  // guards the members below, and `is_writing_batch` and `is_sweeping` of each group
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
-  // The number of write_out() calls that wait to run their callback. No batch starts while any
-  // wait.
+  // The number of write_out() calls that are waiting to run their callback. No write batch starts
+  // until this number is 0.
   std::size_t waiting_callback_count_ = 0;
   WorkPool pool_;
 };
@@ -306,7 +312,7 @@ inline rocksdb::Status StoreWriter::write_frozen_changes(StoreDatabase& database
   options.memtable_insert_hint_per_batch = true;
   status = database.write(options, batch);
   if (!status.ok()) return status;
-  generation.cache().on_rows_written(rows);  // readers still find these rows in the buffer
+  generation.cache().on_rows_written(rows);  // until here, the write buffer hides stale rows
   generation.buffer().release_frozen();
   return status;
 }

@@ -72,8 +72,10 @@ class ContinuousImport {
 
  private:
   static constexpr std::chrono::milliseconds kPollInterval{5};
+  // The replication lag from which the import reports "catching up" instead of "in sync".
   static constexpr std::uint64_t kMaxLagBytes = 2 << 20;
 
+  // Converts `result` to an exit code with an error text.
   [[nodiscard]] static Answer answer_of(const Result<void>& result) {
     return result ? Answer{kDone} : refusal(result.error().text);
   }
@@ -182,6 +184,8 @@ class ContinuousImport {
               "repl-backlog-size 256mb");
   }
 
+  // Waits until every master has sent its RDB file. Sets `starts` to the positions at which their
+  // replication streams begin.
   [[nodiscard]] Answer await_dumps(std::vector<StreamPosition>& starts) {
     for (; starts.size() < replica_links_.size(); std::this_thread::sleep_for(kPollInterval)) {
       starts.clear();
@@ -198,6 +202,8 @@ class ContinuousImport {
     return {kDone};
   }
 
+  // Calls `visit` for each record to import from the masters' RDB dumps. `state` labels the
+  // progress reports.
   [[nodiscard]] Result<void> read_dumps(
       std::string_view state, const std::function<Result<void>(const backup::Record&)>& visit) {
     for (const auto& link : replica_links_) link->dump().rewind();
@@ -238,6 +244,7 @@ class ContinuousImport {
     return std::to_string((all_bytes - unread_bytes) * 100 / all_bytes) + "%";
   }
 
+  // Converts a backup record to commands, and writes them to the target.
   [[nodiscard]] Result<void> write(const backup::Record& record) {
     Result<void> done;
     commands_for_record(record, [&](const Words& words) {
@@ -264,6 +271,7 @@ class ContinuousImport {
 
   // ---- Following
 
+  // Applies the source's replicated writes to the target in a loop, until a check or a write fails.
   [[nodiscard]] Answer follow_writes() {
     for (next_master_check_at_ = {};;) {
       if (SteadyClock::now() >= next_master_check_at_) {
@@ -516,7 +524,8 @@ inline Result<void> await_last_write(const Options& options, ImportTarget& targe
     if (const auto read = target.read_progress_records(); !read) return refuse(read.error().text);
     masters = source.masters();
     std::string problem = masters ? missing_writes_reason(target, *masters) : masters.error().text;
-    // Check for Sentinels again: they may have been reconnecting during the first check.
+    // Check again that no Redis Sentinel monitors the source. The first check may have missed a
+    // Sentinel that was reconnecting.
     if (problem.empty()) problem = source.why_unsafe_to_pause(masters->front());
     if (problem.empty()) return {};
     if (SteadyClock::now() > deadline) return refuse(problem);

@@ -28,8 +28,8 @@ struct ReplayAction {
     kSelect,
     kWrite,
     kFunctions,  // a FUNCTION command that changes libraries; safe to repeat
-    // A slot migration, after which all keys must be copied again, because the writes of two
-    // masters have no common order.
+    // A slot has migrated between two masters. Their writes have no common order, so the import
+    // must copy all keys again.
     kSlotMigration,
     kUnsupported,
   };

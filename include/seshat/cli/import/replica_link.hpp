@@ -32,8 +32,11 @@
 
 namespace seshat::cli {
 
+// Connects to a Redis master as a replica (PSYNC), and stores the master's RDB file and later
+// writes in temporary files.
 class ReplicaLink {
  public:
+  // The progress of the replication from the source server.
   struct Status {
     std::optional<StreamPosition>
         stream_start;  // where the write stream begins; nullopt: not begun yet
@@ -179,6 +182,8 @@ class ReplicaLink {
                         is_final ? kRefused : kNotReachable);
   }
 
+  // Waits briefly for bytes from the master, and appends them to `input_`. Returns false if the
+  // link is stopping, has failed, or has been silent for too long.
   [[nodiscard]] bool receive() {
     const std::size_t before = input_.size();
     if (is_stopping_ || !check_result(master_.client->receive(input_, kAckIntervalMs)))
@@ -209,6 +214,7 @@ class ReplicaLink {
   std::string input_;
   detail::Answer link_error_;
   detail::Deadline idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
+  // A temporary file with the RDB dump that the master has sent.
   backup::Spool dump_;
   // State of the thread that calls next().
   resp::RequestParser parser_{resp::Limits::none()};

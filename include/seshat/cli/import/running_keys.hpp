@@ -39,8 +39,8 @@ class RunningServerKeys final : public backup::Source {
     if (options.skips_unsupported) skip_unsupported();
   }
 
-  // Connects to the masters, and reads their run ids, their functions, and which databases have
-  // keys.
+  // Connects to the source's Redis masters. Reads each master's run id, function libraries and list
+  // of non-empty databases.
   [[nodiscard]] Result<void> begin() {
     Result<std::vector<Master>> masters = source_.masters();
     if (!masters) return masters.error();
@@ -102,6 +102,7 @@ class RunningServerKeys final : public backup::Source {
         std::exchange(last_skip_report_, unsupported()) != unsupported())
       err << "seshat: left out: " << last_skip_report_ << "\n";
   }
+  // Describes the keys of unsupported types seen so far. Returns "" if there are none.
   [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
   [[nodiscard]] const backup::Info& info() const override { return info_; }
 
@@ -126,6 +127,7 @@ class RunningServerKeys final : public backup::Source {
   [[nodiscard]] std::string position() const {
     return cursor_ == "0" ? "" : databases_[database_index_].name() + ":" + cursor_;
   }
+  // Returns whether all keys of the last SCAN reply were read.
   [[nodiscard]] bool is_at_end_of_page() const {
     return unfetched_keys_.empty() && fetched_keys_.empty() && dump_parser_ == nullptr;
   }
@@ -153,6 +155,7 @@ class RunningServerKeys final : public backup::Source {
       return std::to_string(master) + "/" + std::to_string(database);
     }
   };
+  // A key of the source server, with its metadata and, once fetched, its value.
   struct Key {
     std::string name;
     std::size_t size_bytes = 0;
@@ -175,6 +178,7 @@ class RunningServerKeys final : public backup::Source {
     return Error{current_master().name() + " can't be read: " + why};
   }
 
+  // Sends a command to the master that is being scanned, and returns the reply.
   [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words) {
     return current_master().ask(words, timeout_ms_);
   }
@@ -253,6 +257,7 @@ class RunningServerKeys final : public backup::Source {
     return times;
   }
 
+  // Returns the number of the source database that is being read.
   [[nodiscard]] std::uint32_t database() const { return databases_[database_index_].database; }
   [[nodiscard]] const Master& current_master() const {
     return masters_[databases_[database_index_].master];
@@ -309,13 +314,14 @@ class RunningServerKeys final : public backup::Source {
     return true;
   }
 
+  // Fetches the values of the next batch of `unfetched_keys_` from the source, with GET or DUMP.
   [[nodiscard]] Result<void> read_values() {
     std::vector<Key> keys;
     std::string requests;
     for (std::size_t size_bytes = 0; !unfetched_keys_.empty() && size_bytes < kMaxFetchBytes;) {
       Key key = std::move(unfetched_keys_.back());
       unfetched_keys_.pop_back();
-      // The size of a collection is unknown until it is read, so it is read alone.
+      // Fetch a collection in a batch of its own, because its size is not known in advance.
       if (key.is_collection && !keys.empty()) {
         unfetched_keys_.push_back(std::move(key));
         break;
@@ -369,6 +375,8 @@ class RunningServerKeys final : public backup::Source {
     return true;
   }
 
+  // Fills `record` with the next elements of the current collection. Returns false if none are
+  // left.
   [[nodiscard]] Result<bool> next_collection_record(backup::Record& record) {
     backup::RdbElementReader& elements = dump_parser_->elements;
     const std::uint64_t before = elements.count();
@@ -405,6 +413,7 @@ class RunningServerKeys final : public backup::Source {
   std::unique_ptr<DumpParser> dump_parser_;
   std::string elements_buffer_;  // buffer for the elements of the last record returned
   backup::UnsupportedTypes unsupported_types_;
+  // The last printed description of skipped keys, kept to avoid printing it twice.
   std::string last_skip_report_;
 };
 

@@ -47,6 +47,7 @@ struct Master {
   std::unique_ptr<Client> client;
   std::string info = {};         // the server's reply to INFO
   std::string keyspace_id = {};  // fingerprint of the slots and databases copied from this server
+  // The first hash slot that this server owns in a Redis Cluster.
   std::int64_t first_slot = 0;
 
   [[nodiscard]] std::string name() const { return join_address(address.host, address.port); }
@@ -103,6 +104,7 @@ struct StreamPosition {
   friend bool operator==(const StreamPosition&, const StreamPosition&) = default;
 };
 
+// Finds the Redis servers that an import copies from, and connects to them.
 class ImportSource {
  public:
   explicit ImportSource(const Options& options)
@@ -203,6 +205,7 @@ class ImportSource {
   }
 
  private:
+  // Returns advice to append to the connection error `problem`, or "" if there is none.
   [[nodiscard]] std::string connection_error_hint(const std::string& problem) const {
     if (problem.find("certificate") != std::string::npos)
       return "; see --tls-ca-file and --tls-cert-file";
@@ -213,6 +216,8 @@ class ImportSource {
                : "";
   }
 
+  // Returns the servers to import from: all masters if `server` is part of a Redis Cluster,
+  // otherwise `server` itself.
   [[nodiscard]] Result<std::vector<Master>> masters_of(Master server) {
     if (server.info_value("cluster_enabled") == "1" && !server.is_seshat())
       return masters_of_cluster(server);

@@ -40,8 +40,8 @@ inline constexpr std::string_view kFailedWriteAdvice =
     ". If that is a limit, raise it on every node, and run this again. Otherwise, with --force, a "
     "new copy of all keys gets past this write";
 
-// The progress record of an import. Each shard stores one as text, which SESHAT.IMPORT calls the
-// shard's mark.
+// The progress of an import. Each shard stores this record as text. In the arguments of
+// SESHAT.IMPORT, that text is called a "mark".
 struct ImportProgress {
   // Whether the shard has the initial copy of all keys, and all writes up to `positions`.
   bool is_copy_complete = false;
@@ -69,6 +69,7 @@ struct ImportProgress {
   }
 };
 
+// Sends imported commands to the shards of the target cluster, each exactly once.
 class ImportTarget {
  public:
   struct QueuedCommand {
@@ -77,6 +78,7 @@ class ImportTarget {
     std::uint64_t offset = 0;  // replication offset after the command; 0 during the initial copy
     std::uint32_t database = 0;
   };
+  // The import state of one shard of the target cluster.
   struct Shard {
     std::string slot;  // any slot of the shard, used to route requests to it
     // The shard's serialized progress record; empty: no import is in progress.
@@ -149,7 +151,7 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // They can move until every shard stores an import progress record.
+  // Such moves are blocked only once every shard has stored an import progress record.
   [[nodiscard]] Result<void> check_shard_map_unchanged() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -197,6 +199,7 @@ class ImportTarget {
     std::uint32_t database = 0;
   };
 
+  // Queues an imported command for the shards that must execute it.
   [[nodiscard]] Result<void> add(const Command& command, Args args, const WriteOrigin& origin) {
     if (const auto excess = kv::too_large(command, args, limits_);
         excess != kv::TooLarge::kNothing) {
@@ -266,11 +269,12 @@ class ImportTarget {
   static constexpr std::size_t kBatchBytes = 1 << 20;
   static constexpr std::size_t kMaxBatchCommands = 2048;
 
+  // The commands that are sent to one shard together, and the import's progress after them.
   struct Batch {
     Shard* shard;
     ImportProgress progress;
     std::size_t count = 0;  // number of commands, taken from the front of the shard's queue
-    std::string text = {};  // the progress record `progress`, serialized
+    std::string text = {};  // the serialized form of `progress`
   };
 
   // Returns the options for the target cluster, with `force` set. With --follow, requests are
@@ -314,6 +318,8 @@ class ImportTarget {
     return {};
   }
 
+  // Queues the command `args` for the shard at `index`. Skips the command if the shard has already
+  // reached its replication offset.
   [[nodiscard]] Result<void> queue(std::size_t index, Args args, const WriteOrigin& origin) {
     Shard& shard = shards_[index];
     if (origin.offset != 0 && origin.offset <= shard.progress.positions[origin.master].offset)
@@ -336,6 +342,8 @@ class ImportTarget {
     return {};
   }
 
+  // Returns a batch of the shard's first queued commands, within the count and size limits. If
+  // `reached` is set, the batch also records how far it gets in the replication stream of `master`.
   [[nodiscard]] Batch next_batch(Shard& shard, std::size_t master,
                                  const StreamPosition* reached) const {
     Batch batch{&shard, shard.progress};
@@ -396,6 +404,7 @@ class ImportTarget {
 
   // The number of words in a SESHAT.IMPORT APPLYDB request that precede the batched commands.
   static constexpr std::size_t kRequestHeaderWords = 6;
+  // Encodes `batch` as a SESHAT.IMPORT APPLY or APPLYDB request, and appends it to `requests`.
   void append_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;
     if (!batch.progress.positions.empty()) batch.text = batch.progress.text(hex_16(++batch_id_));
@@ -415,13 +424,16 @@ class ImportTarget {
   // The target database for all keys. With nullopt, each key keeps its database number.
   const std::optional<std::uint32_t> target_database_;
   kv::Limits limits_;
+  // The shards' slots and databases as open() read them, to detect later changes.
   std::vector<std::int64_t> shard_map_at_open_;
   std::vector<Shard> shards_;
   std::map<std::uint64_t, std::size_t> shard_by_last_slot_;
   std::map<std::int64_t, std::size_t> shard_by_database_;
   std::size_t queued_commands_ = 0;
   std::size_t queued_bytes_ = 0;
+  // The id in the last batch's progress record. The ids start at a random number.
   std::uint64_t batch_id_ = std::uint64_t{std::random_device{}()} << 32;
+  // Whether the cluster has answered the last batch with a CONFLICT error.
   bool has_conflict_ = false;
 };
 

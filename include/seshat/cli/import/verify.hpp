@@ -37,6 +37,7 @@ namespace seshat::cli {
 class Comparison {
  public:
   enum Side : std::uint8_t { kSource, kTarget };
+  // The number of keys that differ between source and target, with some examples.
   struct Differences {
     std::uint64_t count = 0;
     std::vector<std::string> examples;
@@ -142,6 +143,7 @@ class Comparison {
     }
   }
 
+  // Encodes `element` in a normalized form, so that the source and the target can be compared.
   [[nodiscard]] static std::string bytes_to_compare(backup::Type type, backup::Element element) {
     std::string bytes;
     element.score += 0.0;  // normalizes a score of -0 to 0
@@ -156,6 +158,7 @@ class Comparison {
     return backup::serialize_stream_part(*part);
   }
 
+  // Appends a key's name, expiry time and digest to the bucket that the name's hash selects.
   void store(const Item& item) {
     auto& [spool, bytes] = buckets_[(fnv1a(item.name) >> 32) % buckets_.size()];
     backup::append_length_prefixed(item.name, bytes);

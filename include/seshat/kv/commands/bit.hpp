@@ -127,6 +127,8 @@ struct RangeArguments {
   std::optional<std::int64_t> end = {};
   bool in_bits = false;
 
+  // Resolves the range arguments to a range of bits in `text`. Negative positions count from the
+  // end.
   [[nodiscard]] BitRange of(const String& text) const {
     const auto size = static_cast<std::int64_t>(in_bits ? 8 * text.size() : text.size());
     const auto position = [&](std::int64_t given) {
@@ -245,7 +247,7 @@ inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, re
   return operations;
 }
 
-// An integer that can hold any signed or unsigned 64-bit number, and the sum of two.
+// An integer that can hold any signed or unsigned 64-bit number, and the sum of two such numbers.
 __extension__ using Int128 = __int128;
 
 inline Int128 read_field(String& text, const FieldOperation& field) {
@@ -333,6 +335,7 @@ inline void add_source(BitOperation operation, std::string_view data, std::strin
   combine(operation >= BitOperation::kDiff ? others : result, data, std::bit_or<>());
 }
 
+// Computes the final `result` of BITOP, after add_source() has merged all sources.
 inline void finish_bitop(BitOperation operation, std::string& result, std::string& others) {
   if (operation == BitOperation::kNot) {
     for (char& byte : result) byte = static_cast<char>(~byte);
@@ -474,6 +477,7 @@ inline void bitop(WriteCall& call) {
   if (call.checking()) return;
   std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
   if (*operation <= BitOperation::kOr) sources = arguments::distinct(sources);
+  // A second accumulator, for ONE, DIFF, DIFF1 and ANDOR; see add_source().
   std::string others;
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {

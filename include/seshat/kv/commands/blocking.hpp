@@ -65,6 +65,7 @@ inline void pop_from_first_list(WriteCall& call, list_commands::ListEnd end) {
   call.reply.raw(kNullArrayReply);
 }
 
+// Implements BZPOPMIN (if `is_lowest`) and BZPOPMAX.
 inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
   if (!check_timeout(call, call.args.back()) || call.checking()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
@@ -85,7 +86,7 @@ inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
   call.reply.raw(kNullArrayReply);
 }
 
-// These two WaitFunctions return a request's timeout in ms, from its last or its first argument.
+// Returns the timeout of a blocking request in ms, parsed from its last argument.
 [[nodiscard]] inline std::optional<std::uint64_t> timeout_from_last_arg(Args args) {
   std::string_view ignored;
   return timeout_ms(args.back(), ignored);

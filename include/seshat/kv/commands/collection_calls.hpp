@@ -79,6 +79,7 @@ inline constexpr std::uint64_t kElementOverheadBytes = 64;
 
 // ---- Reading ------------------------------------------------------------------------------------
 
+// Opens the collections that one read command uses, and tracks the command's work.
 class CollectionReader {
  public:
   CollectionReader(const ReadCall& call, const resp::Writer& reply)
@@ -110,8 +111,8 @@ class CollectionReader {
       read_status_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
     return read_status_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
-  // Returns whether the reply and the elements that the command holds are within the memory limit.
-  // If not, the reply is discarded, and the command should end.
+  // Returns whether the command is within its memory limit, which applies both to the reply and to
+  // the buffered elements. If not, the reply is discarded, and the command should end.
   [[nodiscard]] bool has_room() const {
     const std::uint64_t max_bytes = call_.budget.memory_bytes;
     return kept_bytes_ <= max_bytes && reply_.size() - reply_start_ <= max_bytes;
@@ -148,27 +149,31 @@ class CollectionReader {
   [[nodiscard]] bool has_wrong_type() const { return has_wrong_type_; }
 
  private:
+  // Charges `work_bytes` to the request's work budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool charge_work(std::uint64_t work_bytes) {
     const bool may_continue = call_.map.count_work(work_bytes);
     if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }
+  // A key that the command has read, remembered to detect whether it changes during the command.
   struct OpenedKey {
     std::string key;
     Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
     std::shared_ptr<void> contents;
     Collection* collection;
   };
+  // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. The key is read before the clock, and may change in
-  // between. So the expiry times get their own item in `opened_keys_`, which makes finish() recheck the
-  // key.
+  // Opens a hash whose fields can expire. The key may change between reading it and reading the
+  // clock, so finish() must recheck it. An extra item in `opened_keys_`, for the expiry times,
+  // forces that check.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiry(std::string_view key,
                                                             const StoredValue& value) {
     const ReadTimes times = call_.times();
-    // Use the hash's own timestamp if it is newer than `times`. During an import, both clocks in
-    // `times` are 0, and nothing expires.
+    // Choose the time against which fields expire: the state machine's time, or the hash's
+    // timestamp if that is later. During an import, both clocks in `times` are 0, and nothing
+    // expires.
     const std::uint64_t now_ms = times.now_ms == 0 && times.state_ms == 0
                                      ? 0
                                      : std::max(times.state_ms, value.created_at_ms);
@@ -198,6 +203,7 @@ class CollectionReader {
   const std::size_t reply_start_;
   std::vector<OpenedKey> opened_keys_;
   Lookup read_status_ = Lookup::kFound;
+  // The memory used by elements that the command holds outside its reply.
   std::uint64_t kept_bytes_ = 0;
   bool has_wrong_type_ = false;
 };
@@ -249,6 +255,7 @@ class ChangedValue {
   ChangedValue(const ChangedValue&) = delete;
   ChangedValue& operator=(const ChangedValue&) = delete;
 
+  // Returns whether the key could not be opened, for example because it holds another type.
   [[nodiscard]] bool is_refused() const { return contents_ == nullptr; }
   // Returns whether the key existed when it was opened.
   [[nodiscard]] bool existed() const { return existed_; }
@@ -293,6 +300,8 @@ class ChangedValue {
       if (call_.keys->cluster_version() >= ClusterVersion::k1_1) contents_->limit_erase_memory();
     }
   }
+  // Returns whether all reads of the collection have succeeded. If not, marks the log entry as
+  // failed.
   bool check_page_reads() {
     if (contents_ == nullptr) return true;
     const bool failed = contents_->failed();
@@ -302,6 +311,7 @@ class ChangedValue {
 
   WriteCall& call_;
   const std::string key_;
+  // Whether the key existed when it was opened.
   bool existed_ = false;
   std::optional<std::uint64_t> expires_at_ms_;
   std::unique_ptr<Contents<kType>> contents_;
@@ -328,6 +338,7 @@ class RandomNumbers {
     thread_local std::mt19937_64 any{std::random_device{}()};
     if (state_ == 0) state_ = any();
   }
+  // Returns a random number in [0, end).
   [[nodiscard]] std::uint64_t below(std::uint64_t end) { return splitmix64(state_) % end; }
   // Returns up to `count` distinct numbers below `end`, in ascending order. Floyd's algorithm needs
   // only one random number per result, however large `end` is.
@@ -340,6 +351,7 @@ class RandomNumbers {
   }
 
  private:
+  // The state of the splitmix64 generator.
   std::uint64_t state_;
 };
 
@@ -413,8 +425,8 @@ inline Lookup CollectionReader::finish() {
     call_.scratch.read_bytes += opened.collection->read_bytes();
     if (read_status_ == Lookup::kFound) read_status_ = opened.collection->problem();
   }
-  // Check that no key has changed, unless only one row was read, which is atomic. Failed reads are
-  // checked too, because pages that changed during the read can look damaged.
+  // Check that no key changed during the read. Reading a single row is atomic and needs no check. A
+  // failed read is checked too, because a concurrent change can make pages look damaged.
   if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
   if (!has_pages && opened_keys_.size() < 2) return read_status_;
   const std::uint64_t hits = call_.scratch.hits;

@@ -23,6 +23,7 @@ namespace seshat {
 
 namespace collections {
 
+// Returns the order in which a collection of this type stores its elements.
 [[nodiscard]] constexpr Order order_of(ValueType type) {
   if (type == ValueType::kList) return Order::kPosition;
   if (type == ValueType::kStream) return Order::kKey;
@@ -69,6 +70,7 @@ namespace collections {
                                                   collections::Collection& collection) {
   using collections::Direction;
   using collections::Element;
+  // Redis' default limits for its compact encodings, listpack and intset.
   constexpr std::uint64_t kMaxHashFields = 512;
   constexpr std::uint64_t kMaxIntegers = 512;
   constexpr std::uint64_t kMaxMembers = 128;

@@ -41,6 +41,7 @@ namespace seshat::function_commands {
 struct Header {
   std::string_view source;  // the library's code after the first line, including the line break
   std::string_view name;
+  // Why the line is invalid; empty if it is valid.
   std::string problem = {};
 };
 
@@ -59,6 +60,7 @@ inline std::string_view without_quotes(std::string_view text) {
   return has_quotes ? text.substr(1, text.size() - 2) : text;
 }
 
+// Parses the first line of a library, such as "#!lua name=mylib".
 inline Header read_header(std::string_view code) {
   constexpr std::string_view kName = "name=";
   if (code.size() > script_commands::kMaxScriptBytes) {
@@ -142,9 +144,9 @@ inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_vi
 
 // ---- Changes ------------------------------------------------------------------------------------
 
-// Adds libraries to `store`, and saves it. On failure, writes an error reply, saves nothing and
-// returns false. `quote` surrounds library names in errors. With many shards, loading the same code
-// again is no error, because clients send it to every master.
+// Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
+// and returns false. `quote` is the quotation mark for library names in errors. With several
+// shards, loading the same code twice is allowed, because clients send the code to every master.
 inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<NewLibrary> added,
                           bool replaces, std::string_view quote) {
   for (const NewLibrary& next : added) {
@@ -291,6 +293,7 @@ Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLib
   return Lookup::kFound;
 }
 
+// Replies with the error "reply too large", and records that the read has exceeded its limit.
 inline void refuse_large_reply(const ReadCall& call, resp::Writer& reply) {
   call.scratch.is_exceeded = true;
   reply.error(
@@ -298,6 +301,7 @@ inline void refuse_large_reply(const ReadCall& call, resp::Writer& reply) {
       "LIBRARYNAME");
 }
 
+// The options of FUNCTION LIST.
 struct ListOptions {
   std::optional<std::string_view> pattern;
   bool with_code = false;
@@ -381,6 +385,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
+// Implements FUNCTION STATS.
 inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   std::vector<FunctionLibrary> libraries;
   const Lookup lookup = read_all_libraries(call, libraries);
@@ -440,12 +445,14 @@ inline std::string_view read_only_call_error(std::string_view command,
 
 #ifdef SESHAT_WITH_LUA
 
+// Builds the Script that executes the FCALL request `args`. `code` is the function's library.
 inline script::Script script_of(Args args, const FoundFunction& function, std::string_view code) {
   script::Script script = script_commands::script_of(args, function.sha1, read_header(code).source);
   script.function = function.name;
   return script;
 }
 
+// Executes FCALL or FCALL_RO as part of a log entry.
 inline void apply(WriteCall& call) {
   const Batch& rows = call.keys->batch();
   FoundFunction function;
@@ -473,8 +480,8 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   if (refusal.empty()) refusal = read_only_call_error(call.args[0], function);
   if (!refusal.empty()) return refuse(reply, refusal);
   std::string code;
-  // If the code is missing, the library was replaced after the lookup above, and the read is
-  // retried.
+  // Read the library's code. If it is missing, the library was replaced after the lookup above, so
+  // return kNotInMemory, which makes the command run again.
   if (const Lookup read = read_library_code(call.map, function.sha1, code);
       read != Lookup::kFound) {
     return read == Lookup::kAbsent ? Lookup::kNotInMemory : read;
@@ -485,8 +492,8 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Stubs for builds without Lua. apply() is never called, because such a node does not announce
-// support for scripts.
+// Stubs for builds without Lua. Such a node does not announce support for scripts, so its log never
+// contains an entry that calls apply().
 inline void apply(WriteCall& call) { call.keys->fail(); }
 
 inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {

@@ -50,6 +50,7 @@ using sorted_set_commands::ScoredMember;
 
 enum class DistanceOrder : std::uint8_t { kNone, kNearestFirst, kFarthestFirst };
 
+// The parsed arguments of GEOSEARCH, GEORADIUS and their variants.
 struct GeoQuery {
   geohash::Area area;
   std::optional<std::string_view> center_member =
@@ -277,6 +278,7 @@ inline bool parse_georadiusbymember(Args args, SearchVariant variant, GeoQuery& 
 
 // ---- Searching
 
+// A member that a geo search has found.
 struct GeoMatch {
   std::string member;
   double score = 0;
@@ -302,7 +304,9 @@ inline std::vector<GeoMatch> find_matches(CollectionReader& in, SortedSet& set,
   // Maximum number of members to check on a thread that must not be delayed. Checking one member
   // takes 1 to 2 microseconds.
   constexpr std::uint64_t kMaxQuickCandidates = 2000;
+  // The work charged to the command's budget for each member that the search examines.
   constexpr std::uint64_t kWorkPerCandidate = 1000;
+  // With COUNT, the matches are sorted and trimmed when they exceed 2 * (COUNT + this number).
   constexpr std::size_t kMaxSurplusMatches = 1000;
   std::vector<GeoMatch> found;
   std::size_t peak_matches = 0;
@@ -360,6 +364,7 @@ inline void reply_coordinate(resp::Writer& reply, double degrees) {
   reply.raw("," + text + "\r\n");
 }
 
+// Writes a location as an array of longitude and latitude.
 inline void reply_place(resp::Writer& reply, const Place& place) {
   reply.array(2);
   reply_coordinate(reply, place.longitude);

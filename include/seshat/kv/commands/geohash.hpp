@@ -33,6 +33,7 @@
 namespace seshat::geohash {
 
 inline constexpr double kMaxLongitude = 180;
+// The latitude limit of the Web Mercator projection, which Redis also uses.
 inline constexpr double kMaxLatitude = 85.05112878;
 
 // A position on the earth, in degrees.
@@ -113,6 +114,8 @@ struct Cell {
   bool operator==(const Cell&) const = default;
 
  private:
+  // Returns the degrees that grid row or column `number` covers, on an axis from -max_degrees to
+  // max_degrees.
   [[nodiscard]] DegreeRange degree_range(std::uint32_t number, double max_degrees) const {
     const auto cells = static_cast<double>(1U << precision);
     const auto at = [&](double edge) {
@@ -122,6 +125,7 @@ struct Cell {
   }
 };
 
+// Returns the geohash grid cell that contains `place`, with `precision` bits per coordinate.
 inline Cell cell_of(const Place& place, int precision, double max_latitude = kMaxLatitude) {
   const auto cells = static_cast<double>(1U << precision);
   const auto number = [&](double degrees, double max_degrees) {

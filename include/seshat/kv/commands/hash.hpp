@@ -25,6 +25,7 @@ namespace seshat::hash_commands {
 // A hash that a write command has opened for modification.
 using ChangedHash = ChangedValue<ValueType::kHash>;
 
+// The parts of a hash that a reply lists.
 enum class ReplyContent : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.

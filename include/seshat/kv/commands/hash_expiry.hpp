@@ -147,6 +147,7 @@ class ExpiryChange {
   ExpiryChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> expires_at_ms)
       : keys_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
+  // Returns whether the new expiry time has already passed, so that setting it deletes the fields.
   [[nodiscard]] bool deletes_fields() const {
     return expires_at_ms_ && *expires_at_ms_ <= keys_.expiry_cutoff_ms();
   }
@@ -163,6 +164,7 @@ class ExpiryChange {
                      : hash_->set_expiry(field, expires_at_ms_);
     return deletes_fields() ? kFieldDeleted : 1;
   }
+  // Sets the name of the keyspace event, and stores the hash if it has changed.
   void save() {
     keys_.set_event_names(event_name());
     if (has_changed_) hash_.save();
@@ -175,6 +177,8 @@ class ExpiryChange {
   bool has_changed_ = false;
 };
 
+// Sets the expiry time of each hash field in `fields`, if `flags` allow it; nullopt removes the
+// expiry time. Replies with one result code per field.
 inline void change_expiries(WriteCall& call, ChangedHash& hash, Args fields,
                             std::optional<std::uint64_t> expires_at_ms,
                             const key_commands::ExpireFlags& flags = {}) {

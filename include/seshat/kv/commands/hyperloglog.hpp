@@ -58,6 +58,7 @@
 
 namespace seshat {
 
+// A HyperLogLog in Redis' string format, with sparse or dense encoding.
 class HyperLogLog {
  public:
   static constexpr std::size_t kRegisters = 16'384;
@@ -146,6 +147,7 @@ class HyperLogLog {
   }
   UpdateResult raise_sparse(std::size_t index, std::uint8_t value, RunCursor& start);
   UpdateResult raise_dense(std::size_t index, std::uint8_t value);
+  // Merges adjacent runs of equal value in the sparse encoding.
   void join_runs(std::size_t at);
 
   std::string bytes_;
@@ -206,11 +208,14 @@ inline std::uint64_t murmur_hash64a(std::string_view bytes) {
   return hash ^ hash >> kShift;
 }
 
+// The register that an element hashes to, and the value to which the element raises that register.
 struct RegisterUpdate {
   std::size_t index;
   std::uint8_t value;
 };
 
+// Hashes `element`, and returns the register that it selects and the candidate value for that
+// register.
 inline RegisterUpdate register_update_for(std::string_view element) {
   constexpr int kIndexBits = 14;
   const std::uint64_t hash = murmur_hash64a(element);
@@ -243,6 +248,7 @@ inline double sigma(double x) {
   return sum;
 }
 
+// Computes the correction term of Ertl's estimator for registers that have the maximum value.
 inline double tau(double x) {
   if (x == 0 || x == 1) return 0;
   double sum = 1 - x;
@@ -319,6 +325,7 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 // element is first checked against a decoded copy of the registers, which is faster than searching
 // the sparse encoding.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
+  // The minimum number of elements for which decoding a copy of the registers pays off.
   constexpr std::size_t kMinElementsForCopy = 100;
   const bool has_copy = elements.size() >= kMinElementsForCopy;
   const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;

@@ -106,6 +106,7 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
                   : call.reply.error("ERR a write has failed: " + problem);
 }
 
+// Implements SESHAT.IMPORT APPLY, whose batch of imported commands may change any database.
 inline void apply_to_all_databases(WriteCall& call) { apply_batch(call, std::nullopt); }
 
 // Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database. Its

@@ -97,6 +97,7 @@ inline bool flags_allow_expiry(const ExpireFlags& flags,
   return !(flags.lt && old_expiry_ms && new_expiry_ms >= static_cast<std::int64_t>(*old_expiry_ms));
 }
 
+// Implements EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
 inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
   ExpireFlags flags;
   if (!parse_expire_flags(call, flags)) return;
@@ -501,6 +502,7 @@ inline constexpr auto kObjectCommands = in_group("generic", std::to_array<Comman
      .complexity = "O(1)", .summary = "Always returns 1", .arguments = "key"},
 }));
 
+// The commands that work on keys of any type.
 inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
     {.name = "copy", .write = &copy, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "RW access"}, .since = "6.2.0", .complexity = "O(1)",

@@ -60,6 +60,7 @@ inline void reply_elements(resp::Writer& reply, const std::vector<std::string>& 
 
 enum class IfKeyMissing : std::uint8_t { kCreate, kIgnore };
 
+// Implements LPUSH, RPUSH, LPUSHX and RPUSHX.
 inline void push(WriteCall& call, ListEnd end, IfKeyMissing if_absent) {
   if (call.checking()) return;
   ChangedList list(call, call.args[1]);

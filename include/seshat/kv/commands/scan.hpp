@@ -50,13 +50,19 @@ inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 // An oversized section, whose key hashes may all be equal, is divided into parts by a second hash.
 // A cursor without kCursorMagic, such as 0, is taken as a key position.
 inline constexpr int kHashBits = 48;
+// How many top bits of a key's hash the cursor contains.
 inline constexpr int kSectionHashBits = 17;
-inline constexpr int kPartBits = 6;  // bits that select a part of an oversized section
+inline constexpr int kPartBits = 6;  // cursor bits that subdivide a hash range with many keys
+// The number of low bits of a cursor that hold kCursorMagic, which marks the cursor as valid.
 inline constexpr int kCursorMagicBits = 16;
 inline constexpr std::uint64_t kCursorMagic = 0x5ca7;
 inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;  // exclusive upper bound of cursors
+// SCAN splits a section (a range of key hashes) into this many parts if it is too large for one
+// reply.
 inline constexpr std::uint64_t kPartsPerSection = 1ULL << kPartBits;
+// The number of sections. A section consists of the keys that share a slot and a hash prefix.
 inline constexpr std::uint64_t kSectionCount = std::uint64_t{kSlotCount} << kSectionHashBits;
+// The number of key hashes in a section: the keys that share a slot and a hash prefix.
 inline constexpr std::uint64_t kPositionsPerSection = 1ULL << (kHashBits - kSectionHashBits);
 static_assert(kSectionCount << (kPartBits + kCursorMagicBits) == kCursorEnd);
 // Size limit for returning a section (the keys that share a slot and a hash prefix) in one SCAN
@@ -66,8 +72,8 @@ inline constexpr std::uint64_t kMaxSectionRows = 256;
 // A decoded SCAN cursor: the point at which the scan continues.
 struct DecodedCursor {
   std::uint64_t position = 0;  // position in the scan order: a key's slot and hash
-  // Which part to read next, if the key range at `position` is too large for one reply; otherwise
-  // 0.
+  // The number of the next part to read. A key range is split into parts only if it is too large
+  // for one reply; otherwise this is 0.
   std::uint64_t part = 0;
 
   // Returns the index of the cursor's section: the keys that share a slot and a hash prefix.
@@ -133,8 +139,8 @@ class DatabaseRowFilter {
     if (key_parts.copy == 0 && key_parts.number == *database_number_) {
       return key_parts.position < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
-    // This row is not one of the database's keys, so seek to where its next keys can be. Within a
-    // slot, rows are sorted by database number.
+    // This row belongs to no key of the scanned database, so seek to the next position where the
+    // database can have keys. Within a slot, rows are sorted by database number.
     const std::uint64_t slot = key_parts.position >> 48;
     const bool comes_later = key_parts.copy == 0 && key_parts.number < *database_number_;
     const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
@@ -187,17 +193,23 @@ class ScanWorkMeter {
                                 std::string_view record) {
     return charge_up_to(position, kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
   }
+  // Charges a scan's fixed cost, and the slots passed up to `position`. Returns false if the work
+  // budget is exceeded.
   [[nodiscard]] bool charge_scan_end(std::uint64_t position) {
     return charge_up_to(position, kWorkPerScan);
   }
 
  private:
+  // The costs that a scan charges to the request's work budget.
   static constexpr std::uint64_t kWorkPerScan = 10'000;
   static constexpr std::uint64_t kWorkPerRow = 400;
   static constexpr std::uint64_t kWorkPerKeyByte = 8;
-  // Cost of passing one slot, which includes skipping deleted rows and rows of other databases.
+  // The work that a scan is charged for each hash slot that it crosses. It covers skipping deleted
+  // rows and rows of other databases.
   static constexpr std::uint64_t kWorkPerSlot = 250;
 
+  // Charges `work_bytes`, plus the work for each slot that the scan has passed to reach `position`.
+  // Returns false if the work limit is exceeded. Only scans in a transaction or script are charged.
   [[nodiscard]] bool charge_up_to(std::uint64_t position, std::uint64_t work_bytes) {
     const std::uint64_t before =
         std::exchange(current_slot_, std::max(current_slot_, position >> kHashBits));
@@ -271,10 +283,12 @@ class KeyFilter {
     glob_.allow(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
     return glob_.matches(pattern_, key);
   }
+  // Returns whether pattern matching has exceeded its work limit.
   [[nodiscard]] bool is_too_slow() const { return glob_.is_exhausted(); }
 
  private:
   static constexpr std::uint64_t kGlobStepsPerKey = 256;
+  // The extra pattern-matching work that is allowed for each byte of a key.
   static constexpr std::uint64_t kGlobStepsPerByte = 32;
 
   std::string_view pattern_;

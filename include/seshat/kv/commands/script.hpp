@@ -58,6 +58,7 @@ class ReadOnlyScriptCache {
   }
 
  private:
+  // The limit for the total size of the cached scripts. A full cache is cleared.
   static constexpr std::size_t kMaxSizeBytes = 4 << 20;
   static constexpr std::size_t kEntryOverheadBytes = 200;  // approximate overhead of a map entry
 

@@ -118,6 +118,7 @@ std::uint64_t add_members(Collection& set, const Names& members) {
   return set.put_all(elements);
 }
 
+// Implements SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
 inline void store_set_operation(WriteCall& call, SetOperation operation) {
   if (call.checking()) return;
   Members members;

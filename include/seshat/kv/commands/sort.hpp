@@ -31,7 +31,7 @@ struct SortQuery {
   bool is_alphabetic = false;
   std::int64_t offset = 0;
   std::int64_t limit = -1;                          // negative: no limit
-  std::optional<std::string_view> by_pattern = {};  // a BY pattern without `*` disables sorting
+  std::optional<std::string_view> by_pattern = {};  // BY pattern; without `*`, nothing is sorted
   // The patterns of the GET options. If there are none, SORT returns the elements themselves.
   std::vector<std::string_view> get_patterns = {};
   std::optional<std::string_view> destination_key = {};
@@ -74,8 +74,8 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
   return true;
 }
 
-// Substitutes `element` into a BY or GET pattern and returns the string or hash field so named.
-// Returns nullopt if that value does not exist or its key has the wrong type.
+// Substitutes `element` into a BY or GET pattern, and returns the string or hash field that the
+// result refers to. Returns nullopt if that value does not exist or its key has the wrong type.
 inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::string_view pattern,
                                                   std::string_view element) {
   if (pattern == "#") return std::string(element);
@@ -99,6 +99,7 @@ inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::str
   return std::string(hash->value());
 }
 
+// Returns the elements of the list, set or sorted set `key`, as the input of SORT.
 inline std::vector<std::string> elements_of(CollectionReader& in, std::string_view key,
                                             bool is_descending) {
   std::vector<std::string> elements;

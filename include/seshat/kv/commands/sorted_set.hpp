@@ -240,6 +240,7 @@ inline void reply_member(resp::Writer& reply, std::string_view member, double sc
   if (with_score) reply.double_number(score);
 }
 
+// Answers ZRANGE and its variants. `implied` holds the options that the command's name implies.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
                           const ImpliedRangeOptions& implied) {
   const auto query = parse_range(call.args.subspan(2), implied, reply);
@@ -289,6 +290,7 @@ inline void remove_range(WriteCall& call, RangeKind range_kind) {
 
 // ---- Ranks
 
+// Implements ZRANK and ZREVRANK.
 inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction from) {
   const bool is_reverse = from == Direction::kBackward;
   const bool with_score = call.args.size() == 4;
@@ -423,6 +425,8 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
 
 // ---- ZPOPMIN and others
 
+// Removes and returns up to `count` members: the lowest-scored if `is_min`, else the
+// highest-scored.
 inline std::vector<ScoredMember> pop_from(const WriteCall& call, SortedSet& set, bool is_min,
                                           std::uint64_t count) {
   std::vector<ScoredMember> popped;
@@ -436,6 +440,7 @@ inline std::vector<ScoredMember> pop_from(const WriteCall& call, SortedSet& set,
   return popped;
 }
 
+// Implements ZPOPMIN and ZPOPMAX.
 inline void pop(WriteCall& call, bool is_min) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   const bool has_count = call.args.size() == 3;

@@ -61,6 +61,8 @@ inline bool parse_weights(Args texts, SetOperationQuery& query, resp::Writer& re
   return true;
 }
 
+// Parses the options WEIGHTS, AGGREGATE and WITHSCORES into `query`. On failure, writes an error
+// reply and returns false.
 inline bool parse_combine_options(Args options, bool stores_result, SetOperationQuery& query,
                                   resp::Writer& reply) {
   const bool is_weighted = query.operation != SetOperation::kDifference;
@@ -119,6 +121,7 @@ struct Source {
   [[nodiscard]] std::uint64_t size() const {
     return set != nullptr ? set->size() : sorted_set != nullptr ? sorted_set->size() : 0;
   }
+  // Returns the score of `member`, or nullopt if it is absent. Members of a plain set have score 1.
   [[nodiscard]] std::optional<double> score(std::string_view member) const {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;

@@ -35,7 +35,7 @@ using collections::StreamId;
 inline constexpr std::string_view kInvalidId =
     "ERR Invalid stream ID specified as stream command argument";
 
-// Which end of an id range an argument specifies.
+// Says whether an argument is the start or the end of an id range.
 enum class RangeEnd : std::uint8_t { kFirst, kLast };
 
 // ---- Trimming
@@ -200,6 +200,7 @@ class TrimParser {
 
   [[nodiscard]] const TrimOptions& parsed_options() const { return options_; }
   [[nodiscard]] bool failed() const { return failed_; }
+  // Writes an error reply and sets failed(). Always returns true.
   bool fail(std::string_view error) {
     reply_.error(error);
     failed_ = true;
@@ -247,6 +248,7 @@ class TrimParser {
   }
 
  private:
+  // Parses the option MAXLEN or MINID with its threshold, and advances `at` past them.
   bool parse_threshold(std::size_t& at, bool by_length) {
     if (options_.strategy != TrimOptions::Strategy::kNone) {
       return fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
@@ -396,6 +398,7 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
   return xread_arguments;
 }
 
+// Parses XREAD or XREADGROUP without replying. Returns nullopt if the arguments are invalid.
 inline std::optional<XreadArguments> try_parse_xread(Args args) {
   std::string unused;
   resp::Writer reply(unused, resp::Protocol::kResp2);
@@ -453,6 +456,7 @@ inline void begin_xread_reply(resp::Writer& reply, std::size_t streams) {
   reply.protocol() == resp::Protocol::kResp3 ? reply.map(streams) : reply.array(streams);
 }
 
+// Begins one stream's part of an XREAD or XREADGROUP reply. The caller writes the entries next.
 inline void begin_stream_reply(resp::Writer& reply, std::string_view key) {
   if (reply.protocol() == resp::Protocol::kResp2) reply.array(2);
   reply.bulk(key);
@@ -476,6 +480,7 @@ inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Write
   return static_cast<std::uint64_t>(count);
 }
 
+// Implements XRANGE and XREVRANGE.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction direction) {
   using stream_arguments::RangeEnd;
   const bool forward = direction == Direction::kForward;

@@ -24,6 +24,7 @@
 
 namespace seshat::stream_group_commands {
 
+// The parsed arguments of XDELEX or XACKDEL.
 struct DeletionArguments {
   std::string reference_policy;  // "KEEPREF", "DELREF" or "ACKED"; empty means KEEPREF
   std::vector<StreamId> ids;

@@ -77,6 +77,7 @@ inline std::string no_group_error(std::string_view group, std::string_view key) 
          std::string(key) + "'";
 }
 
+// Returns the error text for an unknown subcommand or a wrong number of arguments.
 inline std::string syntax_error(std::string_view command, std::string_view subcommand) {
   constexpr std::size_t kMaxQuotedBytes = 128;
   return "ERR unknown subcommand or wrong number of arguments for '" +
@@ -129,7 +130,7 @@ inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
   return options;
 }
 
-// The stream and the group that a subcommand of XGROUP names.
+// The stream and consumer group on which an XGROUP subcommand operates.
 struct XgroupTarget {
   explicit XgroupTarget(WriteCall& call) : stream(call, call.args[2]) {
     if (stream.is_refused()) return;
@@ -401,8 +402,10 @@ class Claimer {
   Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const ClaimOptions& options)
       : call_(call), stream_(stream), group_(group), options_(options), entries_(call.reply) {}
 
+  // Returns the claimed entries, encoded for the reply.
   [[nodiscard]] BufferedArray& entries() { return entries_; }
 
+  // The outcome of an attempt to claim one stream entry.
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
   // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if any.
   // If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.

@@ -84,6 +84,7 @@ class ConsumerNameCache {
   std::string cached_name_;
 };
 
+// Writes the reply to the summary form of XPENDING.
 inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   reply.array(4);
   reply_count(reply, group.pending_count());
@@ -233,6 +234,7 @@ inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
   entries.write_to(reply);
 }
 
+// Writes a consumer group's XINFO fields "last-delivered-id", "entries-read" and "lag".
 inline void describe_group_progress(Stream& stream, ConsumerGroup& group, resp::Writer& reply) {
   reply.bulk("last-delivered-id");
   reply_id(reply, group.last_id());

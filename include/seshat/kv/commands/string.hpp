@@ -58,6 +58,7 @@ class CommonSubsequence {
   [[nodiscard]] static bool is_quick_to_compute(std::string_view first, std::string_view second) {
     return table_bytes(first, second) <= kMaxQuickTableBytes;
   }
+  // Returns the size of the dynamic programming table for the LCS of the two strings.
   [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
     return first.size() * words_for(second) * sizeof(Word);
   }
@@ -92,7 +93,9 @@ class CommonSubsequence {
     for (std::size_t j = 1; j <= second.size(); ++j)
       lcs_length_ += lcs_grows_at(first.size(), j) ? 1U : 0U;
   }
+  // Returns the length of the longest common subsequence.
   [[nodiscard]] std::size_t size() const { return lcs_length_; }
+  // Returns the longest common subsequence.
   [[nodiscard]] std::string text() const {
     std::string text;
     std::vector<Match> found = matches();
@@ -124,7 +127,9 @@ class CommonSubsequence {
  private:
   using Word = std::uint64_t;
   static constexpr std::size_t kWordBits = 64;
+  // The size limit of the dynamic programming table of LCS.
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
+  // An LCS whose table is at most this large counts as quick to compute.
   static constexpr std::size_t kMaxQuickTableBytes = 512U << 10;
   [[nodiscard]] static std::size_t words_for(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;

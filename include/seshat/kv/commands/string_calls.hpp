@@ -40,8 +40,8 @@ namespace string_calls_detail {
   return has_changed ? Lookup::kNotInMemory : lookup;
 }
 
-// Checks that the pages (stored chunks) that `text` has read belong to the value that the log entry
-// `mod_index` wrote. Returns kFound if they do.
+// Checks that `key` was not changed while `text` read its pages (stored chunks). `mod_index` is the
+// log index of the key's last write before the read. Returns kFound if the key is unchanged.
 [[nodiscard]] inline Lookup verify_pages(const ReadCall& call, std::string_view key,
                                          Index mod_index, const String& text) {
   call.scratch.read_bytes += text.read_bytes();

@@ -55,6 +55,7 @@ class TrialBatch final : public Batch {
     changes_[std::string(key)].emplace(value);
   }
   void erase(std::string_view key) override { changes_[std::string(key)].reset(); }
+  // Discards all changes of this batch.
   void undo() override { changes_.clear(); }
 
   [[nodiscard]] auto take_changes() { return std::exchange(changes_, {}); }
@@ -66,8 +67,8 @@ class TrialBatch final : public Batch {
 
 // Applies one log entry of a two-phase commit.
 struct CommitSteps {
-  // The maximum number of prepared transactions. Every log entry is checked against all their
-  // locks.
+  // The maximum number of prepared transactions. The number is limited because every log entry is
+  // checked against the locks of all prepared transactions.
   static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
   Keyspace& keys;
@@ -77,6 +78,7 @@ struct CommitSteps {
       run_commands;
   std::function<Budget(const Operation&, std::size_t size_bytes)> budget_of;
 
+  // Applies one step of a two-phase commit to this shard.
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<CommitStep> step = commit_step_of(operation);
     if (!step) return damaged_step_error();
@@ -114,6 +116,7 @@ struct CommitSteps {
            !keys.failed();
   }
 
+  // Returns whether all watched keys are unchanged and, for MSETNX, none of the keys exists.
   [[nodiscard]] bool preconditions_hold(const CommitStep& step, const TransactionRecord& part) {
     const auto is_unchanged = [this](const auto& watched) {
       return keys.is_unchanged(watched.first, watched.second);
@@ -152,6 +155,8 @@ struct CommitSteps {
     return inlined;
   }
 
+  // Runs the prepare phase of a two-phase commit: tries this shard's commands without keeping their
+  // changes. If they succeed, stores the transaction and locks its keys.
   [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
                                         const TransactionRecord& part) {
     if (guard->prepared.size() >= kMaxPreparedTransactions) return Outcome{Outcome::Kind::kRetry};
@@ -171,6 +176,8 @@ struct CommitSteps {
     return outcome;
   }
 
+  // Runs this shard's commands of a multi-shard transaction, and stores the decision to commit if
+  // they succeed. Returns kRetry if the transaction was already aborted.
   [[nodiscard]] Result<Outcome> commit(const CommitStep& step, const Operation& operation,
                                        const TransactionRecord& part) {
     if (step.id.stamp <= guard->max_aborted_stamp)
@@ -185,12 +192,15 @@ struct CommitSteps {
     return outcome;
   }
 
+  // Aborts a transaction unless it has committed. The outcome is 1 if it has committed, otherwise
+  // 0.
   [[nodiscard]] Outcome abort(TransactionId id) {
     if (Guard::find(guard->committed, id) != nullptr) return {Outcome::Kind::kInteger, 1};
     guard.abort_up_to_stamp(id.stamp, keys.unlimited_rows());
     return {Outcome::Kind::kInteger, 0};
   }
 
+  // Ends a prepared transaction: executes it if it has committed, and releases its locks.
   [[nodiscard]] Result<Outcome> finish_transaction(const CommitStep& step) {
     const OpenTransaction* prepared = Guard::find(guard->prepared, step.id);
     if (prepared == nullptr) return Outcome{};

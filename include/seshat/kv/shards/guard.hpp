@@ -31,7 +31,9 @@
 
 namespace seshat {
 
+// The key of the row that stores which Redis keys the shard owns.
 inline constexpr std::string_view kOwnershipKey = "\x7a";
+// The first key byte of the rows that store multi-shard transactions.
 inline constexpr char kTransactionPrefix = '\x7b';
 // The key of the row that stores Guard::max_aborted_stamp and Guard::last_refused_index.
 inline constexpr std::string_view kRefusalsKey = "\x7c";
@@ -55,7 +57,7 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
 // lock.
 struct ReadWriteSet {
   struct Key {
-    KeyUnit unit;            // the key's slot in database 0, or else its database
+    KeyUnit unit;            // the key's slot if the key is in database 0; otherwise its database
     std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `unit`
 
     friend auto operator<=>(const Key&, const Key&) = default;
@@ -84,8 +86,11 @@ struct ReadWriteSet {
 // A multi-shard transaction that is prepared in this shard, or whose commit decision this shard
 // stores.
 struct OpenTransaction {
+  // The two-phase commit step that prepared or committed the transaction.
   CommitStep step;
+  // The log index of `step`.
   Index index;
+  // The keys that the transaction locks.
   ReadWriteSet locks;
 };
 
@@ -94,7 +99,9 @@ struct Guard {
   // Whether a request may run now, must wait for its keys, or must be routed again.
   enum class Verdict : std::uint8_t { kFree, kWait, kMoved };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
+  // The number of buckets into which `last_refused_index` groups the client connections.
   static constexpr std::uint32_t kPipelineBuckets = 64;
+  // A log index above all real ones. As the `last` argument of is_locked(), it includes all locks.
   static constexpr Index kMaxLockIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
@@ -102,8 +109,9 @@ struct Guard {
   Transactions committed;  // transactions whose commit decision this shard stores
   // Transactions whose TransactionId::stamp is at most this value can no longer commit.
   std::uint64_t max_aborted_stamp = 0;
-  // The index of the last refused log entry for each bucket of client connections. Later pipelined
-  // writes are refused too, so that they stay in order.
+  // The index of the last refused log entry, for each bucket of client connections. After a
+  // refusal, the connection's later pipelined writes are refused too, so that they can't overtake
+  // the refused write.
   std::array<Index, kPipelineBuckets> last_refused_index{};
   std::uint64_t version = 0;  // counts the changes of this state since the process started
 
@@ -116,6 +124,8 @@ struct Guard {
             ownership->role != Ownership::Role::kReceiving &&
             routing_epoch >= std::max(ownership->changed_in, ownership->rules_since));
   }
+  // Checks whether this shard serves the keys in `used`. Returns kMoved if the request must be
+  // routed again, kWait if a move blocks the keys, and otherwise kFree.
   [[nodiscard]] Verdict check_ownership(const ReadWriteSet& used,
                                         std::uint64_t routing_epoch) const {
     const Ownership& own = *ownership;
@@ -135,11 +145,14 @@ struct Guard {
       return each->index <= last && each->locks.conflicts_with(used);
     });
   }
+  // Returns whether a request may use the keys in `used` now: this shard must own them, and they
+  // must not be locked. Ignores locks that were taken after the log index `last`.
   [[nodiscard]] Verdict check(const ReadWriteSet& used, std::uint64_t routing_epoch,
                               Index last = kMaxLockIndex) const {
     const Verdict verdict = check_ownership(used, routing_epoch);
     return verdict == Verdict::kFree && is_locked(used, last) ? Verdict::kWait : verdict;
   }
+  // Returns the log index of the newest prepared transaction, or 0 if there is none.
   [[nodiscard]] Index newest_lock_index() const {
     Index newest;
     for (const auto& each : prepared) newest = std::max(newest, each->index);
@@ -163,12 +176,15 @@ class SharedGuard {
     if (published_version_ != current_guard_->version) refresh();
     return current_guard_;
   }
+  // Returns whether any keys were locked or moved after the version of `guard`.
   [[nodiscard]] bool has_changed_since(const Guard& guard) const {
     return last_change_version_ > guard.version;
   }
+  // Returns whether a change of the shard's key ownership was announced after `guard` was current.
   [[nodiscard]] bool has_moved_since(const Guard& guard) const {
     return last_move_version_ > guard.version;
   }
+  // Returns whether a key in `used` may have been locked after the version of `guard`.
   [[nodiscard]] bool was_locked_since(const Guard& guard, const ReadWriteSet& used) const {
     return std::ranges::any_of(used.keys, [&](ReadWriteSet::Key key) {
       return last_lock_versions_[key.unit % last_lock_versions_.size()] > guard.version;
@@ -177,11 +193,13 @@ class SharedGuard {
 
   // ---- Called on the thread that applies entries
   void announce_move(std::uint64_t version) { last_move_version_ = last_change_version_ = version; }
+  // Tells readers that the Guard with this `version` will change the locks on the keys in `locks`.
   void announce_locks(const ReadWriteSet& locks, std::uint64_t version) {
     for (const ReadWriteSet::Key key : locks.keys)
       last_lock_versions_[key.unit % last_lock_versions_.size()] = version;
     last_change_version_ = version;
   }
+  // Makes `guard`, the shard's key ownership and locks, visible to other threads.
   void publish(const std::shared_ptr<const Guard>& guard) {
     if (published_version_ == guard->version) return;
     const std::lock_guard lock(mutex_);
@@ -190,6 +208,7 @@ class SharedGuard {
   }
 
  private:
+  // Replaces the event loop's Guard with the most recently published one.
   void refresh() const {
     const std::lock_guard lock(mutex_);
     current_guard_ = published_guard_;
@@ -197,8 +216,11 @@ class SharedGuard {
 
   mutable std::shared_ptr<const Guard> current_guard_ = std::make_shared<const Guard>();
   std::atomic<std::uint64_t> published_version_{0};
+  // The version of the Guard in which key locks or key ownership last changed.
   std::atomic<std::uint64_t> last_change_version_{0};
+  // The Guard version at which the shard's key ownership last changed.
   std::atomic<std::uint64_t> last_move_version_{0};
+  // For each bucket of slots and databases, the Guard version that last locked one of its keys.
   std::array<std::atomic<std::uint64_t>, 1024> last_lock_versions_{};
   mutable std::mutex mutex_;  // protects `published_guard_`
   std::shared_ptr<const Guard> published_guard_;

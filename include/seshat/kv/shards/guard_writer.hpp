@@ -19,8 +19,10 @@ namespace seshat {
 class GuardWriter {
  public:
   [[nodiscard]] const Guard* operator->() const { return guard_.get(); }
+  // Returns the object through which readers see the shard's key locks and ownership.
   [[nodiscard]] const SharedGuard& shared() const { return shared_guard_; }
 
+  // Loads the shard's key ownership, locks and open transactions from its stored rows.
   [[nodiscard]] Result<void> restore(const OrderedMap& map) {
     Guard guard;
     Ownership ownership;
@@ -39,10 +41,13 @@ class GuardWriter {
   }
 
   // ---- Batches
+  // Begins a batch of log entries. undo() restores the Guard to its state at this call.
   void begin_batch() { guard_before_batch_.reset(); }
+  // Restores the key locks and key ownership from before the current batch.
   void undo() {
     if (guard_before_batch_) guard_ = std::exchange(guard_before_batch_, nullptr);
   }
+  // Makes the current key locks and key ownership visible to readers.
   void publish() { shared_guard_.publish(guard_); }
 
   // ---- Entries
@@ -79,6 +84,8 @@ class GuardWriter {
     const ReadWriteSet& locks = add_transaction(mutable_guard(), step, operation, index).locks;
     if (locks.writes) shared_guard_.announce_locks(locks, version_);
   }
+  // Deletes the records of these prepared or committed transactions, which releases any key locks
+  // that they hold.
   void close_transactions(std::span<const TransactionId> ids, Batch& rows) {
     const auto is_closed = [&](const auto& each) {
       return std::ranges::find(ids, each->step.id) != ids.end();
@@ -88,6 +95,7 @@ class GuardWriter {
     std::erase_if(guard.committed, is_closed);
     for (const TransactionId id : ids) rows.erase(transaction_key(id));
   }
+  // Records that transactions with a TransactionId::stamp up to `stamp` can no longer commit.
   void abort_up_to_stamp(std::uint64_t stamp, Batch& rows) {
     if (stamp <= guard_->max_aborted_stamp) return;
     mutable_guard().max_aborted_stamp = stamp;
@@ -113,12 +121,16 @@ class GuardWriter {
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
+  // Stores the state that decides which later entries are refused: the highest aborted transaction
+  // timestamp, and the last refused log index of each bucket of client connections.
   void write_refusals(Batch& rows) const {
     std::string row;
     append_big_endian(row, guard_->max_aborted_stamp, 8);
     for (const Index index : guard_->last_refused_index) append_big_endian(row, index.value, 8);
     rows.put(kRefusalsKey, row);
   }
+  // Loads the record of aborted transactions and refused log entries into `guard`. Returns false if
+  // the row is unreadable or damaged.
   [[nodiscard]] static bool read_refusals(const OrderedMap& map, Guard& guard) {
     std::string row;
     const Lookup lookup = map.get(kRefusalsKey, row);
@@ -147,7 +159,9 @@ class GuardWriter {
   std::shared_ptr<const Guard> guard_ = std::make_shared<const Guard>();
   // The Guard that undo() restores; null if this batch has not changed the Guard.
   std::shared_ptr<const Guard> guard_before_batch_;
+  // This batch's modifiable copy of the Guard, which readers can't see until publish().
   Guard* unpublished_guard_ = nullptr;
+  // The last version number that was given to a Guard.
   std::uint64_t version_ = 0;
   SharedGuard shared_guard_;
 };

@@ -58,7 +58,9 @@ class MoveSteps {
   using Kind = MoveStep::Kind;
   using Role = Ownership::Role;
   using UnownedRows = Outcome::UnownedRows;
+  // The outcomes of a successful and of a failed step.
   static constexpr Outcome::Kind kDone = Outcome::Kind::kOk;
+  // The outcome of a move step that is refused, for example because it is out of sequence.
   static constexpr Outcome::Kind kFailed = Outcome::Kind::kNone;
 
   [[nodiscard]] Outcome::Kind apply_step(const MoveStep& step) {
@@ -88,6 +90,8 @@ class MoveSteps {
     return kDone;
   }
 
+  // Makes this shard the source or the target of a key move. Returns kRetry if the shard is busy
+  // with another move or an import.
   [[nodiscard]] Outcome::Kind begin_move(const MoveStep& step) {
     if (ownership_.role != Role::kIdle || state_.is_importing) return Outcome::Kind::kRetry;
     ownership_.move = step.move;
@@ -104,7 +108,8 @@ class MoveSteps {
     if (step.is_new_shard) erase_scripts_and_functions();
     return kDone;
   }
-  // Returns a hash of the internal numbers of the moving databases. A flush changes the hash.
+  // Returns a hash of the ids that the moving databases have in row keys. FLUSHDB and FLUSHALL
+  // assign new ids, and so change the hash.
   [[nodiscard]] std::uint64_t numbers() const {
     std::uint64_t hash = 0;
     for (const auto& [number, database] : databases_of(ownership_.keys, state_))
@@ -127,11 +132,13 @@ class MoveSteps {
     for (collections::ByteReader in(step.rows); !in.at_end() && !keys_.failed();)
       row.read(in) ? visit(row) : keys_.fail();
   }
+  // Returns the current move's key counter for `database`, and creates the counter if needed.
   [[nodiscard]] KeyCount& key_count_of(std::uint32_t database) {
     const auto found = std::ranges::find(ownership_.counts, database, &KeyCount::database);
     return found != ownership_.counts.end() ? *found
                                             : ownership_.counts.emplace_back(KeyCount{database});
   }
+  // Writes or erases a row that the source shard has sent. Row keys get this shard's database id.
   void receive_row(MovedRow& row) {
     const std::uint32_t number = state_.databases.number(row.database);
     if (const std::optional<ValueKeyParts> place = parse_value_key(row.key)) {
@@ -148,6 +155,8 @@ class MoveSteps {
       row.key.replace(kPageDatabaseOffset, 4, big_endian(number).data() + 4, 4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
+  // Stores or deletes the main row of a key that is moving to this shard. `number` is this shard's
+  // internal id of the key's database.
   void receive_value(const std::string& key, const MovedRow& row, std::uint32_t number) {
     KeyCount& count = key_count_of(row.database);
     StoredValue value;
@@ -216,6 +225,7 @@ class MoveSteps {
             .detail = ownership_.role == Role::kIdle ? UnownedRows::kGone : old_rows};
   }
 
+  // Records that the moved keys have left this shard (if `is_source`) or now belong to it.
   void change_owner(const MoveStep& step, bool is_source) {
     ownership_.absent =
         is_source ? ownership_.absent + ownership_.keys : ownership_.absent - ownership_.keys;
@@ -240,9 +250,11 @@ class MoveSteps {
     keys_.report_all_changed();
     if (is_source) return;
     keys_.schedule_expiry_scan(0);
-    // A key that was watched while it was absent may have existed in the other shard.
+    // Restart the record of deleted keys that WATCH relies on. A key that was absent at WATCH may
+    // since have existed in the source shard, which this shard can't know.
     if (state_.removals_since != Index{}) state_.removals_since = keys_.index();
   }
+  // Starts deleting the rows that this shard has kept after their keys moved to another shard.
   [[nodiscard]] Outcome::Kind release_old_rows() {
     if (ownership_.role != Role::kKeeping) return kDone;
     ownership_.role = Role::kIdle;
@@ -263,6 +275,7 @@ class MoveSteps {
       keys_.renumber_database();
     }
   }
+  // Deletes the rows listed in `step`, which a key move has left behind in this shard.
   [[nodiscard]] Outcome::Kind purge(const MoveStep& step) {
     if (ownership_.role != Role::kPurging) return kFailed;
     for_each_row(step, [this](const MovedRow& row) {

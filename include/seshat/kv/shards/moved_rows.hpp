@@ -34,13 +34,14 @@ namespace seshat {
 struct MovedRow {
   std::string key;
   std::optional<std::string> value = {};  // nullopt: the row was erased
-  // The row's database, as passed to SELECT. For a script, this holds its ScriptStore::Source
-  // instead.
+  // The row's database, as passed to SELECT. If the row stores a Lua script, this field holds the
+  // script's ScriptStore::Source instead.
   std::uint32_t database = 0;
 
   [[nodiscard]] std::size_t size_bytes() const {
     return 16 + key.size() + (value ? value->size() : 0);
   }
+  // Appends the encoded row to `out`.
   void append_to(std::string& out) const {
     collections::append_varint(out, database);
     collections::append_varint(out, key.size());
@@ -61,6 +62,7 @@ using MovedRows = std::deque<MovedRow>;
 // The databases whose keys move. Maps each internal database number to the index used by SELECT.
 using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 
+// Returns the databases that contain `keys`, as a map from internal number to SELECT index.
 [[nodiscard]] inline MovedDatabases databases_of(const KeySet& keys, const MachineState& state) {
   MovedDatabases databases;
   if (!keys.slots.empty()) databases[state.databases.number(0)] = 0;
@@ -154,6 +156,7 @@ class RowScanner {
   }
 
  private:
+  // The fixed amount that each scanned row is charged against `remaining_bytes_`.
   static constexpr std::int64_t kRowCostBytes = 128;
 
   void append_row(std::string_view row, std::string_view value, std::uint32_t database,
@@ -174,6 +177,7 @@ class RowScanner {
     return next == databases_.end() ? first_row_from(slot + 1, 1)
                                     : first_row_key_at(next->first, std::uint64_t{slot} << 48);
   }
+  // Continues the scan of value rows, and appends those of the moving keys to `rows`.
   [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
     bool ok = true;
     const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
@@ -224,8 +228,11 @@ class RowScanner {
   std::string next_row_;
   std::deque<std::string> unread_collections_;  // row key prefixes of the unread collections
   std::string next_page_;  // the next page to read in the first unread collection
+  // The collections that add_renamed_collection() has queued, so that none is queued twice.
   std::set<std::string> renamed_collections_;
+  // How many more bytes the current read() may process.
   std::int64_t remaining_bytes_ = 0;
+  // The shard's applied index at the time of the last read.
   Index last_read_index_;
   bool was_flushed_ = false;
 };
@@ -236,14 +243,15 @@ class PurgeScanner {
  public:
   explicit PurgeScanner(const KeySet& keys) : scanner_(keys) {}
 
+  // Returns whether the scanner has read from the shard at least once.
   [[nodiscard]] bool has_begun() const { return scanner_.last_read_index() != Index{}; }
   [[nodiscard]] bool is_finished() const {
     return scanner_.was_flushed() ||
            (scanner_.has_read_all_values() && scanner_.has_read_all_pages());
   }
 
-  // Reads about `size_bytes` of data, and appends the rows to delete, without their values. Returns
-  // false if `map` can't be read.
+  // Scans about `size_bytes` of `map`, and appends the keys of the rows that must be deleted to
+  // `rows`. Returns false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     MovedRows found;
     if (!scanner_.read(map, size_bytes, found)) return false;
@@ -271,10 +279,12 @@ class CodeScanner {
  public:
   explicit CodeScanner(bool with_functions) : includes_functions_(with_functions) {}
 
+  // Starts another scan, to find the scripts and functions that were added since the last one.
   void begin_pass() { has_listed_rows_ = false; }
   [[nodiscard]] bool is_finished() const { return has_listed_rows_ && remaining_rows_.empty(); }
 
-  // Appends about `size_bytes` of rows. Returns false if `map` can't be read.
+  // Reads about `size_bytes` of the remaining rows from `map`, and appends them to `rows`. Returns
+  // false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     if (!std::exchange(has_listed_rows_, true)) list_rows(map);
     for (; !remaining_rows_.empty() && size_bytes != 0; remaining_rows_.pop_front()) {
@@ -298,6 +308,7 @@ class CodeScanner {
     return lookup == Lookup::kFound ? std::optional(std::move(value)) : std::nullopt;
   }
 
+  // Fills `remaining_rows_` with the row keys of all scripts and, if wanted, function libraries.
   void list_rows(const OrderedMap& map) {
     constexpr std::size_t kSha1Bytes = 20;
     remaining_rows_.clear();
@@ -317,7 +328,9 @@ class CodeScanner {
   const bool includes_functions_;
   MovedRows remaining_rows_;  // rows that this pass has yet to read; their values are not set
   std::set<std::pair<std::string, std::uint32_t>> sent_rows_;
+  // Whether the current pass has already filled `remaining_rows_`.
   bool has_listed_rows_ = false;
+  // Whether all reads have succeeded so far.
   bool ok_ = true;
 };
 
@@ -326,11 +339,13 @@ class CodeScanner {
 // access to the keys long before that.
 class ChangeRecorder final : public Batch, public KeyObserver {
  public:
+  // The size limit for recorded changes. The key move fails if they exceed it.
   static constexpr std::size_t kMaxBytes = 32 << 20;
   struct Changes {
-    // The changed rows, sorted by row key. So a page precedes the row that schedules its deletion.
+    // The changed rows, sorted by row key. This order puts a collection's page before the row that
+    // schedules the page's deletion.
     std::map<std::string, MovedRow> rows;
-    std::deque<std::string> renamed;  // row key prefixes of the pages of renamed collections
+    std::deque<std::string> renamed;  // for each renamed collection, the key prefix of its pages
   };
 
   // ---- Called on the event loop
@@ -344,6 +359,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   // installed or too many changes accumulate.
   [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_number_ == move; }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+  // Removes and returns the row changes that have been published so far.
   [[nodiscard]] Changes take() {
     const std::lock_guard lock(mutex_);
     size_bytes_ = 0;
@@ -358,6 +374,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     databases_ = databases_of(keys_, state);
     undo();
   }
+  // Makes the current batch's recorded changes available to take().
   void publish() {
     if (rows_.empty()) return;
     const std::lock_guard lock(mutex_);
@@ -400,6 +417,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   void on_key(std::uint32_t database, std::string_view key) override {
     is_key_moving_ = keys_.has(unit_of(database, slot_of(key)));
   }
+  // Records the page prefixes of a renamed collection, if its key is moving to another shard.
   void on_rename(const StoredValue& value) override {
     if (is_key_moving_) add_page_prefixes(value, renamed_collections_);
   }
@@ -414,6 +432,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     batch_bytes_ += row.size_bytes() + sizeof(row);
     rows_.push_back(std::move(row));
   }
+  // Discards the published changes, and starts recording for the key move `move` (0: none).
   void restart(std::uint64_t move) {
     move_number_ = move;
     published_changes_ = {};
@@ -433,17 +452,25 @@ class ChangeRecorder final : public Batch, public KeyObserver {
 
   // The state of the batch that is being applied
   Batch* batch_ = nullptr;
+  // The id of the key move for which this batch's changes are recorded.
   std::uint64_t batch_move_number_ = 0;
+  // The slots and databases that are moving to another shard.
   KeySet keys_;
   MovedDatabases databases_;
+  // Whether the key that was accessed last is moving to another shard.
   bool is_key_moving_ = false;
+  // The rows of moving keys that this batch has changed.
   std::vector<MovedRow> rows_;
   std::deque<std::string> renamed_collections_;
   std::size_t batch_bytes_ = 0;  // total size of `rows_`
+  // Whether changes were dropped because the batch was too large. The move must then copy the keys
+  // again.
   bool has_lost_rows_ = false;
 
   std::mutex mutex_;  // held while the members below change
+  // The id of the key move whose changes are being recorded; 0: none.
   std::atomic<std::uint64_t> move_number_{0};
+  // The approximate memory usage of `published_changes_`.
   std::atomic<std::size_t> size_bytes_{0};
   Changes published_changes_;
 };

@@ -27,12 +27,14 @@ namespace seshat {
   return keys.empty() ? KeyScope{Kind::kNone} : KeyScope{Kind::kSlot, slot_of(keys[0])};
 }
 
+// Returns the identifier under which `key` is locked: its slot or database, and a nonzero hash.
 [[nodiscard]] inline ReadWriteSet::Key lock_of(std::uint32_t database, std::string_view key) {
   return {unit_of(database, slot_of(key)), static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
 }
 
 namespace read_write_set_detail {
 
+// Marks all keys of `database` as used. For database 0, marks all keys of the shard.
 inline void add_database(ReadWriteSet& used, std::uint32_t database) {
   database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({unit_of(database, 0)});
 }
@@ -63,12 +65,14 @@ inline void add_command(ReadWriteSet& used, Args args, std::uint32_t database, K
     add_command(used, *command, args, database, scope);
 }
 
+// Adds the watched keys and the command keys of an encoded transaction to `used`.
 inline void add_transaction(ReadWriteSet& used, Args arguments, KeyScope scope) {
   const TransactionRecord record = read_transaction(arguments).value_or(TransactionRecord{});
   for (const auto& [key, token] : record.watched) used.keys.push_back(lock_of(token.database, key));
   for (const auto& [database, args] : record.commands) add_command(used, args, database, scope);
 }
 
+// Adds to `used` the keys of an outbox operation: the Redis commands that SQL transactions queued.
 inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
   const outbox::Record record = outbox::read_record(operation.arguments).value_or(outbox::Record{});
   used.writes = true;
@@ -80,6 +84,7 @@ inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
 
 }  // namespace read_write_set_detail
 
+// Returns the keys that a command reads and writes.
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Command& command, Args args,
                                                     std::uint32_t database, KeyScope scope) {
   ReadWriteSet used;

@@ -43,12 +43,16 @@ namespace seshat {
   return {};
 }
 
+// Makes the shards of a surviving node consistent with each other during a recovery.
 class RecoveredShards {
  public:
   // Keeps references to `map` and `plan`, both of which the recovery modifies.
   RecoveredShards(ShardMap& map, RecoveryPlan& plan) : map_(map), plan_(plan) {}
 
+  // Loads the surviving replica of shard `id`, and replays its log.
   [[nodiscard]] Result<void> add(GroupId id, const Survivor::Group& group);
+  // Finishes the prepared multi-shard transactions: commits those with a surviving commit decision,
+  // and aborts the others. Also records which transactions were partly lost.
   [[nodiscard]] Result<void> resolve_transactions();
   // Assigns each slot and database to the shard that has the newest complete copy of its keys. Also
   // raises the map's epoch above every epoch that a shard knows, and fills RecoveryPlan::restarts.
@@ -57,6 +61,7 @@ class RecoveredShards {
  private:
   using Role = Ownership::Role;
 
+  // The working copy of one shard, on which the recovery replays the shard's log.
   struct Shard {
     explicit Shard(const OrderedMap& disk) : rows(disk) {}
 
@@ -81,12 +86,13 @@ class RecoveredShards {
     KeyUnits assigned_keys;  // slots and databases that the shard gets in the new cluster
   };
 
+  // What the surviving shards know about one multi-shard transaction.
   struct Transaction {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
     std::set<GroupId> shards;  // the shards that take part in the transaction
-    // The shards whose share of the transaction has survived. A shard that writes is mapped to the
-    // first key of its commands.
+    // The shards whose part of the transaction has survived. If a part writes, the map's value
+    // holds the first key of the part's commands.
     std::map<GroupId, std::vector<std::string>> surviving_parts;
     std::set<GroupId> finished_shards;
   };
@@ -95,12 +101,19 @@ class RecoveredShards {
     return Error{"the keys of a shard can't be read"};
   }
 
+  // Records what a two-phase commit entry in the log of shard `id` reveals about its transaction.
   void record_commit_step(GroupId id, const Operation& operation);
+  // Records a committed multi-shard transaction as torn if some shards have lost their part of it.
   void record_if_partly_lost(const Transaction& transaction);
+  // Computes which slots and databases the shard stores, and which it serves.
   [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, Shard& shard);
+  // Returns the shard with the newest data of a slot or database, or null if there is none.
   [[nodiscard]] Shard* shard_with_newest_copy(KeyUnit unit);
+  // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`.
   [[nodiscard]] bool was_received_empty(GroupId owner, KeyUnit unit) const;
+  // Updates the shard's ownership record, key counts and map entry to match its assigned keys.
   [[nodiscard]] Result<void> rewrite_ownership(GroupId id, Shard& shard, const KeyUnits& lost);
+  // Recounts the keys that are assigned to the shard, and stores the counts in the shard's state.
   [[nodiscard]] static Result<void> count_keys(Shard& shard);
 
   ShardMap& map_;
@@ -313,8 +326,8 @@ inline Result<void> RecoveredShards::assign_keys() {
   return {};
 }
 
-// Rewrites the shard's ownership, key counts and map entry to match the keys assigned to it.
-// Deletes the leftover rows of `lost` slots. Rows of slots that go to another shard stay until the
+// Rewrites the shard's ownership, key counts and entry in the shard map to match its assigned keys.
+// Deletes the leftover rows of `lost` slots. Rows of slots assigned to another shard stay until the
 // restarted node purges them.
 inline Result<void> RecoveredShards::rewrite_ownership(GroupId id, Shard& shard,
                                                        const KeyUnits& lost) {

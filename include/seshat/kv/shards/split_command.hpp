@@ -21,6 +21,7 @@
 
 namespace seshat {
 
+// Splits a command among shards, and merges their replies.
 class SplitCommand {
  public:
   using Words = TransactionQueue::Words;
@@ -39,7 +40,7 @@ class SplitCommand {
     if (!key_scope::is_divisible(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
       add(keys.empty() ? "" : keys.front(), args.subspan(1));
-    } else if ((args.size() - 1) % step != 0) {  // let one shard reply MSET's arity error
+    } else if ((args.size() - 1) % step != 0) {  // MSET lacks a value: one shard reports it
       add(args[1], std::array{args[1], args[2], args[1]});
     } else {
       for (std::size_t at = 1; at < args.size(); at += step) add(args[at], args.subspan(at, step));
@@ -104,7 +105,8 @@ class SplitCommand {
     }
   }
 
-  // Removes the first line of a reply, and returns its number: an integer, or the size of an array.
+  // Removes the first line of a RESP reply, and returns the number in that line: the value of an
+  // integer, or the size of an array.
   static std::int64_t take_number(std::string_view& reply) {
     const std::int64_t number =
         resp::parse_integer(reply.substr(1, reply.find('\r') - 1)).value_or(0);
@@ -120,6 +122,7 @@ class SplitCommand {
     return sum;
   }
 
+  // Merges the shards' arrays of 0s and 1s. An element is 1 only if it is 1 in every array.
   static void merge_with_logical_and(Replies& replies, resp::Writer& out) {
     const std::int64_t count = take_and_sum_numbers(replies) / std::ssize(replies);
     out.array(static_cast<std::size_t>(count));
@@ -127,6 +130,8 @@ class SplitCommand {
       out.integer(take_and_sum_numbers(replies) == std::ssize(replies) ? 1 : 0);
   }
 
+  // Merges the shards' replies to RANDOMKEY: writes one of the returned keys at random, or null if
+  // there is none.
   static void pick_random_reply(const Replies& replies, resp::Writer& out) {
     std::vector<std::string_view> keys;
     for (const auto& [shard, reply] : replies) {

@@ -16,6 +16,7 @@
 
 namespace seshat {
 
+// Splits a transaction or command among the shards of its keys, and merges the shards' replies.
 class TransactionParts {
  public:
   // One shard's share of the transaction.
@@ -82,6 +83,7 @@ class TransactionParts {
   }
 
  private:
+  // Splits one command by shard, and adds the resulting commands to `parts_`.
   void add(Args args, const RoutingTable& routing) {
     const Command& command = *kv::find(args);
     is_broadcast_ = SplitCommand::is_broadcast_command(command);
@@ -93,9 +95,12 @@ class TransactionParts {
     }
   }
 
+  // Each shard's share of the transaction's commands and watched keys.
   std::map<GroupId, Part> parts_;
   std::vector<SplitCommand> commands_;
+  // Whether the command goes to every data group, instead of being split by its keys.
   bool is_broadcast_ = false;
+  // Whether the operation is an MSETNX, which runs only if none of its keys exists.
   bool needs_absent_keys_ = false;
 };
 

@@ -48,6 +48,8 @@ namespace seshat::versioned_read {
   return Lookup::kFound;
 }
 
+// Executes SESHAT.VERSIONED. Replies with an array: the result of read_version() and, if the
+// wrapped command reads each key independently (MGET), that command's reply.
 inline Lookup read(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = read_version(call, version); lookup != Lookup::kFound) return lookup;
@@ -65,6 +67,7 @@ inline Lookup read(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
+// The definition of SESHAT.VERSIONED, which wraps another command.
 inline constexpr Command kCommand{.name = "seshat.versioned",
                                   .read = &read,
                                   .arity = -3,

@@ -131,6 +131,7 @@ inline void get_user(const LocalCall& call) {
   }
 }
 
+// Handles ACL LIST.
 inline void list_rules(const LocalCall& call) {
   const Users& users = call.server.access.users;
   std::vector<std::string> lines;
@@ -142,6 +143,7 @@ inline void list_rules(const LocalCall& call) {
   detail::reply_bulks(lines, reply);
 }
 
+// Implements ACL USERS.
 inline void list_names(const LocalCall& call) {
   const std::vector<std::string> names = call.server.access.users.names();
   resp::Writer reply = call.reply();
@@ -153,6 +155,7 @@ inline void who_am_i(const LocalCall& call) { call.reply().bulk(call.session.use
 
 // ---- LOAD, SAVE ---------------------------------------------------------------------------------
 
+// Handles ACL LOAD.
 inline void load(const LocalCall& call) {
   if (const std::optional<std::string> problem = call.server.load_users()) {
     return call.reply().error(*problem);
@@ -281,8 +284,8 @@ inline std::string_view reason_of(Denial denial) {
   return denial == Denial::kKey ? "key" : "channel";
 }
 
-// Adds a denied request to ACL LOG. `context` is the entry's field of that name, such as "lua"; if
-// empty, it is derived from the session.
+// Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". An empty
+// `context` is derived from the session.
 inline void log_denial(ServerControl& server, const Session& session, const Verdict& verdict,
                        const Command& command, Args args, std::string_view context = {}) {
   const std::string_view object =

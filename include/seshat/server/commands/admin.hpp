@@ -82,7 +82,8 @@ inline void members(const LocalCall& call) {
     reply.field("incarnation", hex_16(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
-    // Clients know the capability bits under this field name, which release 1.0 introduced.
+    // Despite its name, this field holds the capability bits. Clients know the name from release
+    // 1.0.
     reply.field("max-operation-version", member.info.capabilities);
     detail::write_boolean(reply, "connected", member.connected);
     detail::write_boolean(reply, "self", member.is_self);
@@ -103,6 +104,7 @@ struct StatusRow {
   // The number of entries by which the member's applied index trails the leader's commit index.
   std::optional<std::uint64_t> lag = {};
   std::string_view role = "unknown";  // Raft role; "unknown" while the node is disconnected
+  // The member's state in the member list, or "down" or "restoring".
   std::string_view state = "unknown";
 };
 
@@ -137,6 +139,7 @@ inline std::string_view role_of(const MemberStatus& member, const GroupStatus& s
   return raft::role_name(status.role);
 }
 
+// Returns the SESHAT.STATUS row for `group` on `member`. The lag is measured against `commit`.
 inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit) {
   StatusRow row{&member, group};
   row.state = member.connected ? state_name(member.info.state) : "down";
@@ -159,6 +162,7 @@ inline std::string_view group_kind_name(const RoutingTable& routing, GroupId id)
   return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
 }
 
+// Writes one row of SESHAT.STATUS as a map: the state of one member in one Raft group.
 inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
@@ -205,7 +209,8 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
     if (!member.status) continue;
     for (const GroupStatus& status : member.status->groups) commits[status.group] = {};
   }
-  // If no node has reported its groups yet, assume the first two, so that every member gets rows.
+  // If no node has reported its groups yet, list the system group and the first data group, so that
+  // every member appears in the table.
   if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
   for (auto& [group, commit] : commits) commit = detail::commit_index_of(cluster, group);
   std::vector<StatusRow> rows;
@@ -339,6 +344,7 @@ inline std::optional<std::string> promote(Args args, AdminRequest& request) {
   return detail::parse_node_request(args, AdminAction::kPromote, true, request);
 }
 
+// Parses SESHAT.TRANSFER-LEADER into `request`. Returns an error text if the arguments are invalid.
 inline std::optional<std::string> transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
     return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
@@ -349,6 +355,7 @@ inline std::optional<std::string> transfer_leader(Args args, AdminRequest& reque
   return detail::parse_node_request(args.first(2), AdminAction::kPreferLeader, false, request);
 }
 
+// Parses the arguments of SESHAT.RESHARD into `request`. Returns an error text, or nullopt.
 inline std::optional<std::string> reshard(Args args, AdminRequest& request) {
   request.action = args.size() == 2 && equals_ignoring_case(args[1], "cancel")
                        ? AdminAction::kCancelMoves
@@ -364,6 +371,7 @@ inline std::optional<std::string> reshard(Args args, AdminRequest& request) {
   return std::nullopt;
 }
 
+// Parses the arguments of SESHAT.MOVE into `request`. Returns an error text if they are invalid.
 inline std::optional<std::string> move(Args args, AdminRequest& request) {
   request.action = AdminAction::kMove;
   request.force = args.size() == 5 && equals_ignoring_case(args[4], "force");
@@ -387,11 +395,13 @@ inline std::optional<std::string> move(Args args, AdminRequest& request) {
              : "ERR invalid database " + shown(args[2]) + ": must be a number from 0 to 1023";
 }
 
+// Fills `request` for SESHAT.COMPACT. It never returns an error.
 inline std::optional<std::string> compact(Args, AdminRequest& request) {
   request.action = AdminAction::kCompact;
   return std::nullopt;
 }
 
+// Builds the admin request to take a snapshot.
 inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
   request.action = AdminAction::kSnapshot;
   return std::nullopt;
@@ -405,6 +415,7 @@ inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
 // users. DONE tells the cluster that the client has stored a complete backup.
 enum class BackupStep : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
+// Parses the subcommand of SESHAT.BACKUP. Returns nullopt if it is invalid.
 inline std::optional<BackupStep> backup_step(Args args) {
   if (equals_ignoring_case(args[1], "begin")) return BackupStep::kBegin;
   if (equals_ignoring_case(args[1], "read")) return BackupStep::kRead;
@@ -421,6 +432,7 @@ inline void backup(const LocalCall& call) {
                      ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");
 }
 
+// Writes a backup's metadata as a RESP map.
 inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
   reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
             (info.has_databases_above_15 ? 1 : 0));
@@ -506,11 +518,13 @@ inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
 
 }  // namespace detail
 
+// Handles SESHAT.TRACE NEXT: reserves a trace id for the next request, and replies with the id.
 inline void trace_next(const LocalCall& call) {
   if (call.session.next_trace_id == 0) call.session.next_trace_id = call.server.traces.new_id();
   call.reply().integer(call.session.next_trace_id);
 }
 
+// Implements SESHAT.TRACE GET [id].
 inline void get_traces(const LocalCall& call) {
   std::optional<std::int64_t> id;
   if (call.args.size() > 3) return call.reply().error("ERR syntax error");

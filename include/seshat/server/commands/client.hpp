@@ -144,6 +144,7 @@ inline std::string parse_kill_option(std::string_view option, std::string_view v
   return {};
 }
 
+// Disconnects the clients that match `filter`, and returns their number.
 inline std::size_t kill_matching(const LocalCall& call, const KillFilter& filter) {
   return call.server.kill_sessions(
       [&](const Session& session) {
@@ -302,6 +303,7 @@ struct TrackingOptions {
   bool has_broadcast = false;
   bool has_opt_in = false;
   bool has_opt_out = false;
+  // Whether the NOLOOP option was given.
   bool has_no_loop = false;
   std::vector<std::string_view> prefixes;
 
@@ -328,6 +330,7 @@ inline std::string parse_redirect(const LocalCall& call, std::string_view text,
   return {};
 }
 
+// Parses the options of CLIENT TRACKING. Returns an error text, or "" on success.
 inline std::string parse_tracking(const LocalCall& call, TrackingOptions& options) {
   const Args args = call.args;
   for (std::size_t i = 3; i < args.size(); ++i) {
@@ -441,6 +444,7 @@ inline void get_redir(const LocalCall& call) {
   call.reply().integer(redirect_of(call.session.tracking));
 }
 
+// Handles CLIENT TRACKINGINFO.
 inline void tracking_info(const LocalCall& call) {
   using Mode = ClientTracking::Mode;
   const ClientTracking& tracking = call.session.tracking;

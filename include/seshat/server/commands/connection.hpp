@@ -282,6 +282,7 @@ inline void quit(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
+// Handles RESET: returns the connection to its initial state.
 inline void reset(const LocalCall& call) {
   call.session.protocol = resp::Protocol::kResp2;
   call.session.name.clear();
@@ -296,11 +297,13 @@ inline void reset(const LocalCall& call) {
   call.reply().simple_string("RESET");
 }
 
+// Handles the READONLY command.
 inline void read_only(const LocalCall& call) {
   call.session.read_only = true;
   call.reply().simple_string("OK");
 }
 
+// Handles READWRITE, which reverts READONLY.
 inline void read_write(const LocalCall& call) {
   call.session.read_only = false;
   call.reply().simple_string("OK");

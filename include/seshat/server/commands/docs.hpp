@@ -126,6 +126,7 @@ void as_local_command(const LocalCall& call) {
   kHandler(all_commands(), call.args, reply);
 }
 
+// Handles COMMAND DOCS.
 inline void docs(const LocalCall& call) {
   const Args names = call.args.subspan(2);
   std::vector<const Command*> found;

@@ -62,6 +62,7 @@ inline void append_identity(const LocalCall& call, std::string_view section, std
 
 }  // namespace detail
 
+// Appends the lines of INFO server that describe the process and its operating system.
 inline void append_server(std::string_view run_id, std::uint16_t port, bool has_io_threads,
                           std::uint64_t uptime_secs, std::string& out) {
   using node_info::line;
@@ -200,6 +201,7 @@ inline void cluster_my_id(const LocalCall& call) {
 
 namespace detail {
 
+// Returns the first shard that lists `node` as a replica, or null if there is none.
 inline const ClusterShard* shard_of(const Topology& topology, NodeId node) {
   for (const ClusterShard& shard : topology.shards) {
     if (std::find(shard.replicas.begin(), shard.replicas.end(), node) != shard.replicas.end()) {

@@ -233,6 +233,7 @@ inline void time(const LocalCall& call) {
 // has written nothing. If another node leads a shard, just enough followers for a majority are
 // assumed. Returns nullopt if there is only one shard and this node does not lead it.
 inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
+  // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
   const std::uint64_t written =
       call.session.written_groups >> call.server.routing().shards().front().value;

@@ -57,6 +57,7 @@ inline const ClusterNode* last_leader(const Topology& topology, const ClusterSha
   return node == nullptr || node->host.empty() ? nullptr : node;
 }
 
+// Returns the shard's current leader, or null if it has none.
 inline const ClusterNode* leader(const Topology& topology, const ClusterShard& shard) {
   return shard.is_led ? last_leader(topology, shard) : nullptr;
 }
@@ -103,6 +104,7 @@ inline void append_fields(Fields& fields, Fields more) {
   std::ranges::move(more, std::back_inserter(fields));
 }
 
+// Writes the fields that SENTINEL MASTER reports for the master `name`.
 inline void reply_master(const LocalCall& call, const Topology& topology, std::string_view name,
                          resp::Writer& reply) {
   const ClusterShard& shard = shard_for_master_name(call, topology, name);
@@ -129,6 +131,7 @@ inline void reply_master(const LocalCall& call, const Topology& topology, std::s
 
 // ---- ROLE ---------------------------------------------------------------------------------------
 
+// Implements ROLE.
 inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
@@ -175,11 +178,13 @@ inline void get_master_address(const LocalCall& call) {
   reply.bulk(std::to_string(leader->port_for(call.session.by_tls)));
 }
 
+// Handles SENTINEL MASTER name.
 inline void master(const LocalCall& call) {
   resp::Writer reply = call.reply();
   detail::reply_master(call, call.server.topology(), call.args[2], reply);
 }
 
+// Handles SENTINEL MASTERS.
 inline void masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const std::vector<std::string_view> given = split(call.server.master_names, ", ");
@@ -193,6 +198,7 @@ inline void masters(const LocalCall& call) {
   for (const std::string_view name : names) detail::reply_master(call, topology, name, reply);
 }
 
+// Handles SENTINEL REPLICAS: lists all nodes except the shard's leader.
 inline void replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
@@ -241,6 +247,7 @@ inline void sentinels(const LocalCall& call) {
   }
 }
 
+// Handles SENTINEL CKQUORUM: replies OK if a majority of the nodes is up.
 inline void check_quorum(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto usable = static_cast<std::size_t>(std::ranges::count_if(
@@ -255,6 +262,7 @@ inline void check_quorum(const LocalCall& call) {
       "Not enough available Sentinels to reach the majority and authorize a failover");
 }
 
+// Handles SENTINEL MYID.
 inline void my_id(const LocalCall& call) {
   call.reply().bulk(cluster_node_name(call.server.topology().self));
 }

@@ -36,6 +36,7 @@
 
 namespace seshat::command_docs {
 
+// The description of one argument of a command, as COMMAND DOCS shows it.
 struct Argument {
   std::string name;
   std::string_view type;        // Redis's name for the type, such as "key" or "integer"
@@ -71,6 +72,7 @@ inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kA
 
 namespace detail {
 
+// Returns the type of the command argument called `name`. The default type is "string".
 inline std::string_view type_of(std::string_view name) {
   for (const auto& [type, names] : kArgumentTypes) {
     const std::vector<std::string_view> all = split(names, " ");
@@ -79,6 +81,7 @@ inline std::string_view type_of(std::string_view name) {
   return "string";
 }
 
+// Parses a command's syntax string, such as "key value [NX | XX]", into a tree of arguments.
 class SyntaxParser {
  public:
   explicit SyntaxParser(std::string_view syntax) : unparsed_text_(syntax) { advance(); }
@@ -106,6 +109,7 @@ class SyntaxParser {
     unparsed_text_.remove_prefix(word_.size());
   }
 
+  // Parses the next argument of the syntax text, including any brackets around it.
   Argument argument() {
     Argument parsed;
     const bool is_group = next_word_is("(");
@@ -154,6 +158,7 @@ class SyntaxParser {
     return parsed;
   }
 
+  // Parses the nested arguments of `parsed`: a sequence, or alternatives separated by "|".
   void parse_group(Argument& parsed) {
     parsed.arguments = parse_sequence();
     parsed.type = next_word_is("|") ? "oneof" : "block";
@@ -180,6 +185,7 @@ class SyntaxParser {
 
 inline std::string usage_of(const Argument& argument);
 
+// Returns the syntax descriptions of `arguments`, joined by `separator`.
 inline std::string join_usages(const std::vector<Argument>& arguments, std::string_view separator) {
   std::string text;
   for (const Argument& argument : arguments) {

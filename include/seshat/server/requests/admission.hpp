@@ -32,6 +32,7 @@
 
 namespace seshat {
 
+// Decides whether a client's request runs now, waits, or is refused.
 class Admission {
  public:
   explicit Admission(Requests& requests)
@@ -41,7 +42,9 @@ class Admission {
         access_(server_.access),
         store_(requests.host.store()) {}
 
+  // The decision about a request: execute it, reply with an error, or try it again later.
   enum class Answer : std::uint8_t { kRun, kRefuse, kWait };
+  // Decides whether the request `args` runs now, is refused, or has to wait.
   [[nodiscard]] Answer admit(Args args) {
     reply_.clear();
     resp::Writer reply(reply_, session_.protocol);
@@ -49,7 +52,7 @@ class Admission {
     waits_for_ = WaitsFor::kNothing;
     if (command_ != nullptr && session_.permissions != nullptr) {
       if (requests_.session_changes_in_flight > 0) {
-        // A pending ACL SETUSER may be about to permit this request.
+        // Delay the permission check, because a pending ACL SETUSER may permit this request.
         waits_for_ = WaitsFor::kReplies;
       } else if (awaits_users(*command_, args)) {
         waits_for_ = WaitsFor::kPause;
@@ -70,6 +73,7 @@ class Admission {
   }
   // Returns the command that admit() accepted, or null if it refused the request.
   [[nodiscard]] const Command* command() const { return command_; }
+  // Returns the reply to a request that admit() has refused: an error, or a HELP text.
   [[nodiscard]] const std::string& reply() const { return reply_; }
 
   // Returns whether the last request for which admit() returned kWait must still wait.
@@ -94,6 +98,7 @@ class Admission {
   }
 
  private:
+  // The reason why the connection's next request is held back.
   enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
   // Refuses a paused request during shutdown, because the pause might outlast this node. The client
@@ -104,6 +109,7 @@ class Admission {
     requests_.refuse_while_stopping(resp::Writer(reply_, session_.protocol));
     return Answer::kRefuse;
   }
+  // Returns what the request must wait for before it may run, or kNothing.
   [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
     const bool depends_on_reply =
         requests_.must_drain() || requests_.session_changes_in_flight > 0 || requests_.is_blocked();
@@ -141,12 +147,13 @@ class Admission {
     return std::ranges::any_of(session_.transaction.commands(),
                                [](const auto& queued) { return queued.command->has(kSubscribes); });
   }
-  // The moments at which a request publishes its Pub/Sub messages.
+  // The stages of a request at which it may publish Pub/Sub messages.
   struct PublishTimes {
     bool with_entry = false;  // when the log entry is applied (PUBLISH in a script)
     bool with_reply = false;  // when the reply is built (PUBLISH in a transaction)
     bool at_once = false;     // as soon as the request runs (plain PUBLISH)
   };
+  // Returns at which stages of its execution `command` may publish Pub/Sub messages.
   [[nodiscard]] PublishTimes publish_times_of(const Command& command) const {
     if (session_.queues(command)) return {};
     if (command.kind != CommandKind::kExec) {
@@ -252,8 +259,9 @@ class Admission {
   ReplicatedStore& store_;
   const Command* command_ = nullptr;
   std::string reply_;  // error or HELP text for the last request; its buffer is reused
+  // What the last checked request must wait for before it may run.
   WaitsFor waits_for_ = WaitsFor::kNothing;
-  PublishTimes pending_publish_times_;  // when requests in flight may still publish messages
+  PublishTimes pending_publish_times_;  // the stages at which pending requests may publish
 };
 
 }  // namespace seshat

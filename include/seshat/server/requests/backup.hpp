@@ -112,6 +112,7 @@ class BackupReplies {
         [this](const backup::Info& info) { sync_file_ = std::make_unique<SyncRdbEncoder>(info); },
         done);
   }
+  // Returns whether the SYNC command is sending an RDB file to the client.
   [[nodiscard]] bool is_syncing() const { return sync_file_ != nullptr; }
   // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
   // end-of-file marker, so that the client notices.
@@ -136,6 +137,8 @@ class BackupReplies {
  private:
   using BeginCallback = std::function<void(const backup::Info&)>;
 
+  // Ends the connection's current backup and starts a new one. Calls `on_begin` on success, or
+  // writes an error to `reply`. Then calls `done`.
   void begin(QueuedReply& reply, const BeginCallback& on_begin, const Done& done) {
     end();
     store_.backups().begin([this, &reply, on_begin, done](const Result<BackupStart>& start) {
@@ -151,6 +154,7 @@ class BackupReplies {
       done();
     });
   }
+  // Ends this connection's backup. Since cluster version 1.1, also records its time in the cluster.
   void record_completed_backup(QueuedReply& reply, const Done& done) {
     const auto answer = [&reply, done](const CallReply& noted) {
       resp::Writer writer = reply.writer();
@@ -165,6 +169,7 @@ class BackupReplies {
         {.action = AdminAction::kNoteBackup, .node = {}, .backup_ms = backup_taken_at_ms_}, answer);
   }
 
+  // Ends this connection's current backup, if there is one.
   void end() {
     if (backup_id_ != 0) store_.backups().end(std::exchange(backup_id_, 0));
   }

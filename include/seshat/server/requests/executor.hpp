@@ -50,6 +50,7 @@ class AclChangeRequest final : public LoggedRequest {
     ++requests.session_changes_in_flight;
   }
 
+  // Finishes the request, now that this node has applied the ACL change.
   void readable() override { reload_users_and_finish(); }
   void failed(Refusal refusal) override {
     is_applied_on_leader_ ? reload_users_and_finish() : LoggedRequest::failed(refusal);
@@ -77,6 +78,7 @@ class AclChangeRequest final : public LoggedRequest {
   bool is_applied_on_leader_ = false;  // whether the leader has applied the ACL change
 };
 
+// Executes the validated requests of one client connection.
 class Executor {
  public:
   explicit Executor(Requests& requests) : requests_(requests), backups_(requests.host.store()) {
@@ -198,6 +200,7 @@ class Executor {
     show_one(command, args);
   }
 
+  // Passes the commands queued after MULTI to the audit log, if they are subject to auditing.
   void audit_transaction() const {
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
@@ -210,6 +213,7 @@ class Executor {
     }
   }
 
+  // Runs a command that needs no Raft access, and writes its reply immediately.
   void run_local(const Command& command, Args args) {
     const auto run = [&](std::string& out) {
       command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});
@@ -256,10 +260,13 @@ class Executor {
     if (!to) return run_multi_shard(command, args);
     propose(command, args, *to);
   }
+  // Runs a write command or a script.
   void propose(const Command& command, Args args, const Route& to) {
     command.has(kScripting) ? transactions_.run_script(command, args, to)
                             : writes_.run(command, args, to);
   }
+  // Runs a command that spans several shards. If `replaced` is set, the command runs in place of
+  // that request and gives it the reply.
   void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
     const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
       part_command.is_read() ? reads_.run(part_command, words, to)
@@ -302,6 +309,7 @@ class Executor {
       request.requests.finish(request);
     });
   }
+  // Executes SESHAT.SQL, the command that administers PostgreSQL.
   void run_sql(const Command& command, Args args) {
     if (const auto denied = admin_commands::denial(command, requests_.session)) {
       return requests_.reply_error(*denied);
@@ -329,10 +337,12 @@ class Executor {
         .routing_epoch = requests_.routing.routing_epoch()};
     request.propose(std::move(operation));
   }
+  // Executes one step of a backup, such as SESHAT.BACKUP BEGIN or READ.
   void run_backup(const Command& command, admin_commands::BackupStep step) {
     Request& request = requests_.add(&command, requests_.host.limits().max_value_size_bytes);
     backups_.run(step, request, [this, &request] { requests_.finish(request); });
   }
+  // Executes the Redis command SYNC, which sends the client an RDB file.
   void run_sync(const Command& command) {
     Request& request = requests_.add(&command, 0);
     backups_.sync(request, [this, &request] { requests_.finish(request); });

@@ -39,6 +39,7 @@
 
 namespace seshat {
 
+// A request that is split into one sub-request per shard. It merges the replies of the shards.
 class MultiShardRequest final : public Request, private RequestPart {
  public:
   // A callback that starts the sub-request for one shard. The callback must add exactly one request
@@ -51,9 +52,9 @@ class MultiShardRequest final : public Request, private RequestPart {
     if (is_watch()) ++requests.watches_in_flight;
   }
 
-  // Starts the request. `replaced` is null, or a request whose keys now span several shards; this
-  // request then runs in its place and hands it the reply. This object may be deleted before the
-  // call returns.
+  // Starts the request. If `replaced` is not null, it is a request whose keys now span several
+  // shards. This request then runs instead of `replaced`, and passes the reply to it. This object
+  // may be deleted before the call returns.
   void begin(Args words, Request* replaced);
 
   // ---- Request
@@ -107,8 +108,12 @@ class MultiShardRequest final : public Request, private RequestPart {
   }
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
+  // Returns whether each shard must also return a version of the keys that it reads, so that
+  // concurrent changes can be detected (kv/shards/versioned_read.hpp).
   [[nodiscard]] bool is_versioned_read() const { return command->reach == Reach::kEachKey; }
+  // Splits the command by shard, using the current shard map, and runs the sub-requests.
   void run();
+  // Starts the sub-request for each shard.
   void run_parts();
   // ---- Dividing
 
@@ -118,6 +123,8 @@ class MultiShardRequest final : public Request, private RequestPart {
   [[nodiscard]] bool covers_only_shards_led_here() const {
     return command->reach == Reach::kDatabase && command->is_read() && !requests.forwards();
   }
+  // Returns a shard without a known leader, if there is one and the command covers only the shards
+  // that this node leads. Otherwise returns nullopt.
   [[nodiscard]] std::optional<GroupId> shard_without_master() const {
     for (const GroupId shard : routing().shards()) {
       if (covers_only_shards_led_here() && !requests.host.store().leads(shard).has_value())
@@ -125,26 +132,37 @@ class MultiShardRequest final : public Request, private RequestPart {
     }
     return std::nullopt;
   }
+  // Returns the Raft groups to which the request is broadcast.
   [[nodiscard]] std::vector<GroupId> broadcast_groups() const;
   [[nodiscard]] std::vector<GroupId> remaining_groups() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
   [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit from) const;
+  // Drops the keys beyond the current slot range from a SCAN reply, and corrects its cursor.
   void clamp_scan_to_slot_range();
 
   // ---- Merging
   void part_done(Part& part, std::string part_reply);
+  // Counts one shard's sub-request as finished. After the last one, merges the replies or handles
+  // the most severe refusal.
   void count_finished_part();
+  // Queues the whole request for a retry, or fails it, after a shard has refused a sub-request.
+  // `worst` is the sub-request with the most severe refusal.
   void end_after_refusal(const Part& worst);
+  // Checks that no shard has changed between the two rounds of a multi-shard read.
   void compare_versions();
+  // Merges the replies of all shards, and finishes the request.
   void merge(SplitCommand::Replies replies);
 
   const RunPart run_part_;
+  // The original request, if this one took over because the keys now span several shards.
   Request* replaced_request_ = nullptr;
+  // The sub-requests, one for each shard that the request uses.
   std::deque<Part> parts_;
   std::optional<SplitCommand> split_command_;
   std::map<GroupId, std::string>
       first_round_replies_;  // each shard's first reply, for a command that reads twice
 
+  // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
   std::map<GroupId, KeySet>
       written_shards_;  // shards that have executed the write, and the keys they owned
@@ -204,7 +222,8 @@ inline void MultiShardRequest::run_parts() {
     const SplitCommand::Words& part_words = split_command_->parts().at(each.group);
     std::vector<std::string_view> words(part_words.begin(), part_words.end());
     const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
-    // The second of the two reads needs only the version of the keys, so it names no command.
+    // A versioned read runs twice. The second round needs only the version of the keys, so clear
+    // the command name.
     if (!first_round_replies_.empty()) words[0] = "";
     if (is_versioned_read()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_sub_request(each);
@@ -216,8 +235,8 @@ inline void MultiShardRequest::run_parts() {
 
 // ---- Dividing -----------------------------------------------------------------------------------
 
-// Returns the groups that still have to execute the request. A retried write skips each shard that
-// has already executed it, unless keys have moved into that shard in the meantime.
+// Returns the shards that still have to execute the request. When a write is retried, a shard that
+// has already executed the write is skipped, unless the shard has received moved keys since then.
 inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {

@@ -50,11 +50,14 @@ struct RemoteRead {
   bool is_resp3 = false;
   std::uint32_t database = 0;
   Slot slot = 0;
+  // The keys that a script may use.
   KeyScope scope;
   std::string permissions;  // the user's ACL rules; set only for scripts
   bool may_wait = false;    // the command may block, like XREAD BLOCK
   bool has_waited = false;  // this is a retry of a blocked read
+  // The version of the routing table with which the read was routed.
   std::uint64_t routing_epoch = 0;
+  // Whether to report the keys that a script reads, for CLIENT TRACKING.
   bool tracks_keys = false;
 };
 // The leader's answer to a RemoteRead. If `reply` is empty, a blocking read has found nothing, and
@@ -90,6 +93,7 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
 // finish_logged_read().
 inline void read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
+  // Owns the numeric strings that the operation's arguments point to.
   std::vector<std::string> numbers;
   Operation operation{
       .type = OperationType::kTransaction,
@@ -104,9 +108,10 @@ inline void read_through_log(Request& request) {
   (void)host.store().propose(request.route.group, std::move(operation), request);
 }
 
+// Replies to a read that was executed through the Raft log.
 inline void finish_logged_read(Request& request, const Outcome& outcome) {
-  // Retry on any other outcome than a valid reply. Even a read that is too large for the Raft log
-  // can succeed later, without the log, when none of its keys is locked.
+  // Retry unless the outcome is a valid reply. A retry helps even if the read was too large for the
+  // Raft log: once its keys are unlocked, the read no longer needs the log.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.failed(Refusal::kRetry);
   resp::Writer to = request.writer();
@@ -119,11 +124,13 @@ class Reads {
  public:
   explicit Reads(Requests& requests) : requests_(requests) {}
 
+  // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
   void run(const Command& command, Args args, const Route& to);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because it would delay heartbeats. For a script, `report` receives the called
-  // commands and their keys. ReadCall explains `retry_args` and `has_waited`, and ReadTimes explains
-  // `is_fresh`.
+  // commands and their keys. A blocking command may store the arguments for its retry in
+  // `retry_args`; `has_waited` is true during that retry. `is_fresh` means that a log entry has
+  // advanced the shard's clock since the request arrived.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
                                       std::vector<std::string>* retry_args = nullptr,
@@ -143,11 +150,14 @@ class Reads {
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
+  // Returns the ids that the group's databases have in row keys. Also points key_uses_ and guard_
+  // to this group.
   [[nodiscard]] const DatabaseNumbers& databases(GroupId group);
   // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to databases(), or
   // null if they are not recorded.
   [[nodiscard]] KeyUses* key_uses() const { return key_uses_; }
 
+  // Returns whether the client may WATCH `keys` more keys. If not, replies with an error.
   [[nodiscard]] bool check_watch_allowed(std::size_t keys);
 
  private:
@@ -166,8 +176,8 @@ class ReadRequest : public Request {
   ReadRequest(Requests& connection_requests, const Command* request_command, Reads& reads)
       : Request(connection_requests, request_command), reads_(reads) {}
 
-  // Calls readable() once the local replica is current enough; a follower asks the leader for its
-  // read index. Without a local replica, sends the read to the leader.
+  // Calls readable() once the local replica is current enough for this read. To find that out, a
+  // follower asks the leader for a read index. A node without a replica forwards the read instead.
   void wait_until_readable() {
     if (replica_number() == 0) return read_remotely();
     const bool reads_here =
@@ -185,7 +195,7 @@ class ReadRequest : public Request {
   void advance_time_and_retry(OperationType type = OperationType::kTime);
 
   // Asks the store to report keys that gain elements, so that a blocking read can be woken. If
-  // reporting was off, it is reliable only after the next log entry has been applied.
+  // reporting was off until now, the store may miss keys until the next log entry has been applied.
   void enable_key_reports() {
     lacks_key_reports_ =
         !requests.host.store().reports().report_gained_keys(route.group) || lacks_key_reports_;
@@ -199,11 +209,11 @@ class ReadRequest : public Request {
   void on_finish() override;
 
  protected:
-  std::string script_report_;  // a script's calls and keys; set only for CLIENT TRACKING
+  std::string script_report_;  // the script's CalledCommands::report(), only for CLIENT TRACKING
 
  private:
-  // The maximum number of calls of advance_time_and_retry(). A limit is needed because more keys may expire
-  // during each wait.
+  // How often one read may call advance_time_and_retry(). Without a limit, the read could retry
+  // forever, because more keys may expire during each wait.
   static constexpr int kMaxTimeAdvances = 16;
 
   // The kind of asynchronous operation that the read is waiting for.
@@ -222,17 +232,20 @@ class ReadRequest : public Request {
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
   [[nodiscard]] bool check_keys_available();
+  // Handles a read whose keys are locked or moving: retries it later, or runs it through the Raft
+  // log.
   void wait_for_available_keys();
   [[nodiscard]] bool try_read_migrating_keys(const ReadWriteSet& used);
   [[nodiscard]] bool confirm_disk_read();
+  // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Blocks a read that has found nothing. If the store does not report key changes yet, first
-  // commits a log entry and reads again. The entry can't precede the first read, because XREAD must
-  // resolve the id "$" without delay.
+  // Blocks a read that has found nothing. If the store does not report key changes yet, commits a
+  // log entry and repeats the read instead. That entry is not committed before the first read,
+  // because XREAD must resolve the id "$" without delay.
   void block_on_empty_result() { lacks_key_reports_ ? advance_time_and_retry() : begin_waiting(); }
-  // Finishes the request with its reply, unless a blocking read has found nothing or WATCH must be
-  // repeated.
+  // Finishes the request with its reply. There are two exceptions: a blocking read that found
+  // nothing blocks, and WATCH is repeated if the shard must first start to record deletions.
   void finish_or_block() {
     if (is_watch() && start_recording_deletions()) return;
     if (may_wait() && is_null(reply)) {
@@ -263,6 +276,7 @@ class ReadRequest : public Request {
   std::vector<std::string> retry_args_;     // arguments for the next attempt of a blocking read
   std::uint64_t disk_read_replica_id_ = 0;  // id of the local replica when the disk read began
   PendingOperation pending_operation_ = PendingOperation::kTimeEntry;
+  // How often this read has asked for a log entry that advances the shard's clock.
   int time_advance_count_ = 0;
   // The id of a key migration whose target shard was not serving the keys when this read began.
   std::uint64_t unfinished_move_id_ = 0;
@@ -273,7 +287,9 @@ class ReadRequest : public Request {
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
   bool has_time_advanced_ =
-      false;  // whether replicated time has advanced since the request arrived
+      false;  // whether the state machine's clock has advanced since the request arrived
+  // Whether this blocking read may have missed a notification that a key has gained elements. If
+  // so, the read runs again before it blocks.
   bool lacks_key_reports_ = false;
 };
 
@@ -403,7 +419,8 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
       guard.check(read_write_set_of(command, args, route.database, route.scope),
                   route.routing_epoch, last_lock) != Guard::Verdict::kFree)
     return Lookup::kLockedOrMoved;
-  // Update the access times of the keys. For a script, the commands that it calls update them.
+  // Update the access times of the keys. Skip scripts, because each command in a script does this
+  // itself.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     record_key_uses(key_uses_, command, args, number);
   const std::size_t begin = reply.size();
@@ -747,7 +764,8 @@ inline void ReadRequest::handle_remote_reply(std::string_view answer) {
 
 inline void ReadRequest::failed(Refusal refusal) {
   if (refusal == Refusal::kRetry) return wait_for(WaitReason::kGuard);
-  // An unknown outcome is safe to retry, because a read's log entry changes no key.
+  // Treat an unknown outcome as kNotLeader, so that the read can be retried. This is safe, because
+  // a read's log entry changes no key.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;
   const bool is_local_read = requests.session.read_only && !route.is_forwarded;
@@ -769,8 +787,8 @@ inline void ReadRequest::on_finish() {
 
 // ---- WATCH --------------------------------------------------------------------------------------
 
-// Proposes that the replicas start to record removed keys, and then repeats WATCH. The record is
-// needed as soon as a client watches an absent key. Returns false if nothing was proposed.
+// Proposes a log entry that makes the replicas track key deletions, and then retries WATCH.
+// Watching an absent key requires this tracking. Returns false if nothing was proposed.
 inline bool ReadRequest::start_recording_deletions() {
   if (!reply.starts_with('*') || time_advance_count_ >= kMaxTimeAdvances) return false;
   const auto is_unsure = [](const WatchedKey& watched) {

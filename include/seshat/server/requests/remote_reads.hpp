@@ -29,10 +29,12 @@
 
 namespace seshat {
 
+// Executes the reads that other nodes forward because they have no replica of the shard.
 class RemoteReads final : public RemoteReader, private ConnectionHost {
  public:
   explicit RemoteReads(ConnectionHost& server) : server_(server) {}
 
+  // Executes the encoded read request `body`, and passes the reply to `waiter`.
   void answer(GroupId group, const std::string& body, Waiter& waiter) override {
     RemoteRead read;
     const bool ok =

@@ -34,6 +34,7 @@
 
 namespace seshat {
 
+// The routing decision for a request: which shard or shards execute it.
 struct Route {
   GroupId group;
   Slot slot = 0;               // slot of the first key
@@ -43,6 +44,7 @@ struct Route {
   std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
   std::uint64_t groups = 0;         // bitmask of the shards if the keys span several; else 0
 
+  // Returns whether `test` is true for any Raft group that the request is routed to.
   template <class Test>
   [[nodiscard]] bool any_group(Test test) const {
     if (groups == 0) return test(group);
@@ -123,6 +125,7 @@ class Router {
     return crosses_databases() || !routing_.is_sharded(0) ? error_if_many_shards_
                                                           : error_if_sharded_;
   }
+  // Returns the route for the commands and keys that were added so far.
   [[nodiscard]] Route route() const {
     using Kind = KeyScope::Kind;
     const Slot slot = first_slot_.value_or(0);
@@ -170,6 +173,8 @@ class Router {
       if (!is_outside_multi || command.name != "msetnx") error_if_sharded_ = key_scope::kCrossSlot;
     });
   }
+  // Records the slot that the command names, if any, and the errors that the command would cause in
+  // a sharded cluster.
   void add_command_scope(const Command& command, Args args) {
     if (command.reach == Reach::kSlot) add_slot_from_text(args[2]);
     if (const auto why = key_scope::shard_scope_error(command, args, true); !why.empty())
@@ -177,11 +182,14 @@ class Router {
     if (const auto why = key_scope::shard_scope_error(command, args, database_ != 0); !why.empty())
       error_if_sharded_ = why;
   }
+  // Records that the request uses `database`. Using two databases is an error with several shards.
   void add_database(std::uint32_t database) {
     if (has_database_ && database != database_) error_if_many_shards_ = key_scope::kTwoDatabases;
     has_database_ = true;
     database_ = database;
   }
+  // Records that the request uses `slot`. If it differs from the first slot, also records its
+  // shard.
   void add_slot(Slot slot) {
     if (!first_slot_) first_slot_ = slot;
     if (slot != *first_slot_)
@@ -197,6 +205,7 @@ class Router {
   const Session& session_;
   std::uint32_t database_;
   std::optional<Slot> first_slot_;
+  // Whether add_database() has been called.
   bool has_database_ = false;
   std::uint64_t other_shards_mask_ =
       0;  // bitmask of the shards of all slots other than first_slot_

@@ -62,6 +62,7 @@ class TransactionRequest final : public LoggedRequest {
       return requests.routing.shard_of(each.first) != each.second;
     });
   }
+  // Retries the transaction, or aborts it if a watched key has moved to another shard.
   void restart() override {
     if (has_watched_key_moved()) return answer({Outcome::Kind::kNone});
     LoggedRequest::restart();
@@ -88,7 +89,8 @@ class TransactionRequest final : public LoggedRequest {
         commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
     return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(count));
   }
-  // Runs the transaction's PUBLISH commands when it was executed but its replies are discarded.
+  // Runs the transaction's PUBLISH commands. Called if the transaction was executed, but its
+  // replies are discarded.
   void on_replies_lost() override {
     for (const auto& [queued, words] : commands_) {
       if (!queued->has(kPublishes)) continue;
@@ -130,6 +132,7 @@ class TransactionRequest final : public LoggedRequest {
         requests.host.control().stats.count_error(command_reply.substr(1));
     }
   }
+  // Executes a queued command that this node answers without Raft, such as HELLO.
   void run_local(const Command& queued, const TransactionQueue::Words& words) {
     Session& session = requests.session;
     const std::vector<std::string_view> arguments(words.begin(), words.end());

@@ -63,12 +63,15 @@ class WaitingRequest final : public Type, private BlockedRequest {
   }
   [[nodiscard]] bool may_wait() const override { return true; }
   [[nodiscard]] bool has_waited() const override { return has_waited_; }
+  // Blocks the request after an attempt has found no data.
   void begin_waiting() override {
     has_waited_ = requests.session.is_blocked = true;
     this->set_state(Request::State::kBlocked);
     requests.retry_queued_soon();
     clients().on_attempt_found_nothing(blocked_client_id_, may_have_missed_key_change());
   }
+  // Keeps a blocked request waiting after a transient refusal, and schedules a retry. Returns false
+  // if the caller must handle the refusal instead.
   bool keep_waiting(Refusal refusal) override {
     constexpr std::uint64_t kRetryDelayMs = 100;
     const bool is_transient = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
@@ -100,6 +103,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     this->writer().error(acl_commands::no_permission_text(session, verdict, command->name));
     requests.finish(*this);
   }
+  // Ends the wait of a blocked request, and replies with a null or an error, depending on `why`.
   void give_up(WaitEnd why) override {
     if (this->timer) this->timer->restart(requests.host.control().now_us());
     switch (why) {
@@ -126,20 +130,23 @@ class WaitingRequest final : public Type, private BlockedRequest {
            requests.host.store().redirects(route.group, requests.session.follows_moved);
   }
 
+  // Returns the server's registry of blocked clients.
   [[nodiscard]] BlockedClients& clients() const { return *requests.host.blocked_clients(); }
   // Returns whether the last attempt may have missed a key change that was already reported.
   [[nodiscard]] bool may_have_missed_key_change() const {
     return this->is_read() || this->mark.forwarded_id != 0;
   }
+  // Sends invalidations right after the reply, so that a tracking client does not cache the reply.
   void prevent_client_caching();
 
   BlockedClients::Id blocked_client_id_ = 0;
+  // Whether the request has blocked at least once.
   bool has_waited_ = false;
 };
 
 // Sends invalidations for the keys of a blocking read (XREAD) right after its reply, so that the
-// client does not cache the reply. The reply may be stale: invalidations are not held back while a
-// request blocks, so the client may already have received the one for a later change.
+// client does not cache the reply. A cached reply could stay stale: invalidations are sent even
+// while a request blocks, so the invalidation for a later change may have arrived before the reply.
 template <class Type>
 void WaitingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

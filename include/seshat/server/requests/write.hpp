@@ -96,11 +96,13 @@ class LoggedRequest : public Request {
   }
 
  protected:
+  // Retries the write with its saved operation.
   void restart() override {
     const std::string bytes = retry_operation_;
     restart_with(*codec::decode_operation(bytes));
   }
 
+  // Retries the write `operation`, after routing it again with the current shard map.
   void restart_with(Operation operation) {
     if (requests.is_disconnected) return requests.finish(*this);
     set_retry_operation({});
@@ -181,11 +183,14 @@ class LoggedRequest : public Request {
     last = std::max(last, outcome.get<Index>());
     wait_to_retry(outcome.reply, WaitReason::kGuard);
   }
+  // Saves the encoded `operation`, and queues the request for a retry.
   void wait_to_retry(std::string operation, WaitReason reason) {
     set_retry_operation(std::move(operation));
     mark = {};
     wait_for(reason);
   }
+  // Records each involved shard's last transaction entry as a write of this client, so that the
+  // client's later reads see the transaction.
   void record_multi_shard_commit() {
     (void)route.any_group([this](GroupId group) {
       requests.note_write(group, requests.host.store().last_commit_step(group));
@@ -271,15 +276,15 @@ class Writes {
 
  private:
   // Returns whether all keys of a blocking write (BLPOP) are absent, so that it can block without a
-  // log entry. Returns false unless the store was already reporting key changes, because the client
-  // could otherwise miss its wake-up.
+  // log entry. Returns false if the store was not yet reporting key changes, because the client
+  // could then miss its wake-up.
   [[nodiscard]] bool are_awaited_keys_absent(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
     // This call turns on the reporting of keys that gain elements, if it was off.
     const bool is_reported = store.reports().report_gained_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
-    return request.command->shares_with == nullptr &&  // XREADGROUP fails on an absent key
+    return request.command->shares_with == nullptr &&  // not XREADGROUP: it fails on absent keys
            is_reported && store.readable(group, requests_.last_write(group), false) &&
            reads_.are_keys_absent(request.route, awaited_keys(*request.command, words));
   }

@@ -33,8 +33,10 @@
 
 namespace seshat::postgres {
 
+// Copies all committed WAL to sql.archive_dir, for point-in-time recovery.
 class Archive {
  public:
+  // How often the archiver's thread runs.
   static constexpr std::chrono::milliseconds kInterval{500};
 
   // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables it.
@@ -54,12 +56,14 @@ class Archive {
     const std::lock_guard lock(mutex_);
     problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
+  // Returns the sequence number of the next WAL chunk to archive.
   [[nodiscard]] std::uint64_t next_piece() const { return next_piece_to_archive_; }
   // Returns how long the oldest unarchived WAL has been waiting.
   [[nodiscard]] std::uint64_t lag_secs() const {
     const std::uint64_t since_ms = lagging_since_ms_;
     return since_ms == 0 ? 0 : (clock_.now_ms() - since_ms) / 1000;
   }
+  // Returns how often WAL was skipped, leaving a gap in this node's archive.
   [[nodiscard]] std::uint64_t gaps() const { return wal_gap_count_; }
   // Returns why archiving fails or lags, or an empty string if it works.
   [[nodiscard]] std::string problem() const {
@@ -110,11 +114,13 @@ class Archive {
   const std::string directory_;
   sql::Group& group_;
   const Logger logger_;
+  // The sequence number of the next WAL chunk to archive.
   std::atomic<std::uint64_t> next_piece_to_archive_;
   const BootClock clock_{};
   std::atomic<std::uint64_t> lagging_since_ms_{0};  // 0 if all WAL is archived
   std::atomic<std::uint64_t> wal_gap_count_{0};
   mutable std::mutex mutex_;
+  // Why the last attempt to archive WAL has failed; empty if it succeeded.
   std::string problem_;
 };
 

@@ -46,8 +46,11 @@ namespace seshat::postgres {
   return names;
 }
 
+// A reader of archived PostgreSQL WAL. It combines the archive folders of all nodes to bridge gaps
+// and damage.
 class ArchivedWal {
  public:
+  // The position and kind of one WAL record.
   struct Record {
     Lsn begin = 0;
     Lsn next = 0;                 // start of the next record, or of the page header preceding it
@@ -76,6 +79,7 @@ class ArchivedWal {
         timeline_ends_, [&](const auto& fork) { return position < fork.second; });
     return found == timeline_ends_.end() ? latest_timeline_ : found->first;
   }
+  // Returns the name of the WAL file that contains `position`.
   [[nodiscard]] std::string file_at(Lsn position) const {
     return segment_name(timeline_at(position), position);
   }
@@ -104,6 +108,7 @@ class ArchivedWal {
 
   // Returns the page that contains `position`. Missing bytes are zero.
   [[nodiscard]] std::string_view page(Source& source, Lsn position);
+  // Reads the WAL record at `position` from `source`. Returns nullopt if it is missing or damaged.
   [[nodiscard]] std::optional<Record> read_from(Source& source, Lsn position);
   [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn at) const;
   static void parse_record_head(std::string_view head, Record& record);
@@ -111,16 +116,20 @@ class ArchivedWal {
                                                std::size_t size) {
     return read_little_endian(bytes.substr(std::min(at, bytes.size()), size));
   }
+  // Rounds `position` up to a multiple of `unit`.
   [[nodiscard]] static Lsn aligned(Lsn position, Lsn unit = 8) {
     return (position + unit - 1) / unit * unit;
   }
 
+  // The archive folders from which WAL is read; see Source.
   std::vector<Source> sources_;
   std::size_t current_source_ = 0;
   std::map<Lsn, std::size_t> source_by_start_lsn_ = {
       {0, 0}};  // start of a WAL range -> index in sources_
+  // The WAL positions at which the available segment files begin.
   std::set<Lsn> segment_starts_;
   std::uint32_t latest_timeline_ = 0;  // the latest timeline
+  // The WAL position at which each earlier timeline ends, by timeline number.
   Forks timeline_ends_;
   // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is
   // zero for archives of Seshat 1.0, which have no such file.
@@ -273,9 +282,9 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
   return std::nullopt;
 }
 
-// Searches page by page for the first readable record after `position`. Stops at archive_end_, because
-// later WAL may have been archived during the read. A page can lack its header only if it is the
-// first page that a node has archived.
+// Searches page by page for the first readable record after `position`. Stops at archive_end_,
+// because later WAL may have been archived during the read. Only the first page that a node
+// archived can lack a header; there the search starts at the first nonzero byte.
 inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) {
   for (const Lsn start : segment_starts_) {
     for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kSegmentBytes;

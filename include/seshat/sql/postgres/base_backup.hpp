@@ -35,6 +35,7 @@
 
 namespace seshat::postgres {
 
+// Produces a backup of the SQL database: pg_basebackup's archive, followed by the WAL.
 class BaseBackup {
  public:
   // Starts a backup of the primary. `name` must be unique among backups, and consist of letters and
@@ -68,7 +69,7 @@ class BaseBackup {
                           "--username=" + std::string(kAdmin)},
                          {},
                          child_socket.fd()});
-    backup->program_->send(0);  // waits until the child has its end of the socket pair
+    backup->program_->send(0);  // signal 0 only waits until the child has started with its socket
     return backup;
   }
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
@@ -88,7 +89,8 @@ class BaseBackup {
     return piece;
   }
 
-  // Pauses the outbox (Redis commands queued by SQL), and fixes the backup's final WAL position.
+  // Pauses the outbox (Redis commands queued by SQL), and records the current WAL position as the
+  // end of the backup.
   [[nodiscard]] Result<void> pause(const Home& home) {
     auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
     if (!paused) return paused.error();
@@ -114,6 +116,7 @@ class BaseBackup {
     sent_bytes_ = 0;
   }
 
+  // Reads from pg_basebackup until `output_` holds at least `size_bytes` or the tar stream ends.
   [[nodiscard]] Result<void> read_tar_stream(std::size_t size_bytes) {
     while (output_.size() < size_bytes) {
       const std::string_view bytes = tar_socket_.read();

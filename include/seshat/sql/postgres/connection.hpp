@@ -45,6 +45,7 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
   std::from_chars(text.data(), text.data() + text.size(), number, 16);
   return number;
 }
+// Parses a WAL position such as "16/B374D848".
 [[nodiscard]] inline sql::Lsn lsn_of(std::string_view text) {
   return from_hex(text) << 32 | from_hex(text.substr(text.find('/') + 1));
 }
@@ -98,6 +99,7 @@ class PgMessageReader {
   [[nodiscard]] std::string_view body() const { return scanner_.body(); }
   // Returns the current message, including its type and length header.
   [[nodiscard]] std::string bytes() const { return pgwire::Body().bytes(body()).message(type()); }
+  // Returns the bytes that were received but not parsed yet.
   [[nodiscard]] std::string_view unread() const { return unread_bytes_; }
 
  private:
@@ -107,6 +109,7 @@ class PgMessageReader {
   std::string_view unread_bytes_;
 };
 
+// Seshat's own blocking connection to a PostgreSQL server, as the superuser.
 class Connection {
  public:
   using Row = std::vector<std::string>;  // NULL becomes an empty string
@@ -169,6 +172,7 @@ class Connection {
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
   [[nodiscard]] const std::string& code() const { return sqlstate_; }
+  // Runs the SQL query `text`, and discards its rows.
   [[nodiscard]] Result<void> run(std::string_view text) {
     const Result<Rows> rows = query(text);
     return rows ? Result<void>() : rows.error();
@@ -211,6 +215,7 @@ class Connection {
  private:
   static constexpr std::size_t kMaxMessageBytes = 1 << 30;
 
+  // Sends the encoded `request`, and waits for PostgreSQL's result rows or error.
   [[nodiscard]] Result<Rows> round_trip(const std::string& request) {
     Rows rows;
     std::optional<Error> error;
@@ -226,6 +231,7 @@ class Connection {
     socket_->close();
     return error.value_or(Error{"PostgreSQL does not answer"});
   }
+  // Decodes the body of a DataRow message.
   [[nodiscard]] static Row row_of(std::string_view body) {
     pgwire::Reader in(body);
     Row row(in.number(2));

@@ -56,6 +56,7 @@ namespace seshat::postgres {
   return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.child_path(folder)};
 }
 
+// Creates this node's copy of the PostgreSQL database, with initdb, pg_basebackup or pg_rewind.
 class CopyMaker {
  public:
   using CopyMethod = sql::Postgres::CopyMethod;
@@ -128,6 +129,8 @@ class CopyMaker {
            " port=" + std::to_string(static_cast<int>(Port::kPrimary)) +
            " dbname=postgres user=" + std::string(kAdmin);
   }
+  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `input`
+  // names the file for stdin, if any.
   [[nodiscard]] Result<void> run(const std::string& program, Arguments arguments,
                                  std::string input = {}) {
     arguments.insert(arguments.begin(), program.starts_with('/')
@@ -194,6 +197,7 @@ class CopyMaker {
     return {};
   }
 
+  // Waits until the Raft log has all WAL that the primary has written so far.
   [[nodiscard]] Result<void> await_wal_in_raft_log() {
     const Result<Lsn> end = primary_->commit_locally();
     if (!end) return end.error();
@@ -257,6 +261,8 @@ class CopyMaker {
     return run("/bin/cp", {"-Rp", home_.child_path("data"), home_.child_path("next")});
   }
 
+  // Copies the source server's data into the directory "next" with pg_basebackup. Returns the WAL
+  // position at which the copy ends.
   [[nodiscard]] Result<Lsn> clone() {
     home_.remove("next");
     if (Result<void> room = ensure_disk_space(); !room) return room.error();
@@ -290,6 +296,7 @@ class CopyMaker {
     }
     return start_lsn_;
   }
+  // Returns the WAL position at which recovery of the new data directory starts.
   [[nodiscard]] Lsn first_needed_lsn() const {
     return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
   }
@@ -306,6 +313,7 @@ class CopyMaker {
   std::mutex mutex_;   // guards changes of is_cancelled_ and primary_
   std::atomic<bool> is_cancelled_{false};
   std::unique_ptr<Connection> primary_;
+  // The result of the thread that makes the copy.
   std::future<Result<Lsn>> result_;
 };
 

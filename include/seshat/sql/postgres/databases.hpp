@@ -19,6 +19,7 @@
 
 namespace seshat::postgres {
 
+// Opens a connection to the local PostgreSQL whose commits do not wait for replication.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(const Home& home) {
   auto control = Connection::open(home, {.timeout = std::chrono::seconds(15)});
   if (!control) return control;
@@ -28,8 +29,8 @@ namespace seshat::postgres {
 }
 
 // Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
-// was dropped. A database that forbids connections is briefly opened up, because it may still hold
-// Redis commands that seshat.at_commit() has queued.
+// was dropped. If the database forbids connections, this function allows them briefly, because the
+// database may still hold Redis commands queued by seshat.at_commit().
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database(const Home& home,
                                                                        Connection& control,
                                                                        std::uint64_t oid,

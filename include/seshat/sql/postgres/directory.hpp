@@ -60,6 +60,7 @@ class ActingAs {
   std::optional<Account> previous_account_;
 };
 
+// Gives access to the files of a directory that may belong to another OS user.
 class Directory {
  public:
   // Opens the directory, creating it if necessary, and makes `account` its owner.
@@ -104,6 +105,7 @@ class Directory {
     return FileHandle(
         ::open(path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
   }
+  // Returns whether `file` exists in this directory. A symbolic link counts even if it is broken.
   [[nodiscard]] bool has(std::string_view file) const {
     const ActingAs owner = as_owner();
     struct ::stat status{};

@@ -29,6 +29,7 @@ class EarlyCommits {
     const std::lock_guard lock(mutex_);
     server_ = server;
   }
+  // Counts the log line if it reports a commit that has stopped waiting for replication.
   void note_log_line(const LogLine& line) {
     if (line.is_early_commit()) ++count_;
   }
@@ -43,6 +44,7 @@ class EarlyCommits {
 
  private:
   std::mutex mutex_;
+  // The running PostgreSQL process, or null.
   Program* server_ = nullptr;
   std::atomic<std::uint64_t> count_{0};
 };

@@ -79,7 +79,8 @@ BEGIN
   EXECUTE moves;
 END $$;)sql";
 
-// SQL script that drops an extension. It refuses to drop plpgsql, which contains Seshat's schema.
+// SQL script that drops an extension. It refuses to drop plpgsql, because Seshat's schema is
+// registered as a member of that extension.
 inline constexpr std::string_view kDropExtension = R"sql(DO $$ DECLARE detail text; BEGIN
   IF current_setting('seshat.extension') = 'plpgsql' THEN RAISE 'Seshat needs it'; END IF;
   EXECUTE format('DROP EXTENSION %I', current_setting('seshat.extension'));
@@ -88,6 +89,7 @@ EXCEPTION WHEN dependent_objects_still_exist THEN
   RAISE '%; drop that first', replace(detail, chr(10), '; ');
 END $$;)sql";
 
+// SQL that drops the schema `extensions` if the superuser owns it and no extension uses it.
 inline constexpr std::string_view kDropUnusedSchema = R"sql(DO $$ BEGIN
   IF EXISTS (SELECT FROM pg_namespace n WHERE nspname = 'extensions' AND nspowner = 10
       AND NOT EXISTS (SELECT FROM pg_extension WHERE extnamespace = n.oid)) THEN

@@ -31,6 +31,7 @@ namespace seshat::postgres {
 // Terminates PostgreSQL sessions that use up shared resources: disk space and the lock table.
 class ResourceGuard {
  public:
+  // How often the owner should call run().
   static constexpr std::chrono::milliseconds kInterval{100};
 
   // Creates a guard that tries to keep `reserve_bytes` of the disk free
@@ -121,9 +122,9 @@ class ResourceGuard {
   static constexpr std::string_view kSessionWithMostLocks = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
-  // Selects the sessions that hold over max_locks_per_transaction locks, if their user exceeds its
-  // quota. A user's advisory locks may fill half of the lock table. The other locks of a user's
-  // idle sessions may fill the entire table.
+  // Selects the sessions that hold more than max_locks_per_transaction locks and whose user is over
+  // quota. A user's quota is the size of the lock table. Advisory locks count twice, and other
+  // locks count only in idle sessions.
   static constexpr std::string_view kLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,
@@ -140,6 +141,8 @@ SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
   int8(current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) AS size
 WHERE total > 0.75 * size)sql";
+  // Selects a replica's sessions that hold more than max_locks_per_transaction locks while the lock
+  // table is over 75% full.
   static constexpr std::string_view kReplicaLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
@@ -153,6 +156,7 @@ WHERE total > 0.75 * size)sql";
   static constexpr std::string_view kWritingSessionsQuery =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
+  // Ends the sessions of `role`, and refuses that role for ten minutes.
   void ban(const std::string& oid, const std::string& role) {
     constexpr std::uint64_t kBanMs = 600'000;
     {
@@ -222,14 +226,15 @@ WHERE total > 0.75 * size)sql";
   const Logger logger_;
   const BootClock clock_{};
   mutable std::mutex bans_mutex_;
+  // For each banned PostgreSQL role, the time at which its ban ends.
   std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
   std::string roles_with_key_access_ =
       "{}";  // oids of the roles that may use Redis keys, as an SQL array
   std::uint64_t next_check_ms_ = 0;
-  // A watermark of free disk space. Writing sessions are ended when the free space is more than
-  // `reserve_bytes_ / 8` below this watermark.
+  // The baseline for free disk space. If the free space falls more than `reserve_bytes_ / 8` below
+  // it, the sessions that write are ended.
   std::uint64_t free_watermark_bytes_ = 0;
 };
 

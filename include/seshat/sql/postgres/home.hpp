@@ -64,6 +64,7 @@ class Home : public Directory {
   [[nodiscard]] static std::string socket(Port port) {
     return ".s.PGSQL." + std::to_string(static_cast<int>(port));
   }
+  // Connects to the Unix socket for `port` in this directory.
   [[nodiscard]] Result<std::shared_ptr<Socket>> connect(Port port) const {
     const ActingAs owner = as_owner();
     return connect_to(path(socket(port)));
@@ -86,7 +87,9 @@ class Home : public Directory {
         child_path_(path(".") == name_of(".") ? name_of(".")
                                               : "/proc/self/fd/" + std::to_string(kDirectoryFd)) {}
 
+  // The path by which child processes (PostgreSQL's programs) reach this directory.
   std::string child_path_;
+  // The file on which this process holds an exclusive flock(), once it has locked the directory.
   FileHandle lock_;
 };
 

@@ -34,6 +34,7 @@ namespace seshat::postgres {
 // and could replace one that Seshat is writing.
 inline constexpr std::uint32_t kOldestMajorVersion = 15;
 
+// An installation of PostgreSQL on this machine.
 struct Installation {
   std::string bin;      // the directory with PostgreSQL's programs
   std::string version;  // full version, such as "15.8"

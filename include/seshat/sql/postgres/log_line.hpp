@@ -20,6 +20,7 @@
 
 namespace seshat::postgres {
 
+// PostgreSQL's log_line_prefix setting: the process id, the SQLSTATE and the process type.
 inline constexpr std::string_view kLogLinePrefix = "\\n@%p|%e|%b|";
 
 // The warnings that PostgreSQL logs when a commit stops waiting for replication (syncrep.c).

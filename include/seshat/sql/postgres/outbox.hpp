@@ -45,6 +45,8 @@ namespace seshat::postgres {
 using Oid = std::uint64_t;  // object id of a database
 using Pid = std::uint64_t;  // process id of a session's backend
 
+// A transactional outbox: runs the Redis commands that SQL transactions have queued with
+// at_commit(), once those transactions have committed.
 class Outbox {
  public:
   // The numbers of at_commit commands that have succeeded and failed, for metrics.
@@ -108,9 +110,9 @@ class Outbox {
     return unscanned_databases_.contains(oid) ? connect_worker(lock, oid) : Result<void>();
   }
 
-  // Pauses the delivery of commands for a backup. Until resume(), each command is either executed
-  // and deleted from the outbox, or not begun. Returns false after a timeout or stop(). The caller
-  // must call resume() whatever the result.
+  // Pauses command delivery, so that a backup sees no half-delivered command. Until resume(), each
+  // command has either not begun, or was executed and deleted from the outbox. Returns false after
+  // a timeout or stop(). The caller must call resume() whatever the result.
   [[nodiscard]] bool pause() {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
@@ -120,6 +122,7 @@ class Outbox {
       return is_stopping_ || std::ranges::none_of(workers_, has_batch);
     }) && !is_stopping_;
   }
+  // Undoes one pause(), and wakes the delivery threads.
   void resume() {
     const std::lock_guard lock(mutex_);
     --pause_count_;
@@ -133,17 +136,20 @@ class Outbox {
     for (const auto& [oid, worker] : workers_) count += worker->committed_xids.size();
     return count;
   }
-  // Returns the error of a database whose worker fails, or "" if there is none.
+  // Returns the error of one of the per-database worker threads, or "" if none is failing.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
     return errors_by_database_.empty() ? "" : errors_by_database_.begin()->second;
   }
 
  private:
+  // The time limit for waits on the worker threads, and the pause before scan() retries a database.
   static constexpr std::chrono::seconds kTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
+  // How long await_commands() waits while no shard completes a batch.
   static constexpr std::uint64_t kShardTimeoutMs = 5'000;
   static constexpr std::uint64_t kWorkerIdleMs = 1'000;
+  // The maximum number of committed transactions per database that may wait for delivery.
   static constexpr std::size_t kMaxTransactions = 1'000'000;
 
   using Lock = std::unique_lock<std::mutex>;
@@ -167,7 +173,7 @@ class Outbox {
     }
 
     std::set<Xid> open_xids;  // transactions that have called at_commit and may still be running
-    std::set<Xid> committed_xids;  // ended transactions whose commands have not all run
+    std::set<Xid> committed_xids;  // ended transactions that still have commands to run
     std::map<Pid, SessionState> sessions;
     // For each committed transaction, the shards that still have to execute commands of it.
     std::map<Xid, std::set<raft::GroupId>> pending_shards;
@@ -193,7 +199,9 @@ class Outbox {
   // connected. Also registers `call` with the worker, unless `call` is null.
   [[nodiscard]] Result<void> connect_worker(Lock& lock, Oid oid, const Call* call = nullptr);
   void run_worker(Oid oid, Worker& worker);
+  // Delivers the queued Redis commands of the database `oid` to their shards.
   [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
+  // Finds the SQL transactions that have ended, and queues their outbox rows for delivery.
   [[nodiscard]] Result<void> find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery);
   void record_progress(Worker& worker, const OutboxDelivery::Progress& progress);
   template <class Work>
@@ -211,7 +219,10 @@ class Outbox {
   mutable std::mutex mutex_;  // guards the members below, and each Worker
   std::condition_variable state_changed_;
   bool is_stopping_ = false;
+  // The number of active pauses. Workers begin new batches only while it is 0.
   std::size_t pause_count_ = 0;
+  // The databases that were not yet checked for commands that the previous primary left in the
+  // outbox.
   std::set<Oid> unscanned_databases_;
   std::map<Oid, std::string> errors_by_database_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;

@@ -44,11 +44,14 @@ using Xid = std::uint64_t;  // a 64-bit PostgreSQL transaction id, which does no
 // A PostgreSQL snapshot: it tells which transactions had ended at one moment.
 struct Snapshot {
   Xid next = 0;  // no transaction with this id or a higher one had ended
+  // The transactions that were in progress when the snapshot was taken.
   std::set<Xid> running = {};
 
+  // Returns whether transaction `xid` had committed or aborted when this snapshot was taken.
   [[nodiscard]] bool has_ended(Xid xid) const { return xid < next && !running.contains(xid); }
 };
 
+// Sends the Redis commands in one SQL database's table seshat.outbox to the shards that run them.
 class OutboxDelivery {
  public:
   struct Environment {
@@ -94,6 +97,7 @@ class OutboxDelivery {
   // executed rows. It does not wait for a shard. It forms new batches only if `may_claim` is
   // true.
   [[nodiscard]] Result<Progress> advance(bool may_claim);
+  // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
   [[nodiscard]] bool has_batch() const {
     return std::ranges::any_of(shards_,
                                [](const auto& each) { return !each.second.batch.empty(); });
@@ -104,9 +108,10 @@ class OutboxDelivery {
 
   static constexpr std::uint64_t kMaxBatchRows = 500;
   static constexpr std::uint64_t kBatchBytes = 512 << 10;
-  // The number of low bits that hold the row id in a row's position, which orders the rows of a
-  // batch. The higher bits hold the column `part`, which orders the batch's transactions.
+  // The rows of a batch are sorted by a 64-bit position. Its low kRowIdBits bits hold the row id.
+  // Its high bits hold the column `part`, which orders the batch's transactions.
   static constexpr int kRowIdBits = 48;
+  // The SQL column list for reading rows of the outbox table.
   static constexpr std::string_view kColumns =
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
 
@@ -138,9 +143,11 @@ class OutboxDelivery {
     std::uint64_t retry_at_ms = 0;
   };
 
+  // Parses a shard id from a column of a query result.
   [[nodiscard]] static raft::GroupId shard_of(const std::string& text) {
     return raft::GroupId{static_cast<std::uint32_t>(number_of(text))};
   }
+  // Decodes the Redis command and its database from a row of the outbox table.
   [[nodiscard]] static sql::KeyCommand command_of(const Connection::Row& row) {
     return {static_cast<std::uint32_t>(number_of(row.at(5))),
             decode_hex_words(split(row.at(6), " "))};
@@ -158,11 +165,14 @@ class OutboxDelivery {
     return "('{" + text + "}'::bigint[])";
   }
 
+  // Updates the target shard of each pending outbox row, and adds its transaction to `found`.
   [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& found);
   // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
   [[nodiscard]] Result<void> claim_batches();
+  // Adds outbox rows that already have a batch number to the batches of their shards.
   void add_claimed_rows(const Connection::Rows& rows);
   void receive_reply(ShardDelivery& shard);
+  // Sends the next unexecuted outbox rows to the shard, unless a reply or a retry delay is pending.
   void send_batch(raft::GroupId id, ShardDelivery& shard);
   [[nodiscard]] std::string complete_batch(raft::GroupId id, ShardDelivery& shard);
 
@@ -170,9 +180,11 @@ class OutboxDelivery {
   Connection& connection_;
   const BootClock clock_{};
   std::map<raft::GroupId, ShardDelivery> shards_;
+  // For each transaction, the number of its outbox rows that are not delivered yet.
   std::map<Xid, std::uint64_t> rows_left_;
   // Whether load() has found batches whose commit may not be in the Raft log yet.
   bool may_have_unreplicated_batch_ = false;
+  // The progress that the next advance() will return.
   Progress progress_;
 };
 
@@ -245,8 +257,9 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
   return {};
 }
 
-// Processes the shards' replies, deletes executed rows, and sends the next batches. The deletion
-// does not wait for replication: if a crash loses it, the shard ignores the repeated batch.
+// Processes the shards' replies, deletes executed outbox rows, and sends the next batches. The
+// deletion does not wait for replication. If a crash undoes the deletion, the batch is sent again,
+// and the shard ignores the duplicate.
 inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) {
   std::string deletions;
   for (auto& [id, shard] : shards_) {
@@ -306,8 +319,8 @@ inline Result<void> OutboxDelivery::claim_batches() {
   return {};
 }
 
-// Adds outbox rows that have a batch number to the batches of their shards. It validates each
-// command again, because limits may have changed since at_commit validated it.
+// Adds claimed outbox rows (those with a batch number) to their shards' batches. Validates each
+// command again, because limits may have changed since seshat.at_commit() queued it.
 inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
     ShardDelivery& shard = shards_[shard_of(row.at(0))];

@@ -51,6 +51,7 @@ class PipeWatcher {
   ~PipeWatcher() = default;
 };
 
+// A bidirectional byte stream, such as a socket.
 class Pipe {
  public:
   virtual ~Pipe() = default;
@@ -75,6 +76,7 @@ class Pipe {
   virtual void watch(PipeEvent what, PipeWatcher& watcher) = 0;
 };
 
+// A Pipe that reads from and writes to a socket.
 class Socket final : public Pipe {
  public:
   explicit Socket(FileHandle file) : file_(std::move(file)) {}
@@ -123,6 +125,8 @@ class Socket final : public Pipe {
   }
 
  private:
+  // Reads from the socket with the recv() `flags`. Returns nullopt if the read would block, and an
+  // empty view at the end of the stream or after an error.
   [[nodiscard]] std::optional<std::string_view> receive(int flags) {
     constexpr std::size_t kMaxBufferBytes = 128 << 10;
     if (last_read_size_ == buffer_.size())
@@ -150,6 +154,7 @@ class Socket final : public Pipe {
   bool has_timeout_ = false;
 };
 
+// Connects to the Unix socket at `path`.
 [[nodiscard]] inline Result<std::shared_ptr<Socket>> connect_to(const std::string& path) {
   sockaddr_un address{};
   address.sun_family = AF_UNIX;

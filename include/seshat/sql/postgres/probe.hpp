@@ -24,11 +24,15 @@
 
 namespace seshat::postgres {
 
+// A health check of this node's PostgreSQL primary. It connects and commits, as a client would.
 class Probe {
  public:
+  // The time between two health checks of PostgreSQL.
   static constexpr std::chrono::milliseconds kInterval{1'500};
+  // How long PostgreSQL may fail or not answer before the node reports that it does not serve.
   static constexpr std::uint64_t kHangTimeoutMs = 6'000;
 
+  // For how long and why the health probe has been failing.
   struct Failure {
     std::uint64_t duration_ms = 0;
     std::string reason = {};
@@ -40,8 +44,9 @@ class Probe {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
     }
-    // Records that PostgreSQL has made progress. If the probe is still blocked, the timer restarts
-    // instead of stopping: PostgreSQL may hang right now, and no later probe would notice.
+    // Records that PostgreSQL has made progress. Stops the timer, or restarts it if the probe is
+    // still blocked. A blocked probe needs the timer, because no later probe would notice if
+    // PostgreSQL hung now.
     void note_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
@@ -54,6 +59,7 @@ class Probe {
 
   Probe(const Home& home, const Clock& clock) : home_(home), clock_(clock) {}
 
+  // Checks once whether PostgreSQL accepts a connection and completes a commit.
   void run() {
     std::unique_lock lock(mutex_);
     connect_timer_.begin(clock_.now_ms(), "it takes no new connections");
@@ -118,8 +124,11 @@ class Probe {
   const Clock& clock_;
   std::atomic<bool> is_lock_table_full_{false};
   std::mutex mutex_;  // guards the members below
+  // Measures how long the health check has been waiting for a connection.
   WaitTimer connect_timer_;
+  // Measures how long the health check has been waiting for a commit.
   WaitTimer commit_timer_;
+  // The highest WAL position that is known to be in the Raft log.
   sql::Lsn logged_wal_end_ = 0;
 };
 

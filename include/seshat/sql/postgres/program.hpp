@@ -46,6 +46,7 @@
 
 namespace seshat::postgres {
 
+// Runs one of PostgreSQL's programs as a child process, and reads its output.
 class Program {
  public:
   struct Options {
@@ -114,6 +115,7 @@ class Program {
     return std::filesystem::path(options_.arguments.front()).filename().string();
   }
 
+  // Starts the child process, reads its output until it exits, and stores the result.
   void run() {
     name_this_thread("seshat-program");
     std::array<int, 2> ends{-1, -1};
@@ -151,6 +153,7 @@ class Program {
     state_changed_.notify_all();
   }
 
+  // Reads and handles the child process's output until end of file.
   void read_all() {
     for (pollfd watched{output_.fd(), POLLIN, 0};;) {
       ::poll(&watched, 1, -1);
@@ -170,6 +173,8 @@ class Program {
     }
     return static_cast<int>(size);
   }
+  // Passes a line of the program's output to `on_line`, and remembers the line if it may explain a
+  // failure.
   void handle_line(const std::string& line) {
     constexpr std::array kErrorMarkers = {"FATAL: ",       "PANIC: ",
                                           "error: ",       "tar: ",
@@ -216,6 +221,7 @@ class Program {
     ::pthread_sigmask(SIG_BLOCK, &all, nullptr);
     return start_child(plan);
   }
+  // Returns a null-terminated array of pointers to `texts`, as execve() expects.
   [[nodiscard]] static std::vector<char*> pointers_to(std::vector<std::string>& texts) {
     std::vector<char*> pointers(texts.size() + 1);
     std::ranges::transform(texts, pointers.begin(), [](std::string& text) { return text.data(); });
@@ -250,6 +256,7 @@ class Program {
     constexpr std::string_view kText = "error: sql.user can't run this program\n";
     ::_exit(::write(2, kText.data(), kText.size()) < 0 ? 126 : 127);
   }
+  // Closes all file descriptors from `first` on. Without close_range(), it stops before `end`.
   static void close_fds_from(int first, int end) {
 #ifdef SYS_close_range
     if (::syscall(SYS_close_range, first, ~0U, 0) == 0) return;

@@ -26,8 +26,11 @@ namespace seshat::postgres {
 // Where a backup begins in the WAL archive. It is parsed from the file backup::kWalOriginFileName.
 struct BackupOrigin {
   std::string history;  // name of the archive folder with the database's WAL
+  // The WAL position at which the backup begins.
   Lsn start = 0;
 
+  // Parses the first line of `text`: a folder name and an LSN. Returns nullopt if it has another
+  // form.
   [[nodiscard]] static std::optional<BackupOrigin> parse(std::string_view text) {
     const std::vector<std::string_view> words = split(text.substr(0, text.find('\n')), " ");
     if (words.size() != 2 || words[0].find_first_not_of("0123456789-") != words[0].npos)
@@ -36,6 +39,7 @@ struct BackupOrigin {
   }
 };
 
+// Builds a node's PostgreSQL data directory from a backup.
 class RestoredDatabase {
  public:
   // The value of `until_us` that makes finish() replay the entire archive.
@@ -58,12 +62,18 @@ class RestoredDatabase {
   [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_databases_; }
 
  private:
+  // Closes tar's input, and waits until tar has unpacked the backup.
   [[nodiscard]] Result<void> end_unpacking();
   [[nodiscard]] Result<void> open_archive();
   [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
+  // Runs PostgreSQL's recovery, which replays the WAL up to `target_commit_` if that is set.
   [[nodiscard]] Result<void> replay();
   [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
+  // Checks that each restored database can be opened. With `force`, unusable databases are no
+  // error.
   [[nodiscard]] Result<void> open_databases(bool force);
+  // Runs `query` in `database` with PostgreSQL in single-user mode. `on_line` gets each line of
+  // output.
   [[nodiscard]] Result<void> run_single_user(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_line = {}) const {
@@ -106,7 +116,9 @@ inline Result<void> RestoredDatabase::write(std::string_view bytes) {
     home_.make_directory("data");
     tar_.emplace(home_,
                  Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
-    tar_->send(0);  // signal 0 only waits until tar has started and inherited its socket
+    // Wait until tar has started and inherited its socket. send() does the waiting; signal 0 has no
+    // effect.
+    tar_->send(0);
   }
   if (tar_input_->write(bytes)) return {};
   const Result<void> ended = end_unpacking();

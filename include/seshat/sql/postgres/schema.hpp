@@ -31,9 +31,9 @@ CREATE ROLE seshat_keys;
 CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 )sql";
 
-// Idempotent SQL script that creates Seshat's roles. If a user has already created a role with one
-// of their names, the script renames the user's role. It recognizes a user's role by a member with
-// the ADMIN option.
+// Idempotent SQL script that creates Seshat's roles. If a user-created role already has one of
+// these names, the script renames that role. A role counts as user-created if one of its members
+// has the ADMIN option.
 inline constexpr std::string_view kCreateRoles = R"sql(DO $$
 DECLARE each record;
 BEGIN
@@ -93,10 +93,10 @@ CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFE
 inline constexpr std::uint64_t kSchemaVersion = kSchemaSteps.size();
 
 // SQL script that defines the functions of the schema `seshat`. Each upgrade runs it after the
-// migrations. Types of variables are schema-qualified, because a user can make PL/pgSQL compile a
-// function with the user's own search_path. Only seshat.connect() runs as the superuser, as
-// dblink demands. That is safe: it takes no input, and the names in its body are resolved at
-// creation.
+// migrations. The script qualifies variable types with their schema, because PL/pgSQL may compile a
+// function with a search_path that a user has chosen. Only seshat.connect() runs as the superuser,
+// which dblink requires. That function is safe, because it takes no input and PostgreSQL resolves
+// the names in its body when it is created.
 inline constexpr std::string_view kCreateFunctions =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp

@@ -39,6 +39,7 @@
 
 namespace seshat::postgres {
 
+// Runs and controls the PostgreSQL server of this node.
 class Server final : public sql::Postgres {
  public:
   Server(const Config& config, Home& home, const sql::Group& group, EarlyCommits& early_commits,
@@ -66,19 +67,27 @@ class Server final : public sql::Postgres {
 
   [[nodiscard]] const Result<Installation>& installation() const { return installation_; }
 
+  // Returns the version and platform of the PostgreSQL installation for `database`, or an error if
+  // this node can't run the database.
   [[nodiscard]] Result<sql::Database> check(const sql::Database& database) override;
+  // Checks the progress of the PostgreSQL process and of any database copy, and returns the status.
   [[nodiscard]] Status poll() override;
+  // Returns why PostgreSQL has failed, according to its log output.
   [[nodiscard]] FailureCause cause() override {
     if (program_) (void)program_->drain_output();
     return failure_cause_;
   }
   [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < min_free_disk_bytes_; }
 
+  // Returns the stored metadata of the data directory. First swaps in a new data directory, if one
+  // is ready.
   [[nodiscard]] sql::Copy load() override {
     if (!swap_in_new_data_dir()) return {};
     const Result<sql::Copy> copy = sql::decode<sql::Copy>(home_.read("copy"));
     return copy && home_.has("data/PG_VERSION") ? *copy : sql::Copy{};
   }
+  // Syncs the WAL files, and then durably stores `copy`, the metadata of this node's database
+  // files.
   [[nodiscard]] Result<void> save(const sql::Copy& copy) override {
     if (Result<void> synced = wal_files_.sync(); !synced) return synced;
     return home_.write("copy", sql::encode(copy), Home::Sync::kYes);
@@ -123,6 +132,7 @@ class Server final : public sql::Postgres {
     const auto requested = query_row("SELECT pg_promote(false)", 1);
     if (!requested) fail(requested.error());
   }
+  // Queries the primary's timeline and WAL positions.
   [[nodiscard]] Result<PrimaryWalState> origin() override;
   void stream(std::shared_ptr<sql::WalFeed> feed) override {
     wal_stream_.reset();
@@ -139,6 +149,7 @@ class Server final : public sql::Postgres {
     is_read_only_ = is_read_only;
     program_->send(SIGHUP);
   }
+  // Starts or polls a checkpoint. Returns true once it has ended, or if it can't be started.
   [[nodiscard]] bool checkpoint() override {
     if (checkpoint_connection_) return checkpoint_connection_->socket().is_readable({});
     auto opened = Connection::open(home_, {});
@@ -155,10 +166,12 @@ class Server final : public sql::Postgres {
   void stop() override;
 
  private:
+  // The timeout for each answer of PostgreSQL on this class's connections.
   static constexpr std::chrono::seconds kTimeout{15};
   static constexpr std::uint64_t kInstallationSearchIntervalMs = 3'000;
   static constexpr std::uint64_t kKillAfterMs = 8'000;
 
+  // Stops PostgreSQL, and records `error` as the reason.
   void fail(const Error& error) {
     stop();
     failure_ = error;
@@ -174,13 +187,16 @@ class Server final : public sql::Postgres {
   void handle_line(std::string_view line);
   [[nodiscard]] Result<void> swap_in_new_data_dir();
   [[nodiscard]] std::map<std::string, std::string> read_control_file();
+  // Returns the lowest values that a replica may use for settings such as max_connections.
   [[nodiscard]] MinimumSettings replica_minimum_settings();
   void poll_startup();
 
   const Config::Sql& config_;
   const std::uint64_t min_free_disk_bytes_;
+  // The directory <data_dir>/sql, which holds PostgreSQL's files.
   Home& home_;
   const sql::Group& group_;
+  // Counts the commits that PostgreSQL has made visible without waiting for replication.
   EarlyCommits& early_commits_;
   const Logger logger_;
   BootClock clock_;
@@ -191,12 +207,14 @@ class Server final : public sql::Postgres {
       detail::leading_number(home_.read("data/PG_VERSION"));
   std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()
   std::uint64_t next_installation_search_ms_ = 0;
+  // Writes the WAL from the Raft log to PostgreSQL's WAL files.
   WalFiles wal_files_{home_};
 
   Activity activity_ = Activity::kStopped;
   Activity target_activity_ = Activity::kReplica;  // the role that the starting server should reach
   std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
+  // Lower bounds for numeric settings in postgresql.conf.
   MinimumSettings minimum_settings_;
   std::string wal_wait_line_;           // the server's last "waiting for WAL" log line
   std::atomic<int> wal_wait_count_{0};  // how often the server has repeated `wal_wait_line_`
@@ -207,6 +225,7 @@ class Server final : public sql::Postgres {
   std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
   std::optional<Error> failure_;
   std::optional<CopyMaker> copy_maker_;
+  // The `postgres` child process.
   std::optional<Program> program_;
   std::unique_ptr<Connection> control_connection_;
   std::unique_ptr<Connection> checkpoint_connection_;
@@ -338,7 +357,7 @@ inline void Server::demote(const sql::WalLog& log) {
   if (control["Database cluster state"] != "shut down" || last >= log.end ||
       wal_files_.is_record_incomplete(log.current().number, last, log.end))
     return;
-  // A failed write is harmless: without standby.signal, pg_rewind makes the server a replica.
+  // Ignore a write error. If standby.signal is missing, pg_rewind later makes the server a replica.
   (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);
 }
 

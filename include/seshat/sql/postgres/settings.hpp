@@ -21,7 +21,8 @@
 
 namespace seshat::postgres {
 
-// The role of clients on the node's own machine while no SQL user has a password.
+// The PostgreSQL role that clients on the node's own machine use as long as no SQL user has a
+// password.
 inline constexpr std::string_view kLocalUser = "seshat_local";
 // The database that the role kLocalUser owns. `seshat sql user app` renames kLocalUser to "app",
 // and gives the role a password.
@@ -73,7 +74,8 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(Port::kServer))},
-       // After a crash, sql::Keeper restarts PostgreSQL, so that it can replicate the WAL first.
+       // PostgreSQL must not restart itself after a crash. sql::Keeper restarts it instead, so that
+       // the WAL can be replicated first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},

@@ -80,12 +80,14 @@ using Forks = std::map<std::uint32_t, Lsn>;
   return position;
 }
 
+// Writes WAL from the Raft log into PostgreSQL's WAL files, where a replica finds it.
 class WalFiles {
  public:
   // Accesses the WAL files in `folder`, which is relative to `home` and must end with a slash.
   explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
       : home_(home), folder_(folder) {}
 
+  // Writes a chunk of WAL into the segment files at its WAL position.
   [[nodiscard]] Result<void> write(const sql::Piece& piece) {
     if (piece.beginning && piece.beginning->parent != 0) {
       if (Result<void> forked = create_timeline_files(piece); !forked) return forked;
@@ -156,6 +158,7 @@ class WalFiles {
   }
 
  private:
+  // Returns the path of the WAL file that contains `position` on `timeline`.
   [[nodiscard]] std::string file_of(std::uint32_t timeline, Lsn position) const {
     return folder_ + segment_name(timeline, position);
   }
@@ -168,6 +171,7 @@ class WalFiles {
     return size == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
   }
 
+  // Opens the WAL file `name` for writing, and creates it if needed. Syncs the previous file first.
   [[nodiscard]] Result<void> open(const std::string& name) {
     if (name == open_file_name_) return {};
     if (Result<void> synced = sync(); !synced) return synced;

@@ -25,6 +25,7 @@
 
 namespace seshat::postgres {
 
+// Receives the WAL of the PostgreSQL primary, as a synchronous standby would.
 class WalStream {
  public:
   // Starts streaming WAL from the replication `connection` into `feed`. On any error, the stream
@@ -68,6 +69,8 @@ class WalStream {
     return true;
   }
 
+  // Passes the WAL from PostgreSQL's replication stream to `feed_`, until the stream ends, fails or
+  // times out.
   void receive() {
     PgMessageReader& messages = connection_->messages();
     for (int unanswered_pings = 0; !feed_->is_broken() && unanswered_pings < kMaxUnansweredPings;) {
@@ -91,7 +94,9 @@ class WalStream {
 
   const std::unique_ptr<Connection> connection_;
   const std::shared_ptr<sql::WalFeed> feed_;
+  // The WAL position of the next byte expected from PostgreSQL.
   sql::Lsn position_ = 0;
+  // Whether the next status update asks PostgreSQL for a reply, as a ping.
   std::atomic<bool> wants_reply_{false};
   std::thread thread_;
 };

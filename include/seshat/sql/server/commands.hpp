@@ -43,6 +43,7 @@
 
 namespace seshat::sql_server {
 
+// Executes the subcommands of SESHAT.SQL.
 class Commands {
  public:
   struct Environment {
@@ -89,11 +90,13 @@ class Commands {
 
   using Connection = postgres::Connection;
   using Words = std::span<const std::string>;
+  // A running SQL backup, and when a client last used it.
   struct Backup {
     std::shared_ptr<postgres::BaseBackup> backup;
     std::uint64_t last_used_ms = 0;
   };
 
+  // Executes the SESHAT.SQL subcommand `action` with the arguments `words`.
   [[nodiscard]] Result<std::string> run_action(const std::string& action, Words words,
                                                const Status& now) {
     if (!now.admits_clients()) return Error{now.why_not_serving()};
@@ -121,11 +124,15 @@ class Commands {
   static void write_status(const Status& now, resp::Writer& reply);
   void write_users(resp::Writer& reply) const;
   [[nodiscard]] Result<std::string> change_user(const std::string& action, Words words) const;
+  // Installs, updates or drops a PostgreSQL extension.
   [[nodiscard]] Result<std::string> change_extension(Words words, const Status& now) const;
   [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count,
                                                      const Status& now) const;
+  // Asks this node to copy the database from the primary again. Fails on the leader.
   [[nodiscard]] Result<std::string> clone(const Status& now) const;
   [[nodiscard]] Result<std::string> begin_backup(const Status& now);
+  // Executes one step (READ, PAUSE or RESUME) of the backup `id`. READ returns the backup's next
+  // bytes.
   [[nodiscard]] Result<std::string> continue_backup(const std::string& step, const std::string& id);
 
   const Environment environment_;
@@ -297,6 +304,7 @@ inline Result<std::string> Commands::clone(const Status& now) const {
 }
 
 inline Result<std::string> Commands::begin_backup(const Status& now) {
+  // The limit for concurrent SQL backups on this node.
   constexpr std::size_t kMaxBackups = 4;
   if (now.bin.empty()) return Error{now.own_report().problem};
   {

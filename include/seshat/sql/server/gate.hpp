@@ -42,9 +42,9 @@ class ReplyGate {
     return count && *count <= logged_early_commits_ && group_.has_lease(term);
   }
 
-  // Returns whether this node still leads in `term`; without a lease, it asks a majority.
-  // Seshat's own connections use this check instead of may_reply(), which can wait for a commit.
-  // Commits may in turn wait for a node that clones the database over such a connection.
+  // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
+  // own connections use this check instead of may_reply() to avoid a deadlock: may_reply() can wait
+  // for a commit, which can wait for a node that clones the database over such a connection.
   [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();
@@ -72,9 +72,11 @@ class ReplyGate {
 
   sql::Group& group_;
   const postgres::Home& home_;
+  // Counts the commits that PostgreSQL has made visible without waiting for replication.
   postgres::EarlyCommits& early_commits_;
   std::mutex mutex_;
-  // The highest value of `early_commits_.count()` whose commits are known to be in the Raft log.
+  // How many early commits are known to be in the Raft log. An early commit is one that PostgreSQL
+  // has made visible without waiting for replication.
   std::atomic<std::uint64_t> logged_early_commits_{0};
 };
 

@@ -55,6 +55,7 @@ namespace seshat::sql_server {
   return text;
 }
 
+// Answers Redis commands that arrive as queries in the PostgreSQL protocol.
 class KeyQueries {
  public:
   using RegisterCall = std::function<Result<void>(const postgres::Outbox::Call&)>;
@@ -100,6 +101,7 @@ class KeyQueries {
   }
 
  private:
+  // Returns PostgreSQL's ReadyForQuery message, with the transaction status "idle".
   [[nodiscard]] static std::string ready_for_query() {
     return pgwire::Body().bytes("I").message('Z');
   }
@@ -117,6 +119,8 @@ class KeyQueries {
                          is_text(error) ? std::string(error) : as_bytea(error));
   }
 
+  // Executes a query from one of Seshat's SQL functions or from a user, and returns the encoded
+  // reply.
   [[nodiscard]] std::string answer(std::string_view query) {
     return environment_.register_call ? answer_function_query(query) : answer_user_query(query);
   }
@@ -146,6 +150,8 @@ class KeyQueries {
     return result_set_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
   }
 
+  // Runs the text of a query as an inline Redis command, and returns the reply in PostgreSQL's
+  // protocol.
   [[nodiscard]] std::string answer_user_query(std::string_view query) {
     std::string line(query.substr(0, query.find_last_not_of("; \t\r\n") + 1));
     std::ranges::replace(line, '\n', ' ');
@@ -164,6 +170,8 @@ class KeyQueries {
     return command_complete("OK");
   }
 
+  // Runs a Redis command, waits for its reply, and returns the reply as PostgreSQL protocol
+  // messages.
   [[nodiscard]] std::string run(sql::KeyCommand command, bool may_write) {
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> future = promise->get_future();
@@ -179,6 +187,7 @@ class KeyQueries {
     return reply.kind == resp::Kind::kError ? error_response(reply.text) : result_set_of(reply);
   }
 
+  // Encodes a Redis reply as a PostgreSQL result set with one text column, "value".
   [[nodiscard]] std::string result_set_of(const resp::Value& reply) const {
     constexpr std::uint32_t kTextType = 25;
     pgwire::Body column;
@@ -202,7 +211,8 @@ class KeyQueries {
     std::string text =
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
     if (!is_text(text)) text = as_bytea(text);
-    // Seshat's SQL functions expect a bytea, which they convert to the encoding of their database.
+    // If the caller is one of Seshat's SQL functions, send a bytea. The function converts the bytea
+    // to the encoding of its database.
     if (environment_.register_call) text = as_bytea(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
     pgwire::Body row;

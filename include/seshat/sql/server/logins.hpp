@@ -31,8 +31,10 @@
 
 namespace seshat::sql_server {
 
+// Decides which SQL clients may stay connected after PostgreSQL has checked their password.
 class Logins {
  public:
+  // What the PostgreSQL role of a session is allowed to do.
   struct Rights {
     std::uint64_t database = 0;  // oid of the session's database
     bool may_connect = false;
@@ -88,8 +90,8 @@ class Logins {
                   row->at(6)};
   }
 
-  // Creates the role `rights.stand_in_role` on the primary if it is missing, and waits until the role
-  // is visible in this node's PostgreSQL.
+  // Ensures that the role for an operator in a user's database (`rights.stand_in_role`) exists.
+  // Creates it on the primary if needed, and waits until this node's PostgreSQL sees it.
   [[nodiscard]] Result<void> ensure_stand_in_role(const Rights& rights) {
     if (rights.owner.starts_with("seshat_") && rights.owner != postgres::kLocalUser)
       return Error{"the database belongs to " + rights.owner + ": give it to a user first"};
@@ -118,14 +120,16 @@ class Logins {
     connected_users_.insert(user);
     return true;
   }
+  // Frees a connection slot that acquire_connection() has reserved for `user`.
   void release_connection(const std::string& user) {
     const std::lock_guard lock(users_mutex_);
     connected_users_.erase(connected_users_.find(user));
   }
 
  private:
-  // Creates the role `rights.stand_in_role` on the primary. From PostgreSQL 16 on, a user may have
-  // created a role of that name, which is renamed first.
+  // Creates `rights.stand_in_role`, a login role with the rights of `rights.owner`, on the primary.
+  // If a user has created a role of that name (possible since PostgreSQL 16), renames that role
+  // first.
   [[nodiscard]] Result<void> create_stand_in_role(const Rights& rights) const {
     const auto primary = postgres::Connection::open(
         home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});
@@ -138,6 +142,7 @@ class Logins {
         " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " + postgres::in_quotes(rights.owner, '"'));
   }
 
+  // Returns whether a query finds any row. `rows` is the query's SQL text after FROM.
   [[nodiscard]] Result<bool> any_row_exists(const std::string& rows) {
     const auto row = query_row("SELECT EXISTS (SELECT FROM " + rows + ")");
     if (!row) return row.error();

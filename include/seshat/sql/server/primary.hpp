@@ -20,6 +20,7 @@
 
 namespace seshat::sql_server {
 
+// The components that exist only while this node's PostgreSQL server is the primary.
 class Primary {
  public:
   [[nodiscard]] static Result<std::shared_ptr<Primary>> start(
@@ -80,13 +81,17 @@ class Primary {
     return {};
   }
 
+  // Delivers the Redis commands of committed SQL transactions to their shards.
   postgres::Outbox outbox;
+  // A health check that connects to the primary and commits, as a client would.
   postgres::Probe probe;
 
  private:
   const postgres::Home& home_;
   std::mutex mutex_;  // guards the members below
+  // The databases to which clients may connect; see is_accepted().
   std::set<postgres::Oid> accepted_databases_;
+  // The databases that have failed the locale check of accept_new_databases().
   std::set<postgres::Oid> refused_databases_;
 };
 

@@ -41,9 +41,11 @@ namespace seshat::sql_server {
 // must outlive the relays.
 class RelayLoops {
  public:
+  // Returns one of the event loops, in round-robin order.
   [[nodiscard]] asio::io_context& next() { return loops_[next_loop_index_++ % loops_.size()].io; }
 
  private:
+  // An asio event loop with its own thread.
   struct Loop {
     ~Loop() {
       io.stop();
@@ -66,12 +68,13 @@ class RelayLoops {
   std::atomic<std::size_t> next_loop_index_{0};
 };
 
+// Copies bytes in both directions between one SQL client and its server.
 class Relay {
  public:
   using Pipe = postgres::Pipe;
-  // A read of at least this size is taken as a chunk of a large query result; PostgreSQL sends
-  // results in chunks of this size. After the blocking check of such a chunk, the session's thread
-  // waits for the next chunk itself, so that the result does not occupy the shared event loop.
+  // The size of the chunks in which PostgreSQL sends a large query result. A read of at least this
+  // size counts as such a chunk. After the session's thread has run `slow_check` on it, that thread
+  // also waits for the next chunk. This keeps large results off the shared event loop.
   static constexpr std::size_t kLargeReadBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.
@@ -96,9 +99,10 @@ class Relay {
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
 
-  // Copies bytes in both directions until both have ended. `received` has the bytes already read
-  // from the client. When the requests end, the server's pipe is closed for writing. When the
-  // replies end, this thread calls `close`, which must close both pipes.
+  // Copies bytes between client and server until both directions have ended. `received` has the
+  // bytes already read from the client. When the client stops sending, the server's pipe is closed
+  // for writing. When the server stops sending, this thread calls `close`, which must close both
+  // pipes.
   void run(std::string_view received, const std::function<void()>& close) {
     client_to_server_.start(received);
     server_to_client_.start({});
@@ -111,8 +115,9 @@ class Relay {
   using PipeEvent = postgres::PipeEvent;
   using Descriptor = asio::posix::stream_descriptor;
 
-  // One direction of the relay: it copies bytes from one pipe to the other. The last call in each
-  // member function may hand the object to another thread, so no member may be touched afterwards.
+  // One direction of the relay: it copies bytes from one pipe to the other. Each member function
+  // ends with a call that may hand the object to another thread. Do not access any member after
+  // that call.
   class Direction final : private postgres::PipeWatcher {
    public:
     Direction(Relay& relay, Pipe& from, Pipe& to, ForwardingChecks check)
@@ -170,17 +175,22 @@ class Relay {
     bool polls_on_session_thread_ = false;
   };
 
+  // Queues `direction` for a full check, because the quick check did not allow forwarding its
+  // bytes.
   void queue_slow_check(Direction& direction) {
     const std::lock_guard lock(mutex_);
     slow_check_queue_.push_back(&direction);
     state_changed_.notify_one();
   }
+  // Marks one direction of the relay as ended. If the client's requests have ended, also closes the
+  // server's pipe for writing.
   void end(const Direction& direction) {
     if (&direction == &client_to_server_) server_.finish();
     const std::lock_guard lock(mutex_);
     (&direction == &client_to_server_ ? have_requests_ended_ : have_replies_ended_) = true;
     state_changed_.notify_one();
   }
+  // Runs the queued blocking checks on the calling thread, until `has_ended` becomes true.
   void run_slow_checks_until(const bool& has_ended) {
     for (std::unique_lock lock(mutex_);; lock.lock()) {
       state_changed_.wait(lock, [&] { return has_ended || !slow_check_queue_.empty(); });
@@ -193,6 +203,7 @@ class Relay {
   }
 
   asio::io_context& loop_;
+  // The connection that leads to PostgreSQL.
   Pipe& server_;
   Direction client_to_server_;
   Direction server_to_client_;
@@ -202,6 +213,7 @@ class Relay {
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_;
+  // The relay directions whose bytes wait for ForwardingChecks::slow_check.
   std::deque<Direction*> slow_check_queue_;
   bool have_requests_ended_ = false;
   bool have_replies_ended_ = false;

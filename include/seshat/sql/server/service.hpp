@@ -51,6 +51,7 @@
 
 namespace seshat::sql_server {
 
+// A node's SQL service: it manages the local PostgreSQL server and serves SQL clients.
 class Service final : public SqlServer, private sql::Group::Listener {
  public:
   Service(Environment environment, postgres::Home home, const Logger& logger)
@@ -82,9 +83,11 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
 
  private:
+  // The pause between two calls of sql::Keeper::step() while the keeper is busy.
   static constexpr std::chrono::milliseconds kMinStepInterval{4};
   // The pause between two calls of sql::Keeper::step(), so that WAL is written in batches.
   static constexpr std::chrono::milliseconds kStepInterval{10};
+  // The longest wait for a wake-up before sql::Keeper::step() runs anyway.
   static constexpr std::chrono::milliseconds kMaxStepInterval{100};
 
   // ---- sql::Group::Listener
@@ -92,6 +95,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
     const std::lock_guard lock(mutex_);
     if (!std::exchange(needs_keeper_step_, true)) keeper_wakeup_.notify_one();
   }
+  // Handles a message from the SQL service of another node.
   void received(NodeId from, const EncodedMessage& encoded) override {
     if (sql::Report report; encoded.kind == MessageKind::kSqlReport) {
       if (protobuf::decode<proto::SqlReport>(encoded.bytes, report))
@@ -111,12 +115,14 @@ class Service final : public SqlServer, private sql::Group::Listener {
                      host});
     }
   }
+  // Tries to handle an SQL tunnel message without the event loop. Returns whether it was handled.
   bool try_receive_early(NodeId from, const EncodedMessage& encoded) override {
     Message message;
     return encoded.kind == MessageKind::kSqlTunnel &&
            protobuf::decode<proto::SqlTunnel>(encoded.bytes, message) &&
            tunnels_.receive_early(from, message);
   }
+  // Handles a lost connection to `node`: ends its tunnels and discards its status report.
   void disconnected(NodeId node) override {
     tunnels_.disconnected(node);
     update_peer_report(node, std::nullopt);
@@ -134,13 +140,18 @@ class Service final : public SqlServer, private sql::Group::Listener {
 
   // ---- The keeper's thread
   void run();
+  // Runs one sql::Keeper::step(), and publishes the new SQL status.
   void step(sql::Keeper& keeper, const postgres::Server& server);
+  // Fills `report` with PostgreSQL's version and the installed extensions and locales.
   void describe_installation(sql::Report& report, const postgres::Installation& installation);
 
   // ---- The keeper's thread or the watchdog
   void start_periodic_threads();
+  // Shares the current status with the SQL sessions, and sends this node's report to its peers.
   void publish();
   void replace_hung_server(const Status& now, const sql::Reports& reports, sql::Report& own);
+  // Logs a new SQL problem, a new state of PostgreSQL, and the first time that SQL is ready for
+  // clients.
   void log_changes(const sql::Report& report, const Status& now);
 
   const Environment environment_;
@@ -150,13 +161,16 @@ class Service final : public SqlServer, private sql::Group::Listener {
   postgres::Outbox::Counts outbox_counts_;
   SharedStatus status_;
   Tunnels tunnels_{environment_.group, clock_};
+  // Counts the commits that PostgreSQL has made visible without waiting for replication.
   postgres::EarlyCommits early_commits_;
   ReplyGate reply_gate_{environment_.group, home_, early_commits_};
   Logins logins_{home_, environment_.config.sql.max_connections};
   postgres::ResourceGuard resource_guard_{home_, environment_.config.limits.min_free_disk_mb << 20,
                                           logger_};
   postgres::Archive archive_{environment_.config.sql.archive_dir, environment_.group, logger_};
+  // Whether an operator has asked to clone this node's PostgreSQL standby afresh.
   std::atomic<bool> wants_clone_{false};
+  // Whether a restart of the PostgreSQL primary was requested.
   std::atomic<bool> wants_restart_{false};
   std::atomic<bool> is_preparing_stop_{false};
   std::uint64_t stop_deadline_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
@@ -172,8 +186,10 @@ class Service final : public SqlServer, private sql::Group::Listener {
   // Only the thread that runs the sql::Keeper uses the members from here to the next blank line.
   std::shared_ptr<Primary> primary_;
   bool may_have_restore_file_ = true;  // the backup file left by `seshat restore` may still exist
+  // The names of the installed PostgreSQL extensions, separated by spaces.
   std::string extensions_;
   std::uint64_t next_extensions_scan_ms_ = 0;
+  // The names of the locales installed on this machine, separated by spaces.
   std::string locales_;
   std::uint64_t next_locales_scan_ms_ = 0;
 
@@ -181,6 +197,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   // The status after the last sql::Keeper::step(). It contains only this node's report.
   Status last_step_status_;
   std::atomic<std::uint64_t> last_step_ms_{0};
+  // The status report that was last sent to the other nodes.
   sql::Report sent_report_;
   std::uint64_t next_report_ms_ = 0;
   std::string logged_problem_;
@@ -189,6 +206,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::mutex mutex_;      // guards the next four members
   sql::Reports reports_;  // latest reports of the other nodes
   bool has_new_reports_ = false;
+  // Whether the keeper's thread should wake up and call sql::Keeper::step().
   bool needs_keeper_step_ = false;
   bool is_stopping_ = false;
   std::condition_variable keeper_wakeup_;
@@ -383,8 +401,9 @@ inline void Service::publish() {
 }
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
-// probe keeps failing; any other server, if it blocks sql::Keeper::step(). A hung primary is also
-// restarted: at once if another node can take over, otherwise after kRestartAfterHangMs.
+// probe keeps failing. Any other server counts as hung if it blocks sql::Keeper::step(). A hung
+// primary is also restarted: at once if another node can take over, otherwise after
+// kRestartAfterHangMs.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
                                          sql::Report& own) {
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;
@@ -434,7 +453,8 @@ inline sql::Metrics Service::metrics() const {
   metrics.not_serving = now->why_not_serving();
   metrics.is_primary = now->own_report().state == sql::State::kPrimary;
   metrics.primary = now->admits_clients() ? now->view.leader.value : 0;
-  // The SQL group's term is 0 while SQL is being enabled node by node; that is not a problem.
+  // Report a missing or stale copy of the SQL database, except in term 0 of the SQL group. That
+  // term means that SQL is still being enabled node by node.
   if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own_report().is_current)) {
     metrics.not_current_reason =
         "this node has no current copy of the SQL database; see seshat sql status";

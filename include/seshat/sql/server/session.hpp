@@ -51,6 +51,7 @@
 
 namespace seshat::sql_server {
 
+// Serves one connection of a PostgreSQL client, from its first packet until it closes.
 class Session {
  public:
   using Pipe = postgres::Pipe;
@@ -61,6 +62,7 @@ class Session {
     kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
     kKeysSocket,     // the Unix socket by which SQL functions reach the Redis keys
   };
+  // A newly accepted connection, from which a Session is created.
   struct NewConnection {
     std::shared_ptr<Pipe> client;
     EndpointKind endpoint_kind = EndpointKind::kPort;
@@ -93,6 +95,7 @@ class Session {
         caller_(connection_.caller),
         deadline_ms_(environment.clock.now_ms() + kFirstPacketTimeoutMs) {}
 
+  // Serves the client until the session ends. A refused client gets a FATAL error.
   void run() {
     if (const std::optional<Refusal> refusal = serve()) {
       (void)client_->write(pgwire::error("FATAL", refusal->code, refusal->text));
@@ -134,13 +137,15 @@ class Session {
   }
 
   [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
+  // Returns whether the client has logged in through the replica port.
   [[nodiscard]] bool is_replica_client() const {
     return connection_.endpoint_kind == EndpointKind::kReplicaPort && has_logged_in_;
   }
 
  private:
-  // The server to which the session connects. kTunnel is the leader's server on another node.
-  // kCloneSource is this leader's PostgreSQL replica, which other nodes clone before its promotion.
+  // The PostgreSQL server to which the session connects. kTunnel means the server of the leader,
+  // which is another node. kCloneSource means this leader's own server while it is still a replica;
+  // other nodes clone that server before it is promoted.
   enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class ReplyKind : std::uint8_t {
@@ -159,6 +164,7 @@ class Session {
   using Kind = pgwire::FirstPacket::Kind;
 
   static constexpr std::uint64_t kFirstPacketTimeoutMs = 10'000;
+  // The time limit for sending a fatal error to the client before the session closes.
   static constexpr std::uint64_t kFinalErrorTimeoutMs = 1'000;
   static constexpr std::uint64_t kLoginTimeoutMs = 60'000;
   static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // size limit of one login message
@@ -166,14 +172,17 @@ class Session {
   // How long a new client waits for a server to become available, as during an election.
   static constexpr std::chrono::milliseconds kServerWaitTimeout{3'000};
 
+  // Returns the error for a client whose connection to the primary was lost.
   [[nodiscard]] static Refusal lost_server_error() {
     return {"57P01",
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
+  // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `why`.
   [[nodiscard]] static Refusal cannot_connect_now(const std::string& why) {
     return {"57P03", why + "; see `seshat sql status`"};
   }
+  // Creates the handler for the Redis commands that this session sends as SQL queries.
   [[nodiscard]] KeyQueries key_queries(KeyQueries::RegisterCall register_call,
                                        std::function<bool()> is_allowed = {}) const {
     const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
@@ -188,6 +197,8 @@ class Session {
     const std::lock_guard lock(mutex_);
     if (!is_ended_) deadline_ms_ = at_ms;
   }
+  // Opens the new databases that the SQL `condition` selects to clients, after checking their
+  // locales; see Primary::accept_new_databases().
   [[nodiscard]] Result<void> accept_new_databases(const std::string& condition) const {
     return primary_->accept_new_databases(
         condition, [now = environment_.status.now()](const std::string& locale) {
@@ -195,25 +206,39 @@ class Session {
         });
   }
 
+  // Serves the connection, beginning with its startup packet. Returns the fatal error, if any.
   [[nodiscard]] MaybeError serve();
   [[nodiscard]] MaybeError read_first_packet();
+  // Chooses the PostgreSQL server for this client, on this node or the leader, and connects to it.
   [[nodiscard]] MaybeError connect();
   [[nodiscard]] MaybeError check_startup_parameters();
+  // Forwards the client's cancel request to the server.
   [[nodiscard]] MaybeError cancel();
+  // Serves a connection through which Seshat's SQL functions access Redis keys.
   [[nodiscard]] MaybeError serve_sql_functions();
+  // Serves a connection that Seshat itself has opened, for example to make a backup.
   [[nodiscard]] MaybeError serve_internal_client();
   [[nodiscard]] MaybeError serve_client();
   [[nodiscard]] MaybeError pause_outbox();
   [[nodiscard]] MaybeError log_in();
+  // Checks that the logged-in user may connect, and reserves a connection slot for the user.
   [[nodiscard]] MaybeError authorize();
+  // Reconnects an operator's session as a role that has only the rights of the database's owner.
   [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& greeting);
+  // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeError relay();
   // The next three functions decide whether the Relay may forward bytes. Only the last may block.
   [[nodiscard]] bool may_forward_request_now(std::string_view bytes);
   [[nodiscard]] bool may_forward_replies_now(std::string_view bytes);
+  // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if they never may.
   [[nodiscard]] bool may_forward_replies(std::string_view& bytes);
+  // Classifies a message from PostgreSQL, for example as a possible commit.
   [[nodiscard]] static ReplyKind kind_of(const pgwire::Scanner& reply);
+  // Does the work that must precede forwarding PostgreSQL's latest message. Returns a notice for
+  // the client ("" for none), or nullopt if the message must not be sent.
   [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
+  // Updates may_send_error_ after replies were forwarded. Seshat may send its own error only
+  // between messages, and not directly after an error from PostgreSQL.
   void note_forwarded_replies() {
     may_send_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
@@ -221,6 +246,7 @@ class Session {
   const Environment& environment_;
   const NewConnection connection_;
   std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if the client uses TLS
+  // The kind of client: an ordinary one, a local one, or Seshat itself.
   Caller caller_;
   pgwire::FirstPacket first_packet_;
   bool uses_keys_database_ = false;  // the client has connected to the database `keys`
@@ -229,8 +255,11 @@ class Session {
   postgres::Oid database_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
   Logins::Rights rights_;
+  // The user for whom Logins counts this connection towards the connection limits, if any.
   std::optional<std::string> connection_slot_user_;
+  // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
+  // If set, the client gets this error instead of lost_server_error() when the session ends.
   std::optional<Refusal> final_error_;
   // Whether the client has logged in at a TCP port without a password.
   std::atomic<bool> is_passwordless_login_{false};
@@ -246,6 +275,7 @@ class Session {
 
   std::mutex mutex_;  // guards writes to the members below
   std::atomic<bool> is_ended_{false};
+  // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   Route route_ = Route::kNone;
   Term term_;
   std::shared_ptr<Primary> primary_;  // null unless the session uses this node's primary
@@ -289,8 +319,9 @@ inline Session::MaybeError Session::serve_internal_client() {
   return relay();
 }
 
-// Pauses the delivery of at_commit commands for a backup. A backup requests the pause by
-// connecting to the database `keys`, and ends the pause by sending its first query.
+// Pauses the delivery of the Redis commands that SQL transactions have queued with
+// seshat.at_commit(). A backup requests the pause by connecting to the database `keys`, and ends it
+// by sending its first query.
 inline Session::MaybeError Session::pause_outbox() {
   const bool is_paused = primary_->outbox.pause();
   if (is_paused && client_->write(KeyQueries::greeting()) && !client_->read().empty() &&
@@ -586,9 +617,10 @@ inline Session::MaybeError Session::authorize() {
   return ready ? MaybeError() : cannot_connect_now(ready.error().text);
 }
 
-// Returns whether request bytes may be forwarded at once. No database may be dropped or copied
-// until the Outbox has scanned all databases, so until then requests with the word "database" must
-// wait. DROP and CREATE DATABASE can't run inside a function, so their text is always in a request.
+// Returns whether request bytes may be forwarded at once. Requests with the word "database" must
+// wait until the Outbox has scanned all databases, because no database may be dropped or copied
+// before that. Searching the text suffices, because DROP and CREATE DATABASE can't run inside a
+// function.
 inline bool Session::may_forward_request_now(std::string_view bytes) {
   has_sent_terminate_ = bytes.ends_with(pgwire::Body().message('X'));
   constexpr std::string_view kKeyword = "database";

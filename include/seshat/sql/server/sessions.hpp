@@ -38,6 +38,7 @@
 
 namespace seshat::sql_server {
 
+// Accepts SQL connections, and owns the Session of each.
 class Sessions {
  public:
   using EndpointKind = Session::EndpointKind;
@@ -82,6 +83,7 @@ class Sessions {
   // Returns the number of client connections, including those that other nodes forward to this one.
   [[nodiscard]] std::size_t count() const { return client_session_count_; }
 
+  // Returns whether any client is connected to this node's PostgreSQL standby.
   [[nodiscard]] bool has_replica_clients() {
     const std::lock_guard lock(mutex_);
     return std::ranges::any_of(running_sessions_, [](const auto& each) {
@@ -101,6 +103,7 @@ class Sessions {
   [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
                                        EndpointKind endpoint_kind);
   void accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind);
+  // Enables TCP keepalive on `socket`.
   void keep_alive(Acceptors::Socket& socket) const;
   // The next two functions require that `mutex_` is held.
   void remove_ended_sessions();
@@ -110,6 +113,7 @@ class Sessions {
     const std::string host = Acceptors::as_tcp(address).address().to_string();
     return host.starts_with("::ffff:") ? host.substr(7) : host;
   }
+  // Moves the file descriptor of an accepted socket into a new postgres::Socket.
   [[nodiscard]] static std::shared_ptr<postgres::Socket> release_to_pipe(
       Acceptors::Socket& socket) {
     asio::error_code ignored;

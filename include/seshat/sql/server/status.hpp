@@ -45,6 +45,7 @@ struct Status {
   [[nodiscard]] bool has_primary() const {
     return view.term != Term{} && report_of(view.leader).primary_in == view.term;
   }
+  // Returns whether a PostgreSQL primary runs and accepts client connections.
   [[nodiscard]] bool admits_clients() const {
     return has_primary() && report_of(view.leader).admits_clients;
   }
@@ -85,6 +86,7 @@ struct Status {
   }
 };
 
+// Holds the latest Status of the SQL service, for the threads of clients and operators to read.
 class SharedStatus {
  public:
   using Snapshot = std::shared_ptr<const Status>;

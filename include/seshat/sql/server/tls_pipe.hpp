@@ -18,6 +18,7 @@
 
 namespace seshat::sql_server {
 
+// A Pipe that encrypts another Pipe with TLS.
 class TlsPipe final : public postgres::Pipe {
  public:
   // Wraps the pipe `transport` in TLS. `received` has the bytes that were already read from it.
@@ -96,6 +97,7 @@ class TlsPipe final : public postgres::Pipe {
   const std::shared_ptr<const tls::Context> context_;
   std::mutex mutex_;  // guards session_
   tls::Session session_;
+  // The bytes that were received before this pipe was created.
   std::string initial_input_;
   std::string plaintext_;
   std::string encrypted_records_;

@@ -35,7 +35,7 @@ using sql::Term;
 // The kind of client on a connection. Nodes send each other these numbers: never change them.
 enum class Caller : std::uint8_t {
   kClient = 0,
-  kLocalClient = 1,  // a client on the node's own machine, if Redis clients need no password
+  kLocalClient = 1,  // a client on this machine; used only if Redis needs no password
   kNode = 2,         // Seshat itself, or a program that it runs
 };
 
@@ -52,11 +52,14 @@ struct Message {
   // The payload, possibly empty; in a kOpen message, the client's host.
   std::string bytes = {};
   Term term = {};  // in a kOpen message, the term in which the receiver leads
+  // In a kOpen message, the kind of client that opens the tunnel.
   Caller caller = Caller::kClient;
 };
 
+// One end of an SQL connection that is forwarded to the leader over the peer network.
 class Tunnel final : public postgres::Pipe {
  public:
+  // The flow control window: at most this many sent bytes may be unread at the other end.
   static constexpr std::size_t kWindowBytes = 256 << 10;
   static constexpr std::uint64_t kPingIntervalMs = 1'000;
   static constexpr std::uint64_t kPeerTimeoutMs = 10'000;
@@ -64,6 +67,7 @@ class Tunnel final : public postgres::Pipe {
   Tunnel(sql::Group& group, NodeId peer, std::uint64_t id, const Clock& clock)
       : group_(group), peer_(peer), id_(id), clock_(clock), last_receive_ms_(clock.now_ms()) {}
 
+  // Asks the peer, which must lead in `term`, to open its end of the tunnel for a client at `host`.
   void open(Term term, Caller caller, const std::string& host) {
     const std::lock_guard lock(mutex_);
     send({.kind = Message::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
@@ -83,6 +87,7 @@ class Tunnel final : public postgres::Pipe {
     }
     return false;
   }
+  // Half-closes the tunnel: tells the other end that no more bytes follow.
   void finish() override {
     const std::lock_guard lock(mutex_);
     send({Message::Kind::kFinish});
@@ -117,14 +122,16 @@ class Tunnel final : public postgres::Pipe {
     notify();
   }
 
+  // Handles a message from the tunnel's other end. A close message or an unexpected message closes
+  // the tunnel.
   void receive(const Message& message) {
     const std::lock_guard lock(mutex_);
     if (!can_accept(message) || message.kind == Message::Kind::kClose) return close_locked();
     accept_message(message);
   }
-  // Handles `message` without the node's event loop, if it is the next in sequence and has a
-  // payload. Returns whether it was handled. The calling thread itself runs the tunnel's reader
-  // for a small payload, which saves a thread wake-up.
+  // Handles `message` on the calling thread, bypassing the event loop. Returns false, and does
+  // nothing, unless the tunnel can accept it as the next data message. For a small payload, this
+  // thread also runs the tunnel's reader, which saves a thread wake-up.
   [[nodiscard]] bool receive_early(const Message& message) {
     constexpr std::size_t kSmallBytes = 8 << 10;
     std::unique_lock lock(mutex_);
@@ -169,6 +176,7 @@ class Tunnel final : public postgres::Pipe {
         has_peer_finished_writing_ || message.kind == Message::Kind::kFinish;
     notify();
   }
+  // Wakes blocked readers and writers, and notifies each watcher whose direction is ready.
   void notify() {
     state_changed_.notify_all();
     if (read_watcher_ != nullptr && is_readable())
@@ -204,7 +212,9 @@ class Tunnel final : public postgres::Pipe {
   std::string receive_buffer_;
   std::uint64_t next_send_number_ = 0;
   std::uint64_t next_receive_number_ = 0;
+  // The total bytes read from the tunnel. Each message reports this count to the peer.
   std::uint64_t read_bytes_ = 0;
+  // The value of `read_bytes_` that was last sent to the other end, for flow control.
   std::uint64_t reported_read_bytes_ = 0;
   std::uint64_t written_bytes_ = 0;
   std::uint64_t peer_read_bytes_ = 0;
@@ -214,6 +224,7 @@ class Tunnel final : public postgres::Pipe {
   bool is_closed_ = false;
 };
 
+// Manages this node's tunnels, which forward SQL connections to the leader.
 class Tunnels {
  public:
   Tunnels(sql::Group& group, const Clock& clock) : group_(group), clock_(clock) {}
@@ -228,8 +239,8 @@ class Tunnels {
     return tunnel;
   }
 
-  // Passes a message to its tunnel. Returns the tunnel if the message has opened it, otherwise
-  // null.
+  // Passes a message to its tunnel. If the message opens a new tunnel, returns that tunnel;
+  // otherwise returns null.
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const Message& message) {
     const std::lock_guard lock(mutex_);
     const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
@@ -256,6 +267,7 @@ class Tunnels {
     lock.unlock();
     return tunnel->receive_early(message);
   }
+  // Closes all tunnels to `node`, because the connection to that node has ended.
   void disconnected(NodeId node) {
     const std::lock_guard lock(mutex_);
     for (const auto& [key, tunnel] : tunnels_) {

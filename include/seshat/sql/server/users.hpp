@@ -24,6 +24,7 @@
 
 namespace seshat::sql_server {
 
+// Creates, lists, locks and removes PostgreSQL users for `seshat sql`.
 class Users {
  public:
   using Connection = postgres::Connection;
@@ -35,15 +36,18 @@ class Users {
   Users(Connection& primary, OpenDatabase open, std::uint32_t major)
       : primary_(primary), open_database_(std::move(open)), major_version_(major) {}
 
-  // The next three functions create a database owner, a read-only user and an operator,
-  // respectively. If the user exists, they change its password.
+  // upsert_owner() creates a database owner, upsert_reader() creates a read-only user, and
+  // upsert_operator() creates an operator. If the user already exists, they change its password.
   [[nodiscard]] Result<std::string> upsert_owner(const std::string& name,
                                                  const std::string& password);
+  // Creates or updates a user who may only read `database`.
   [[nodiscard]] Result<std::string> upsert_reader(const std::string& name,
                                                   const std::string& database,
                                                   const std::string& password);
+  // Creates an operator (a user who may act as the owner of any database), or changes its password.
   [[nodiscard]] Result<std::string> upsert_operator(const std::string& name,
                                                     const std::string& password);
+  // Grants or revokes the user's access to the Redis keys.
   [[nodiscard]] Result<std::string> allow_keys(const std::string& name, bool is_allowed);
   [[nodiscard]] Result<std::string> add_group(const std::string& name);
   // Adds `name` to `group`, or removes it. `group` may also be a user.
@@ -78,12 +82,15 @@ class Users {
       WHEN 'seshat_groups' THEN 'group' END)
     FROM pg_auth_members WHERE member = r.oid AND r.rolname <> 'seshat_operator'), 'other'))sql";
 
+  // The FROM and WHERE clauses that select the objects owned by the role seshat_keys.
   static constexpr std::string_view kOwnedByKeysRole =
       "FROM pg_shdepend WHERE deptype = 'o' AND refobjid = 'seshat_keys'::regrole";
 
+  // Returns an SQL expression for the oid of `role`.
   [[nodiscard]] static std::string oid_of(const std::string& role) {
     return postgres::in_quotes(quoted(role)) + "::regrole";
   }
+  // Quotes `name` as an SQL identifier.
   [[nodiscard]] static std::string quoted(const std::string& name) {
     return postgres::in_quotes(name, '"');
   }
@@ -98,6 +105,7 @@ class Users {
     if (!row) return row.error();
     return row->front();
   }
+  // Returns the kind of the PostgreSQL role `name`, such as "reader".
   [[nodiscard]] Result<std::string> kind_of(const std::string& name) {
     return select_value(std::string(kRoleKindSql) +
                         " FROM pg_authid r WHERE rolname = " + postgres::in_quotes(name));
@@ -132,14 +140,16 @@ class Users {
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
     return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
+  // Transfers the objects that the role seshat_keys owns to seshat_nobody, in all databases.
   [[nodiscard]] Result<void> reassign_keys_role_objects();
+  // Forbids logins of the user `name`, and ends the user's sessions.
   [[nodiscard]] Result<void> lock_out(const std::string& name);
   // Runs `statement` in the database `postgres`, and then in each database whose oid the query
   // `oids` returns.
   [[nodiscard]] Result<void> run_in_databases(const std::string& oids,
                                               const std::string& statement);
 
-  // Runs each statement that `query` returns.
+  // Runs `query`, whose result rows are SQL statements, and then runs each of those statements.
   [[nodiscard]] static Result<void> run_generated_statements(Connection& connection,
                                                              const std::string& query) {
     const auto rows = connection.query(query);
@@ -184,8 +194,9 @@ inline Result<bool> Users::validate_role(const std::string& name, const std::str
                "choose another name; nothing was done"};
 }
 
-// Creates a user who owns a database of the same name, or changes that user's password. The user
-// gets CREATEROLE only from PostgreSQL 16 on; in older versions it could then become a superuser.
+// Creates a user who owns a database of the same name, or changes that user's password. Grants
+// CREATEROLE only in PostgreSQL 16 and later, because in older versions this privilege lets a user
+// become a superuser.
 inline Result<std::string> Users::upsert_owner(const std::string& name,
                                                const std::string& password) {
   const Result<bool> is_new = validate_role(name, password, "user");
@@ -386,9 +397,9 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
   return {};
 }
 
-// Returns the oids of the user `name` and of the roles that depend on it, as an SQL list. The
-// query takes a role's creator to be the member that has the ADMIN option from the superuser (oid
-// 10). On a new role, only the creator has that option.
+// Returns the oids of the user `name` and of the roles that depend on it, as an SQL list. To find
+// who created a role, the query looks for the member to whom the superuser (oid 10) granted the
+// ADMIN option. On a new role, only the creator has that option.
 inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
   Result<std::string> oids = select_value(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
